@@ -225,6 +225,7 @@ class Checker:
         self.unwaited: set[tuple[str, str]] = set()
         self.queues: dict[tuple[str, QueueName], Queue] = {}
         self.debts: dict[tuple[str, str], tuple[Cohort, float]] = {}
+        self.debts_by_place: dict[tuple[str, Queue, int], tuple[Cohort, float]] = {}
         self.cohorts: list[Cohort] = []
         self.current: dict[tuple[str, bool], Cohort] = {}
         self.serving: dict[str, Serving] = {}
@@ -285,12 +286,12 @@ class Checker:
         self.down.add(event.node)
         self.struck(event)
 
-    def excused(self, id: str, group: str, since: int, *, everywhere: bool = False, later: bool = False) -> bool:
-        """Whether what stood in the log of the master of `group` may be gone from there (or `everywhere`) by now. `since`: how many faults
-        had struck when it was seen there. `later`: it was no producer's copy, but one that the broker made of it, for which no SEND_OK
-        stands."""
-        faults = self.faults.get(group, [])
-        debt = None if later else self.debts.get((id, group))
+    def excused(self, id: str, queue: Queue, offset: int, since: int, *, everywhere: bool = False, later: bool = False) -> bool:
+        """Whether `id` may be gone from `offset` of `queue` at the master (or `everywhere`) by now. `since`: how many faults had struck
+        when it was seen there. `later`: it was no producer's copy, but one that the broker made of it, for which no SEND_OK stands.
+        A message that was sent twice has two answers, and each speaks of its own place."""
+        faults = self.faults.get(queue.group, [])
+        debt = None if later else self.debts_by_place.get((id, queue, offset)) or self.debts.get((id, queue.group))
         if debt is not None:
             left = after(debt[0].at(debt[1]), faults[debt[0].index :])
             return left.may_be_lost if everywhere else left.own_gone
@@ -380,18 +381,19 @@ class Checker:
         """An answer says: `id` stands at `offset` of `queue`."""
         other = queue.placed.get(offset)
         self.witnesses["H2"] += 1
-        if other is not None and other != id and not self.excused(other, queue.group, attempt.faults):
+        if other is not None and other != id and not self.excused(other, queue, offset, attempt.faults):
             self.broken("H2", f"both {other} and {id} were acknowledged at {queue} offset {offset}")
         queue.placed[offset] = id
+        self.debts_by_place[id, queue, offset] = self.debts[id, queue.group]
         attempt.offset = offset
         front = attempt.front if attempt.queue is queue else None
         if front is not None:
             self.witnesses["H7"] += 1
-            if offset <= front[0] and not self.excused(front[1], queue.group, front[2]):
+            if offset <= front[0] and not self.excused(front[1], queue, front[0], front[2]):
                 said = f"{id} was sent after {front[1]} had been acknowledged at {queue} offset {front[0]}"
                 self.broken("H7", f"{said}, and stands at {offset}")
         last = queue.front
-        if last is None or offset > last[0] or self.excused(last[1], queue.group, last[2]):
+        if last is None or offset > last[0] or self.excused(last[1], queue, last[0], last[2]):
             queue.front = (offset, id, len(self.faults.get(queue.group, ())))
 
     # --- consumers
@@ -414,7 +416,7 @@ class Checker:
         if before is None or before[0] != id:
             altered = {before[0], id} - self.attempts.keys() if before is not None and queue.group in self._rotten() else ()
             later = before is not None and (before[0] in self.delayed or queue.name[0].startswith(INSIDE))
-            if before is not None and not altered and not self.excused(before[0], queue.group, before[1], later=later):
+            if before is not None and not altered and not self.excused(before[0], queue, offset, before[1], later=later):
                 self.broken("H5", f"at {queue} offset {offset} stood {before[0]}, and now {id}")
             queue.seen[offset] = (id, len(self.faults.get(queue.group, ())) if since is None else since)
 
@@ -583,7 +585,7 @@ class Checker:
         named = queue.placed.get(offset)
         if named is not None:
             self.witnesses["H2"] += 1
-            if named != id and not self.excused(named, queue.group, 0, everywhere=True):
+            if named != id and not self.excused(named, queue, offset, 0, everywhere=True):
                 self.broken("H2", f"{named} was acknowledged at {queue} offset {offset}, and there stands {id}")
 
     def _places_are_true(self, queue: Queue) -> None:

@@ -282,6 +282,11 @@ def empty_slaves_start_at_a_segment(history: History) -> Witness:
             yield event, right and event.offset % size == 0
 
 
+def only_filler(data: bytes) -> bool:
+    """Whether this is nothing but the filler at the end of a segment. It is no message, and the new master may write the same bytes."""
+    return data[4:8] == bytes.fromhex("CBD43194") and len(data) <= int.from_bytes(data[:4])
+
+
 @clause("P-HA-9", "What an old master drops to follow the new one is kept in a file, and never comes back into its log.",
         source="apache/rocketmq #10666; design D7", mutants=("tail_is_dropped", "cut_is_not_durable"),
         upstream="broken: what was cut is still there after losing power",
@@ -292,7 +297,7 @@ def what_is_cut_is_kept_and_gone(history: History) -> Witness:
         if isinstance(event, Cut):
             cuts[event.node] = event
             yield event, event.aside == event.dropped
-        elif isinstance(event, LogSeen) and event.node in cuts:
+        elif isinstance(event, LogSeen) and event.node in cuts and not only_filler(cuts[event.node].dropped):
             cut = cuts[event.node]
             low = max(cut.start, event.start)
             dropped = cut.dropped[low - cut.start :]
