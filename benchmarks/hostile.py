@@ -132,8 +132,8 @@ def batch(ports: Ports) -> None:
     part = struct.pack(">iiiii", 23, 0, 0, 0, 1) + b"x" + struct.pack(">h", 0)
     whole = send_request("large", 0, 1)
     header = json.loads(whole[8 : 8 + int.from_bytes(whole[5:8], "big")])["extFields"] | {"m": "true"}
-    for count in (18_000, 25_000, 65_000):
-        ask(ports.broker, request(320, header, 1, part * count))
+    for count, sys_flag in ((26_000, "0"), (27_000, "8"), (65_000, "0")):  # 8: of a committed transaction
+        ask(ports.broker, request(320, header | {"i": "", "f": sys_flag}, 1, part * count))
 
 
 def keys(ports: Ports) -> None:

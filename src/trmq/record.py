@@ -43,13 +43,19 @@ def record_size(body_size: int, topic_size: int, properties_size: int, born_host
     return 75 + born_host_size + store_host_size + body_size + topic_size + properties_size + (1 if topic_size > 127 else 0)
 
 
+def with_host_bits(sys_flag: int, born_host: bytes, store_host: bytes) -> int:
+    """`sys_flag` with the bits that say which of the two encoded hosts is IPv6."""
+    bits = (BORN_HOST_V6 if len(born_host) == 20 else 0) | (STORE_HOST_V6 if len(store_host) == 20 else 0)
+    return sys_flag & ~(BORN_HOST_V6 | STORE_HOST_V6) | bits
+
+
 def encode_record(
     topic: bytes, queue_id: int, queue_offset: int, phy_offset: int, body: bytes | memoryview, properties: bytes, flag: int,
     sys_flag: int, born_ms: int, born_host: bytes, store_ms: int, store_host: bytes, reconsume_times: int = 0, prepared_offset: int = 0,
 ) -> bytes:
     """One record. Hosts are already encoded; sysFlag's address bits are set here from their sizes."""
     born_v6, store_v6 = len(born_host) == 20, len(store_host) == 20
-    sys_flag = sys_flag & ~(BORN_HOST_V6 | STORE_HOST_V6) | (BORN_HOST_V6 if born_v6 else 0) | (STORE_HOST_V6 if store_v6 else 0)
+    sys_flag = with_host_bits(sys_flag, born_host, store_host)
     v2 = len(topic) > 127
     size = record_size(len(body), len(topic), len(properties), len(born_host), len(store_host))
     head = _HEADS[born_v6, store_v6].pack(

@@ -12,6 +12,7 @@ import trio
 from log.store_world import BORN, SMALL, Machine, everything, put, serving
 from trmq.errors import CorruptRecord, MessageIllegal, StoreMismatch
 from trmq.log import StoreConfig, StoreService, open_store
+from trmq.log.batch import Batch
 from trmq.log.check import check_store
 from trmq.log.checkpoint import ApacheMarks
 from trmq.log.queue_index import UNIT
@@ -601,4 +602,4 @@ async def test_properties_that_look_like_a_lost_sector_are_refused(autojump_cloc
         with pytest.raises(MessageIllegal, match="zero bytes"):
             put(service, "A", 0, b"x", TEXT="\0" * 511)
         with pytest.raises(MessageIllegal, match="zero bytes"):
-            service.store.append_batch("A", 0, [(0, b"x", bytes(511), 0, ())], 0, 0, bytes(8), 0)
+            Batch(service.store.config, "A", 0, 0, 0, bytes(8), 0).add([(0, b"x", bytes(511), 0, ())])

@@ -15,6 +15,7 @@ from log.store_world import BORN, SMALL, Machine, everything, put, serving
 from trmq.errors import DiskFailed, DiskFull, MessageIllegal, StoreLocked, Unreadable
 from trmq.host import File
 from trmq.log import PullStatus, StoreConfig, index_keys, open_store
+from trmq.log.batch import Batch
 from trmq.log.checksums import files_of
 from trmq.log.entries import DISPATCHED_AT_ONCE
 from trmq.log.queue_table import REMOVED, QueueIndexSet
@@ -256,12 +257,12 @@ async def test_a_batch_is_in_one_segment_or_nowhere(autojump_clock: object) -> N
     async with serving(Machine()) as service:
         put(service, "A", 0, b"x" * 600)
         parts = [(0, b"b%d" % i * 20, b"", 0, ()) for i in range(3)]
-        puts = service.store.append_batch("A", 0, parts, 0, 1, BORN, 0)
-        assert [p.queue_offset for p in puts] == [1, 2, 3]
-        assert puts[0].phy_offset == 1024
-        assert puts[1].phy_offset == puts[0].phy_offset + puts[0].size
+        batch = Batch(service.store.config, "A", 0, 0, 1, BORN, 0).add(parts)
+        whole = service.store.append_batch(batch)
+        assert (whole.queue_offset, whole.phy_offset, whole.size) == (1, 1024, 3 * 132)
+        assert batch.offsets == [1024, 1024 + 132, 1024 + 2 * 132]
         with pytest.raises(MessageIllegal, match="segment"):
-            service.store.append_batch("A", 0, parts * 4, 0, 1, BORN, 0)
+            service.store.append_batch(batch.add(parts * 3))
         service.store.commit()
         assert len(everything(service)["A", 0]) == 4
 

@@ -45,6 +45,8 @@ from property.image import Sent, decode_delivered, found_in_log, look
 from trmq.broker.acks import AckDriver
 from trmq.errors import CorruptRecord, DiskFailed, DiskFull, LogError, MessageIllegal
 from trmq.log import PullStatus, StoreConfig, StoreService, config_file, index_keys, opening
+from trmq.log.batch import Batch
+from trmq.log.reading import Put as Place
 from trmq.message import decode_message_id, encode_properties, message_id, tags_code
 from trmq.sim.determinism import run_seeded
 from trmq.sim.disk import Call, Crash, Dead, SimDisk
@@ -295,12 +297,14 @@ class Lab:
             (m.flag, m.body, encode_properties(m.properties), tags_code(m.properties["TAGS"]), index_keys(m.properties)) for m in messages
         ]
         try:
-            places = self.service.store.append_batch(*queue, parts, 0, BORN_MS, BORN, 0)
+            batch = Batch(self.service.store.config, *queue, 0, BORN_MS, BORN, 0).add(parts)
+            whole = self.service.store.append_batch(batch)
         except (MessageIllegal, DiskFull) as error:
             self.events.extend(Refused(m.id, m.queue, str(error)) for m in messages)
             return
-        for m, put in zip(messages, places, strict=True):
-            self._note_put(m, put, self.number)
+        ends = [*batch.offsets[1:], whole.phy_offset + whole.size]
+        for number, (m, start, end) in enumerate(zip(messages, batch.offsets, ends, strict=True)):
+            self._note_put(m, Place(start, whole.queue_offset + number, end - start), self.number)
         await self._commit(messages, True)
 
     async def _commit(self, placed: list[Sent], wait: bool) -> None:

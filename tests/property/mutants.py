@@ -6,6 +6,7 @@ is gone fails at once. `Mutant.kills` names the clauses that must be violated by
 
 from __future__ import annotations
 
+import copy
 import zlib
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -18,6 +19,7 @@ from trmq.broker.acks import AckBoard, AckDriver
 from trmq.errors import DiskFailed
 from trmq.host import Disk
 from trmq.log import checkpoint, commit_log, config_file, opening, recovery, scan, service, store
+from trmq.log.batch import Batch
 from trmq.log.commit_log import CommitLog
 from trmq.log.dispatch import tags_and_keys
 from trmq.log.key_index import KeyIndex
@@ -191,13 +193,14 @@ def no_wipe_after_refusal(patch: Patch) -> None:
 
 @mutant("P-LOG-6", scenarios=("batches_at_an_edge",))
 def batch_split(patch: Patch) -> None:
-    def append_batch(
-        original: Any, self: Store, topic: str, queue_id: int, parts: Any, sys_flag: int, born_ms: int, born_host: bytes, reconsume: int
-    ) -> list[Any]:
-        return [
-            self.append(topic, queue_id, body, properties, flag, sys_flag, born_ms, born_host, reconsume, tags, keys)
-            for flag, body, properties, tags, keys in parts
-        ]
+    def append_batch(original: Any, self: Store, batch: Batch) -> Put:
+        puts = []
+        for number in range(len(batch)):
+            one = copy.copy(batch)
+            vars(one).update({name: column[number : number + 1] for name, column in vars(batch).items() if isinstance(column, list)})
+            puts.append(original(self, one))
+        batch.offsets = [put.phy_offset for put in puts]
+        return Put(puts[0].phy_offset, puts[0].queue_offset, self.log.next_phy - puts[0].phy_offset)
 
     wrap(patch, Store, "append_batch", append_batch)
 

@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from trmq.errors import DiskFull, LogError, MessageIllegal
 from trmq.host import Buffer, Disk, Held
+from trmq.log.batch import Batch
 from trmq.log.checksums import record_check
 from trmq.log.clock import stamp_ms
 from trmq.log.commit_log import CommitLog
@@ -46,7 +47,6 @@ from trmq.message import (
 from trmq.record import HEAD_V4, MAGIC_V1, encode_record, record_size
 
 QUEUE_FOLDER = "consumequeue"
-BatchPart = tuple[int, Buffer, bytes, int, Sequence[str]]
 _crc32 = zlib.crc32
 _pack_head = HEAD_V4.pack
 _pack_unit = UNIT.pack
@@ -167,65 +167,18 @@ class Store(Reader):
         self._batch.append((phy + size, queue if queued else None, queue_offset, phy, units, indexed))
         return Put(phy, queue_offset, size)
 
-    def append_batch(
-        self, topic: str, queue_id: int, parts: Sequence[BatchPart], sys_flag: int, born_ms: int, born_host: bytes, reconsume_times: int,
-    ) -> list[Put]:
-        """Gather a batch: (flag, body, properties, tags code, keys) each. All or nothing, in one segment, consecutive (P-LOG-6)."""
-        topic_size = len(topic.encode())
-        total = 0
-        body_max, fixed = self.config.max_message_size, record_size(0, topic_size, 0, len(born_host), len(self.config.store_host))
-        for _, body, properties, _, _ in parts:
-            if len(body) > body_max or len(properties) > SHORT_BYTES:
-                check_message(len(body), body_max, properties)
-            total += fixed + len(body) + len(properties)
-        if total > self.config.batch_bytes_max:
-            raise MessageIllegal(f"a batch of {total} bytes is more than maxMessageSize {self.config.max_message_size}; send it in parts")
-        queue = self._queues.get((topic, queue_id)) or self._open_for_append(topic, queue_id)
-        store_ms = self._group_ms if self._batch else self._begin_group()
-        phy = self.log.place(total)  # moves to the next segment if the whole would not fit
-        if topic_size <= 127 and len(born_host) == 8 and not self._store_v6 and not sys_flag & UNCOMMON and topic != SCHEDULE_TOPIC:
-            return self._append_parts(queue, parts, phy, sys_flag, born_ms, born_host, reconsume_times, store_ms)
-        return [
-            self.append(topic, queue_id, body, properties, flag, sys_flag, born_ms, born_host, reconsume_times, tags, keys)
-            for flag, body, properties, tags, keys in parts
-        ]
-
-    def _append_parts(
-        self, queue: Queue, parts: Sequence[BatchPart], start: int, sys_flag: int, born_ms: int, born_host: bytes, reconsume_times: int,
-        store_ms: int,
-    ) -> list[Put]:
-        """The records of a batch from `start` on, where there is room for all: one entry for dispatch, no call per record."""
-        topic, queue_id, topic_field = queue.topic, queue.queue_id, queue.topic_field
-        fixed = 90 + len(topic_field)
-        store_host = self.config.store_host
-        pack_head, crc32, pack_unit = _pack_head, _crc32, _pack_unit
-        pieces, checks = self.log.parts, self.log.checks
-        phy, queue_offset = start, queue.next_offset
-        units: list[bytes] = []
-        indexed: list[Indexed] = []
-        puts: list[Put] = []
-        for flag, body, properties, tags_code, keys in parts:
-            body_size = len(body)
-            properties_size = len(properties)
-            size = fixed + body_size + properties_size
-            head = pack_head(
-                size, MAGIC_V1, crc32(body) & 0x7FFFFFFF, queue_id, flag, queue_offset, phy, sys_flag, born_ms, born_host, store_ms,
-                store_host, reconsume_times, 0, body_size,
-            )
-            tail = topic_field + properties_size.to_bytes(2, "big") + properties
-            pieces += (head, body, tail)
-            checks.append(crc32(tail, crc32(head)))
-            units.append(pack_unit(phy, size, tags_code))
-            if keys:
-                indexed.append((topic, keys, phy, store_ms))
-            puts.append(Put(phy, queue_offset, size))
-            phy += size
-            queue_offset += 1
-        self.log.next_phy = phy
-        self._batch.append((phy, queue, queue.next_offset, start, b"".join(units), indexed))
-        queue.next_offset = queue_offset
+    def append_batch(self, batch: Batch) -> Put:
+        """Gather a batch: all or nothing, in one segment, consecutive (P-LOG-6). Returns the place of its first record, and the size of
+        all. Raises as `append`."""
+        queue = self._queues.get((batch.topic, batch.queue_id)) or self._open_for_append(batch.topic, batch.queue_id)
+        queue_offset = queue.next_offset if batch.queued else 0
+        units, indexed = batch.place(self.log, queue_offset, self._group_ms if self._batch else self._begin_group())
+        start, end = batch.offsets[0], self.log.next_phy
+        self._batch.append((end, queue if batch.queued else None, queue_offset, start, units, indexed))
+        if batch.queued:
+            queue.next_offset += len(batch)
         self._touched[queue] = None
-        return puts
+        return Put(start, queue_offset, end - start)
 
     def _begin_group(self) -> int:
         if self.closed:

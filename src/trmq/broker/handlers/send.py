@@ -21,7 +21,8 @@ import msgspec
 
 from trmq.broker.stored import Sent
 from trmq.errors import RemoteProtocolError
-from trmq.host import Buffer, Held
+from trmq.host import Held
+from trmq.log.batch import Batch, BatchPart
 from trmq.log.dispatch import REMEMBERED_CHARS_MAX, index_keys
 from trmq.message import (
     CLUSTER,
@@ -293,7 +294,10 @@ def _batch_in_steps(
     common, waits = _common_properties(broker, header)
     if waits:
         broker.replication.check()
-    parts: list[tuple[int, Buffer, bytes, int, tuple[str, ...]]] = []
+    sys_flag = header.sys_flag | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
+    born_host = conn.state["born_host"]
+    batch = Batch(broker.store.config, topic, queue_id, sys_flag, header.born_timestamp, born_host, header.reconsume_times or 0)
+    parts: list[BatchPart] = []
     parts_max = broker.store.config.batch_bytes_max // (FIXED_SIZE + len(common))
     keys = 0
     for flag, body, properties in batch_parts(command.body, parts_max):
@@ -310,25 +314,24 @@ def _batch_in_steps(
             raise RemoteProtocolError(
                 f"the messages of a batch may have {BATCH_KEYS_MAX} keys together; send it in parts", ResponseCode.MESSAGE_ILLEGAL
             )
-        if not len(parts) % PARTS_A_STEP:
+        if len(parts) == PARTS_A_STEP:
+            batch.add(parts)
+            parts.clear()
             yield
+    batch.add(parts)
     if FEW_KEYS < keys < PARTS_A_STEP:
         _add_keys(broker)
-    while keys + len(parts) >= PARTS_A_STEP and broker.store.put_keys():
+    while keys + len(batch) >= PARTS_A_STEP and broker.store.put_keys():
         yield  # those of another batch; else they could become more and more
     if topic not in broker.topics:
         raise RemoteProtocolError(f"topic[{topic}] was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
-    sys_flag = header.sys_flag | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
-    puts = broker.store.append_batch(
-        topic, queue_id, parts, sys_flag, header.born_timestamp, conn.state["born_host"], header.reconsume_times or 0
-    )
-    broker.stats.topic_puts[topic] += len(puts)
+    put = broker.store.append_batch(batch)
+    broker.stats.topic_puts[topic] += len(batch)
     prefix = broker.message_id_prefix
-    offsets = struct.pack(f">{len(puts)}Q", *[put.phy_offset for put in puts])
+    offsets = struct.pack(f">{len(batch)}Q", *batch.offsets)
     message_id = prefix + offsets.hex(",", 8).upper().replace(",", "," + prefix)
-    first, last = puts[0], puts[-1]
-    answer = None if command.is_oneway else send_ok(command, 0, message_id, queue_id, first.queue_offset)
-    return Sent(command, answer, last.phy_offset + last.size, waits, message_id, queue_id, first.queue_offset, "")
+    answer = None if command.is_oneway else send_ok(command, 0, message_id, queue_id, put.queue_offset)
+    return Sent(command, answer, put.phy_offset + put.size, waits, message_id, queue_id, put.queue_offset, "")
 
 
 def _common_properties(broker: Broker, header: SendMessage) -> tuple[bytes, bool]:
