@@ -133,7 +133,8 @@ def sound_offset(
         return max(same, _guessed(broker, conn, group, topic, queue_id, offset, early=early)) if in_doubt(broker, topic) else offset
     guard, committed = broker.offsets.guard, committed_here(broker, group, topic, queue_id, queue.index.max_offset)
     parting = 0 if guard.began_ms else queue.index.find(guard.parted_at)
-    return max(parting if same <= parting <= differs else same, committed)
+    shared = parting if same <= parting <= differs else same
+    return max(min(offset, shared), committed)  # it may have fetched beyond that place, and finished less
 
 
 def _guessed(broker: Broker, conn: Connection, group: str, topic: str, queue_id: int, offset: int, *, early: bool) -> int:
