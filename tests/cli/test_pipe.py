@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import errno
+import io
 from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any
 
 import pytest
 import trio
@@ -11,6 +14,7 @@ import trio.testing
 import trmq
 from client.lab import Lab, running
 from trmq.cli import pipe
+from trmq.cli.output import Output
 from trmq.cli.pipe import Sent, spans
 
 Work = Callable[[trmq.Client], Awaitable[int | None]]
@@ -108,3 +112,43 @@ async def test_a_peek_begins_where_it_is_told_to(
             pipe.consume("T", peek=True, from_=start)
             await given.pop()(mq)
             assert capfd.readouterr().out.split() == expected
+
+
+class SmallDisk(io.RawIOBase):
+    """A file takes what there is room for, and fails only the next time."""
+
+    room = 10_000
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any) -> int:
+        if not self.room:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        taken = min(len(data), self.room)
+        self.room -= taken
+        return taken
+
+
+class FullPipe(SmallDisk):
+    """Of a parent that made it non-blocking."""
+
+    def write(self, data: Any) -> Any:
+        return super().write(data) if self.room else None
+
+
+@pytest.mark.parametrize(("output", "file"), [(Output.table, SmallDisk), (Output.jsonl, FullPipe)])
+async def test_a_message_that_was_printed_in_part_is_not_acknowledged(
+    output: Output, file: type[SmallDisk], autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    given: list[Work] = []
+    monkeypatch.setattr(pipe, "with_client", lambda work, namesrv: given.append(work) or 0)
+    monkeypatch.setattr(pipe, "until_nobody_reads", lambda scope: trio.sleep_forever())
+    monkeypatch.setattr("sys.stdout", io.TextIOWrapper(file(), write_through=True))  # as with PYTHONUNBUFFERED=1
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        await producer.send_batch("T", [b"x" * 6000] * 3)
+        pipe.consume("T", group="g", count=3, output=output)
+        with pytest.RaisesGroup(OSError):
+            await given[0](mq)
+        assert [place.consumer_offset for place in await mq.admin.progress("g", "T")] == [1]

@@ -343,8 +343,14 @@ def consume(
 
 
 def put(message: Any, output: Output) -> None:
-    if output is Output.table:
-        sys.stdout.buffer.write(message.body + b"\n")
-        sys.stdout.buffer.flush()
-        return
-    print(json.dumps(message.as_dict() | {"body": printable(message.body)}, ensure_ascii=False), flush=True)
+    """Print all of it, or raise `OSError`. Without a buffer (PYTHONUNBUFFERED) a write may take a part, and `print` drops the rest."""
+    line = message.body
+    if output is not Output.table:
+        line = json.dumps(message.as_dict() | {"body": printable(line)}, ensure_ascii=False).encode()
+    left = line + b"\n"
+    while left:
+        taken = sys.stdout.buffer.write(left)
+        if not taken:
+            raise BlockingIOError("standard output is full, and is set not to wait")
+        left = left[taken:]
+    sys.stdout.buffer.flush()
