@@ -152,3 +152,9 @@ async def test_a_message_that_was_printed_in_part_is_not_acknowledged(
         with pytest.RaisesGroup(OSError):
             await given[0](mq)
         assert [place.consumer_offset for place in await mq.admin.progress("g", "T")] == [1]
+
+
+async def test_the_copy_of_a_committed_message_begins_no_transaction(autojump_clock: trio.testing.MockClock) -> None:
+    line = b'{"body": "paid", "properties": {"TRAN_MSG": "true", "PGROUP": "shop"}}'
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        assert "TRAN_MSG" not in pipe.parse(producer, "T", line, 1, True, None, ()).properties

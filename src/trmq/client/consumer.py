@@ -24,17 +24,7 @@ from typing import Any
 import trio
 
 from trmq.errors import ConfigError, ConnectionLost, TrmqError
-from trmq.message import (
-    DELAY,
-    DELAY_LEVELS_MS,
-    MAX_RECONSUME_TIMES,
-    ORIGIN_MESSAGE_ID,
-    RECONSUME_TIME,
-    RETRY_TOPIC,
-    UNIQ_KEY,
-    WAIT,
-    MessageQueue,
-)
+from trmq.message import DELAY, DELAY_LEVELS_MS, UNIQ_KEY, MessageQueue
 from trmq.remoting import Answer
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
@@ -50,7 +40,7 @@ from .offsets import Offsets
 from .options import ConsumerOptions
 from .process_queue import cells_by_broker
 from .puller import Puller
-from .retry import fit_properties, retry_level
+from .retry import fit_properties, retry_level, retry_properties
 from .sender import Sender
 from .side_by_side import ask_each
 from .standstill import Standstill
@@ -381,13 +371,7 @@ class Consumer:
         """A normal send to the retry topic; the broker turns too many tries into a dead letter."""
         times = message.reconsume_times + 1
         limit = self.options.max_reconsume_times if delay_level >= 0 else 0
-        properties = dict(message.properties)
-        properties |= {
-            RETRY_TOPIC: message.topic, ORIGIN_MESSAGE_ID: message.origin_message_id, RECONSUME_TIME: str(times), WAIT: "true",
-        }
-        if limit is not None:
-            properties[MAX_RECONSUME_TIMES] = str(limit)
-        properties.pop(DELAY, None)
+        properties = retry_properties(message, times, limit)
         if not self.options.orderly and delay_level >= 0:
             properties[DELAY] = str(delay_level or retry_level(message.reconsume_times))
         key = properties.setdefault(UNIQ_KEY, self.instance.new_key())

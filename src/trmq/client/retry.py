@@ -8,8 +8,23 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from enum import Enum
 
-from trmq.message import FIRST_RETRY_LEVEL, PROPERTIES_BYTES_MAX, UNIQ_KEY, MessageQueue, encode_properties
+from trmq.message import (
+    DELAY,
+    FIRST_RETRY_LEVEL,
+    MAX_RECONSUME_TIMES,
+    ORIGIN_MESSAGE_ID,
+    PROPERTIES_BYTES_MAX,
+    RECONSUME_TIME,
+    RETRY_TOPIC,
+    TRAN_MSG,
+    UNIQ_KEY,
+    WAIT,
+    MessageQueue,
+    encode_properties,
+)
 from trmq.wire.codes import ResponseCode
+
+from .messages import Received
 
 STORED = (0, 10, 11, 12)
 RETRIED = tuple(map(int, (
@@ -54,6 +69,15 @@ def is_definite(code: int, remark: str | None) -> bool:
 def retry_level(reconsume_times: int) -> int:
     """The delay level with which a message goes to its retry topic when its consumer has to re-publish it itself."""
     return FIRST_RETRY_LEVEL + reconsume_times
+
+
+def retry_properties(message: Received, times: int, limit: int | None) -> dict[str, str]:
+    """Of the copy that its consumer publishes. A message of a committed transaction still says TRAN_MSG; sent so, it begins another one."""
+    properties = {name: value for name, value in message.properties.items() if name not in (DELAY, TRAN_MSG)}
+    properties |= {RETRY_TOPIC: message.topic, ORIGIN_MESSAGE_ID: message.origin_message_id, RECONSUME_TIME: str(times), WAIT: "true"}
+    if limit is not None:
+        properties[MAX_RECONSUME_TIMES] = str(limit)
+    return properties
 
 
 def shard(queues: Sequence[MessageQueue], key_hash: int) -> MessageQueue:

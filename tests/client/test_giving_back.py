@@ -1,0 +1,30 @@
+"""A message that failed is done with only when its copy is safe, and nothing that it carries keeps it from being copied."""
+
+from __future__ import annotations
+
+import trio
+import trio.testing
+
+from trmq.broker.service import Broker
+from trmq.message import encode_host
+
+from .lab import running, take
+
+
+def store(broker: Broker, body: bytes, properties: dict[str, str], sys_flag: int = 0) -> None:
+    """As another client, or Apache's broker, left it in the log."""
+    broker.put("T", 0, body, properties, flag=0, sys_flag=sys_flag, born_ms=1, born_host=encode_host(("10.0.0.9", 1)), reconsume_times=0)
+
+
+async def test_a_message_of_a_transaction_is_published_again_as_a_plain_one(autojump_clock: trio.testing.MockClock) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        store(lab.brokers["a"], b"bad", {"TRAN_MSG": "true", "colour": "green"})
+        await producer.send("T", b"good")
+        async with mq.consumer("T", group="g", orderly=True) as consumer:
+            await (await anext(consumer)).nack(delay_level=-1)
+            assert (await take(consumer, 1))[0].body == b"good"
+        await trio.sleep(1)
+        async with mq.reader("%DLQ%g") as reader:
+            (dead,) = await reader.getmany()
+        assert dead.properties.keys() & {"TRAN_MSG", "colour"} == {"colour"}
