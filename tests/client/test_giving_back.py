@@ -6,7 +6,7 @@ import trio
 import trio.testing
 
 from trmq.broker.service import Broker
-from trmq.message import encode_host
+from trmq.message import COMPRESSED, encode_host
 
 from .lab import running, take
 
@@ -28,3 +28,18 @@ async def test_a_message_of_a_transaction_is_published_again_as_a_plain_one(auto
         async with mq.reader("%DLQ%g") as reader:
             (dead,) = await reader.getmany()
         assert dead.properties.keys() & {"TRAN_MSG", "colour"} == {"colour"}
+
+
+async def test_a_body_that_cannot_be_unpacked_does_not_hold_its_queue_for_ever(autojump_clock: trio.testing.MockClock) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        store(lab.brokers["a"], b"no zlib", {}, COMPRESSED)
+        await producer.send("T", b"good")
+        bodies = []
+        async with mq.consumer("T", group="g", orderly=True, max_reconsume_times=1) as consumer:
+            with trio.move_on_after(20):
+                async for message in consumer:
+                    async with message:
+                        bodies.append(message.body)
+        assert bodies == [b"good"]
+        assert await mq.admin.dead_letters("g") == 1

@@ -395,7 +395,8 @@ class Consumer:
             self._offer_later(message, DELAY_LEVELS_MS[delay_level - 1] / 1000 if delay_level else ORDERLY_RETRY)
 
     async def _bury(self, message: Delivery) -> None:
-        if await self._republish(message, -1):
+        """What cannot be sent from here (a body that cannot be unpacked) its broker copies as it is."""
+        if await self._republish(message, -1) or await self._send_back(message, -1):
             message.cell.finish(message)
             self._next(message.cell)
         else:
