@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 import trio.testing
 
 from trmq.broker.service import Broker
 from trmq.message import COMPRESSED, encode_host
 
-from .lab import running, take
+from .lab import pair, running, take
 
 
 def store(broker: Broker, body: bytes, properties: dict[str, str], sys_flag: int = 0) -> None:
@@ -43,3 +44,18 @@ async def test_a_body_that_cannot_be_unpacked_does_not_hold_its_queue_for_ever(a
                         bodies.append(message.body)
         assert bodies == [b"good"]
         assert await mq.admin.dead_letters("g") == 1
+
+
+@pytest.mark.parametrize("orderly", [False, True])
+async def test_a_copy_that_the_slave_has_not_confirmed_finishes_no_message(orderly: bool, autojump_clock: trio.testing.MockClock) -> None:
+    async with pair(broker_role="SYNC_MASTER", slave_timeout=500) as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        async with mq.consumer("T", group="g", orderly=orderly) as consumer:
+            await trio.sleep(5)
+            assert (await producer.send("T", b"safe")).status.name == "SEND_OK"
+            message = await anext(consumer)
+            lab.world.net.cut("broker-a", "broker-a1")
+            await message.nack(delay_level=-1 if orderly else 0)
+            await trio.sleep(2)
+            lab.crash()
+            assert (await take(consumer, 1, within=20))[0].body == b"safe"

@@ -35,7 +35,7 @@ from .delivery import Delivery
 from .filters import Subscription, subscribe
 from .first_routes import first_routes
 from .instance import Instance
-from .messages import Message
+from .messages import Message, SendStatus
 from .offsets import Offsets
 from .options import ConsumerOptions
 from .process_queue import cells_by_broker
@@ -380,11 +380,11 @@ class Consumer:
             logger.error("%r comes back without its properties %s: with what a retry adds they are too long to be stored", message, dropped)
         try:
             copy = Message(self.options.retry_topic, message.body, key, encoded, flag=message.flag)
-            await self._sender.send(copy, reconsume=(times, limit))
+            result = await self._sender.send(copy, reconsume=(times, limit))
         except TrmqError as error:
             logger.info("%r was not re-published: %s", message, error)
             return False
-        return True
+        return result.status not in (SendStatus.FLUSH_DISK_TIMEOUT, SendStatus.FLUSH_SLAVE_TIMEOUT)  # a copy that may yet be lost
 
     def _retry_in_place(self, message: Delivery, delay_level: int) -> None:
         """Orderly nack: the queue waits and the same message is tried again, until its limit makes it a dead letter."""
