@@ -237,3 +237,13 @@ async def test_a_service_that_is_still_starting_ends_with_its_connection(after: 
             async with trio.open_nursery() as services, lab.connect() as mq:
                 services.start_soon(partial(mq.serve, "T", handle, group="g"))
                 await trio.sleep(after)
+
+
+async def test_who_had_no_time_to_leave_in_order_does_not_stay_a_member(autojump_clock: Clock) -> None:
+    async with running() as lab, lab.connect() as mq, lab.connect("other") as other, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=2)
+        async with mq.consumer("T", group="g", drain_timeout=0):
+            pass
+        async with other.consumer("T", group="g") as consumer:
+            await producer.send_many("T", [b"a", b"b"])
+            await take(consumer, 2, within=600)

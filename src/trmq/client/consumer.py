@@ -125,11 +125,13 @@ class Consumer:
 
         A quarter of it is kept for the last step: a broker that is not told keeps the others from our queues.
         """
-        left = trio.current_effective_deadline() - trio.current_time()
+        left = max(0.0, trio.current_effective_deadline() - trio.current_time())
         names = self.assignment.brokers | {name for name, scopes in self._returning.items() if scopes}
-        await ask_each(sorted(names), partial(self._hand_over, left / 2), patience=left * 3 / 4)
-        self._withdraw()  # first, or the next heartbeat would bring the group back
-        await self.instance.unregister(consumer=self.group)
+        try:
+            await ask_each(sorted(names), partial(self._hand_over, left / 2), patience=left * 3 / 4)
+        finally:  # also when the time is over: then they are told after the next heartbeat
+            self._withdraw()  # first, or the next heartbeat would bring the group back
+            await self.instance.unregister(consumer=self.group)
 
     async def _hand_over(self, patience: float, broker_name: str) -> None:
         with trio.move_on_after(patience):
