@@ -867,3 +867,18 @@ async def test_a_slow_broker_is_heard_on_since_when_a_group_is_there(autojump_cl
         monkeypatch.setitem(lab.brokers["a"].handlers, RequestCode.QUERY_CONSUMER_OFFSET, slowly)
         async with lab.connect("service") as service, service.consumer("T", group="g") as consumer:
             assert sorted(message.queue.broker_name for message in await take(consumer, 6)) == list("aaabbb")
+
+
+async def test_taking_many_queues_does_not_compare_each_with_each(autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
+    compared: list[object] = []
+    equal = trmq.MessageQueue.__eq__
+
+    def counting(one: trmq.MessageQueue, other: object) -> bool:
+        compared.append(other)
+        return equal(one, other)
+
+    async with running() as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=128)
+        monkeypatch.setattr(trmq.MessageQueue, "__eq__", counting)
+        async with mq.consumer("T", group="g"):
+            assert len(compared) < 10 * 128

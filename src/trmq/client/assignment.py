@@ -206,7 +206,7 @@ class Assignment:
     async def _take_of_one(self, topic: str, queues: Sequence[MessageQueue]) -> bool:
         """Queues of one broker; whether all are ours now. Raises `ConnectionLost` or `RequestTimeout` at the first silence."""
         lease = self._locks.lease()
-        free = await self._locks.take(queues) if self._options.orderly else queues
+        free = await self._locks.take(queues) if self._options.orderly else set(queues)
         settled = len(free) == len(queues)
 
         async def take(queue: MessageQueue) -> None:
