@@ -20,6 +20,7 @@ from trmq.message import MessageQueue
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.pull import OFFSET_CHOSEN, PullMessageResponse
+from trmq.wire.trail import Trail
 
 from .filters import Subscription
 from .instance import Instance
@@ -60,6 +61,8 @@ class Reader:
         self._sources: dict[MessageQueue, Source] = {}
         self._chosen: dict[MessageQueue, int] = {}
         """Offsets that the program named."""
+        self._last: dict[MessageQueue, Trail] = {}
+        """The message that was returned last: by it a new master sees whether a position that is committed is of its log."""
         self._route: TopicRoute | None = None
         self._new: list[MessageQueue] = []
         self._gone: set[MessageQueue] = set()
@@ -177,7 +180,12 @@ class Reader:
         """
         kept, told = self._own_offsets(), {queue: self._positions[queue] for queue in self.queues()} if offsets is None else dict(offsets)
         some = by_broker(told)
-        _, failures = await ask_each(some, lambda name: ask_together(some[name], lambda queue: kept.store(queue, told[queue])))
+
+        async def store(queue: MessageQueue) -> None:
+            chosen = offsets is not None or self._chosen.get(queue) == told[queue]
+            await kept.store(queue, told[queue], None if chosen else self._last.get(queue, Trail()))
+
+        _, failures = await ask_each(some, lambda name: ask_together(some[name], store))
         for error in failures.values():
             raise error
 
@@ -212,6 +220,7 @@ class Reader:
             batch = Batch(self._positions, max_records)
             await _Search(self, self._rotated(chosen or self.queues()), batch, deadline, all=not chosen).run()
             self._positions |= batch.moved
+            self._last |= batch.last
             if batch.messages or trio.current_time() >= deadline or not (self._positions and self.added()):
                 return batch.messages
 
@@ -333,6 +342,7 @@ class Batch:
     def __init__(self, positions: Mapping[MessageQueue, int], count: int) -> None:
         self.messages: list[Received] = []
         self.moved: dict[MessageQueue, int] = {}
+        self.last: dict[MessageQueue, Trail] = {}
         self._positions = positions
         self._count = count
 
@@ -348,6 +358,9 @@ class Batch:
         if len(messages) > self.room:
             next_offset = messages[self.room].offset
             messages = messages[: self.room]
+        if messages:
+            self.last[queue] = trail = Trail()
+            trail.add(messages[-1].offset, messages[-1].phy_offset, messages[-1].store_ms)
         self.messages += messages
         self.moved[queue] = next_offset
         return bool(messages) or not self.room
