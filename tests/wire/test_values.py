@@ -331,3 +331,14 @@ def test_a_list_of_maps_is_encoded_item_by_item() -> None:
     pieces = list(bodies.body_pieces(body))
     assert max(piece.count(b"brokerOffset") for piece in pieces) <= MEMBERS_MAX
     assert b"".join(pieces) == dumps(body, quoted_keys=False)
+
+
+@pytest.mark.parametrize("text", ["{{{a:1}:1}:1}", "{{a:[{{b:1}:1}]}:1}", "{{a:[" + "{}," * 20 + "]}:1}"])
+def test_an_object_as_a_key_is_small_and_has_no_such_key(text: str) -> None:
+    """Each level of keys in keys would double the memory: a heartbeat of 200 bytes could take all there is."""
+    with pytest.raises(RemoteProtocolError, match="malformed"):
+        loads(text)
+
+
+def test_objects_as_keys_cannot_be_chosen_to_have_one_hash() -> None:
+    assert len(set(map(hash, loads("{{a:-1}:1,{a:-2}:1}")))) == 2

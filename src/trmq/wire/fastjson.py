@@ -29,13 +29,16 @@ T = TypeVar("T")
 
 DEPTH_MAX = 64
 """Nesting that is still read; real bodies have at most eight levels."""
+KEY_TOKENS_MAX = 32
+"""Of an object that is a key, which is converted in one step. A message queue has eight."""
 
 
 @attrs.frozen
 class ObjectKey:
-    """An object in key position that is no message queue: its members, sorted by name."""
+    """An object in key position that is no message queue: its members, sorted by name. They are hashed as a text, since numbers could
+    be chosen to have one hash."""
 
-    members: tuple[tuple[str, Any], ...]
+    members: tuple[tuple[str, Any], ...] = attrs.field(eq=repr)
 
 
 _QUEUE_MEMBERS = {"brokerName", "queueId", "topic"}
@@ -103,6 +106,7 @@ def read_in_steps(data: bytes | bytearray | memoryview | str, enums: Mapping[str
     document: list[Any] = []
     here: Any = document
     key = _NO_KEY
+    key_began = 0  # the token that opened the object which is being read as a key
     ready = True  # for a key or a value; else only the end of a container may come
     for number, token in enumerate(_TOKEN.finditer(text), 1):
         word, mark = token.groups()
@@ -118,12 +122,18 @@ def read_in_steps(data: bytes | bytearray | memoryview | str, enums: Mapping[str
             here, key = outer.pop()
             wants_key = type(here) is dict and key is _NO_KEY
             if wants_key:
-                value = _object_key(value)
+                if number - key_began >= KEY_TOKENS_MAX:
+                    raise _complaint(text, token, f"a key of at most {KEY_TOKENS_MAX} words")
+                value, key_began = _object_key(value), 0
         elif not ready:
             raise _complaint(text, token, "',' or the end")
         elif word == "{" or (word == "[" and not wants_key):
             if mark or len(outer) == DEPTH_MAX:
                 raise _complaint(text, token, f"a value at most {DEPTH_MAX} levels deep")
+            if wants_key:
+                if key_began:
+                    raise _complaint(text, token, "a name within a key")
+                key_began = number
             outer.append((here, key))
             here, key = {} if word == "{" else [], _NO_KEY
             continue
