@@ -337,3 +337,16 @@ async def test_a_crashed_server_says_nothing_more(autojump_clock: MockClock) -> 
             await raw.until_closed()
         assert scope.cancelled_caught
         assert raw.commands == []
+
+
+async def test_no_last_words_follow_half_a_frame(autojump_clock: MockClock) -> None:
+    """The peer would take them for its rest."""
+    async with serving(Echo()) as bench:
+        raw = await bench.dial()
+        await raw.send(request(1, b"a" * 70_000))
+        await trio.sleep(1)
+        [conn] = bench.service.conns
+        conn.post(request(2, b"b" * 10_000))
+        raw.stream._in.window *= 2  # there is room, of which the writer has not heard yet
+        conn.close_soon("we are done")
+        assert [set(answer.body) for answer in await raw.until_closed()] == []

@@ -70,7 +70,7 @@ class Connection:
         self._in_hand = 0  # bytes of the requests that are being answered
         self._counted = 0  # bytes that the budget knows of
         self._unsent = 0  # bytes that a writer waits with, besides the outbox
-        self._sending = False  # somebody is inside the stream's send_all
+        self._sending = False  # somebody is inside the stream's send_all, or was interrupted there
         self._drained: trio.Event | None = None
         self._line: trio.lowlevel.ParkingLot | None = None  # of requests that wait for room in the outbox; made when needed
         self._posted = 0  # frames ever posted
@@ -338,8 +338,8 @@ class Connection:
                     self._unsent -= len(piece)
                     self._hub.budget.release(self)  # it reads: what it holds is young again
                 rest = self._take()
+            self._sending = False  # only now: whatever followed half a frame, the peer would take for its rest
         finally:
-            self._sending = False
             self._unsent = 0
             if not self.closed:
                 self._account()
