@@ -350,3 +350,23 @@ async def test_no_last_words_follow_half_a_frame(autojump_clock: MockClock) -> N
         raw.stream._in.window *= 2  # there is room, of which the writer has not heard yet
         conn.close_soon("we are done")
         assert [set(answer.body) for answer in await raw.until_closed()] == []
+
+
+async def test_the_rest_of_a_frame_that_was_given_up_is_no_request(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with serving(Echo()) as bench:
+        raw = await bench.dial()
+        await trio.sleep(1)
+        [conn] = bench.service.conns
+        inner, receive = request(2, b"only a body"), conn._stream.receive_some
+
+        async def woken_already(size: int) -> bytes | bytearray:
+            data = await receive(size)
+            conn.give_up("memory is short")
+            return data
+
+        monkeypatch.setattr(conn._stream, "receive_some", woken_already)
+        await raw.send(request(1, inner).removesuffix(inner))
+        await trio.sleep(1)
+        await raw.send(inner)
+        await raw.until_closed()
+        assert bench.service.seen == []

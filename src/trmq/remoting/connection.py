@@ -264,7 +264,7 @@ class Connection:
     def give_up(self, reason: str) -> None:
         """Close the connection for the memory that it holds, and free that at once."""
         self.close_soon(reason)
-        self._decoder.drop()
+        self._decoder.give_up(reason)
         self._outbox.clear()
         self._outbox_bytes = 0
 

@@ -56,7 +56,12 @@ class FrameDecoder:
         """The frame that has begun and is not complete."""
         return b"".join((*self._blocks, self._tail))
 
-    def drop(self) -> None:
+    def give_up(self, reason: str) -> None:
+        """Free the incomplete frame, and ignore further bytes: they would begin in the middle of it."""
+        self.failed = RemoteProtocolError(reason, ResponseCode.SYSTEM_BUSY, fatal=True)
+        self._drop()
+
+    def _drop(self) -> None:
         """Forget the incomplete frame."""
         self.more = False
         self.pending = 0
@@ -72,7 +77,7 @@ class FrameDecoder:
                 self._keep(data)
                 return []
             data = b"".join((*self._blocks, self._tail, data))
-            self.drop()
+            self._drop()
         commands: list[Command] = []
         try:
             at = self._cut(data, commands)
