@@ -352,3 +352,22 @@ def test_addresses(text: str, address: tuple[str, int]) -> None:
 def test_bad_addresses(text: str) -> None:
     with pytest.raises(ConfigError, match="host:port"):
         parse_address(text)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_a_client_goes_on_reading_while_its_answer_waits(autojump_clock: MockClock, fails: bool) -> None:
+    """A server does not read while its answers wait. If both did so, each would wait for the other."""
+
+    def on_request(conn, command):
+        if fails:
+            raise ConfigError("no")
+        return encode_response(command, 0)
+
+    async with serving(Echo()) as bench, calling(bench, on_request=on_request) as client:
+        await client.request(SERVER, 10)
+        bench.world.net.delay = 0.01
+        async with trio.open_nursery() as nursery:
+            for _ in range(4):
+                nursery.start_soon(client.request, SERVER, 10, {}, bytes(200_000))
+            await wait_all_tasks_blocked()
+            assert (await bench.service.conns[0].request(307, timeout=3)).code == fails

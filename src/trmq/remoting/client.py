@@ -57,6 +57,20 @@ class _Requests:
         self.closed = closed
 
     def handle(self, conn: Connection, command: Command) -> Answer:
+        """Answers are posted, so that the reader never waits for the transport: a server's does, and each would wait for the other."""
+        try:
+            answer = self._answer(conn, command)
+        except AssertionError:
+            raise
+        except Exception as error:
+            answer = conn.failed(command, error)
+        if not isinstance(answer, bytes):
+            return answer
+        if not command.is_oneway:
+            conn.post(answer)
+        return None
+
+    def _answer(self, conn: Connection, command: Command) -> Answer:
         if self._on_request is None:
             return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, remark=f" request type {command.code} not supported")
         return self._on_request(conn, command)
