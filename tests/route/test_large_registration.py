@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+import tracemalloc
 import zlib
 from typing import Any
 from unittest.mock import Mock
@@ -130,3 +131,23 @@ async def test_write_permission_is_taken_and_given_in_steps() -> None:
         server.registry.delete_topic(f"T{left}")
         list(steps)
         assert perms(server.registry) == {perm}
+
+
+def test_a_stream_that_inflates_to_nothing_is_read_in_steps() -> None:
+    data = encode_registration(RegisterBrokerBody(), compressed=True)
+    empty_blocks = b"\x00\x00\x00\xff\xff" * 200_000
+    assert len(list(registration_in_steps(data[:2] + empty_blocks + data[2:], compressed=True))) >= 15
+
+
+def kept_by_the_first(steps: Any) -> int:
+    """Bytes. A request waits for its turn after the first step, and thousands may."""
+    tracemalloc.start()
+    try:
+        next(steps)
+        return tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+
+
+def test_little_is_inflated_before_a_registration_has_its_turn() -> None:
+    assert kept_by_the_first(registration_in_steps(zlib.compress(bytes(2 << 20)), compressed=True)) < 10_000

@@ -162,16 +162,20 @@ def _check_mapping(size: int) -> None:
 
 
 def _inflate(data: bytes) -> Steps[bytearray]:
-    """What a zlib stream holds. A thousand times its size at most, so some of it at a time, and no more than `INFLATED_BYTES_MAX`."""
-    inflater, found = zlib.decompressobj(), bytearray()
+    """What a zlib stream holds. A thousand times its size at most, so some of it at a time, and no more than `INFLATED_BYTES_MAX`.
+
+    Of a long one the first step keeps nothing: thousands of requests may wait for their turn after it."""
     try:
+        long = len(data) > STEP_BYTES or len(zlib.decompressobj().decompress(data, STEP_BYTES)) == STEP_BYTES
+        if long:
+            yield
+        inflater, found = zlib.decompressobj(), bytearray()
         for at in range(0, len(data), INFLATE_BYTES):
             rest = data[at : at + INFLATE_BYTES]
             while rest and not inflater.eof and len(found) <= INFLATED_BYTES_MAX:
-                part = inflater.decompress(rest, 1 << 20)
-                found += part  # to join 64 MiB at the end would be a long step
+                found += inflater.decompress(rest, 1 << 20)  # to join 64 MiB at the end would be a long step
                 rest = inflater.unconsumed_tail
-                if len(part) > AT_ONCE_BYTES:
+                if long:
                     yield
     except zlib.error as error:
         raise _bad(f"it is no zlib stream ({error})") from None
