@@ -151,3 +151,26 @@ def kept_by_the_first(steps: Any) -> int:
 
 def test_little_is_inflated_before_a_registration_has_its_turn() -> None:
     assert kept_by_the_first(registration_in_steps(zlib.compress(bytes(2 << 20)), compressed=True)) < 10_000
+
+
+@pytest.mark.parametrize(
+    "code",
+    [RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER, RequestCode.GET_BROKER_CLUSTER_INFO, RequestCode.GET_KVLIST_BY_NAMESPACE],
+)
+async def test_who_waits_for_a_list_has_no_copy_of_the_table(code: int) -> None:
+    server = NameServer(World(1).host("ns"))
+    register(server.registry, topics(1, count=11_000))
+    for number in range(1000):
+        server.registry.register(Member("C", f"b{number}", 0, f"b{number}:1"), topics(1, count=2), 0)
+        server.kv.put("N", str(number), "b:4")
+    assert kept_by_the_first(server.handle(Mock(), Command(code, 0, fields={"namespace": "N"}))) < 10_000
+
+
+@pytest.mark.parametrize("code", [RequestCode.GET_KVLIST_BY_NAMESPACE, RequestCode.REGISTER_BROKER])
+async def test_many_key_values_are_encoded_in_steps(code: int) -> None:
+    server = NameServer(World(1).host("ns"))
+    for number in range(COUNT):
+        server.kv.put("ORDER_TOPIC_CONFIG", f"T{number}", "b:4")
+    fields = dict.fromkeys(("clusterName", "brokerName", "brokerAddr", "haServerAddr", "brokerId"), "0")
+    steps: Any = server.handle(Mock(), Command(code, 0, fields=fields | {"namespace": "ORDER_TOPIC_CONFIG"}))
+    assert len(list(steps)) >= 10

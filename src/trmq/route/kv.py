@@ -11,6 +11,8 @@ import msgspec
 
 from trmq.errors import ConfigError, RemoteProtocolError
 from trmq.wire import fastjson
+from trmq.wire.bodies import KVTable, encode_in_steps
+from trmq.wire.bodies.base import MEMBERS_MAX
 from trmq.wire.codes import ResponseCode
 
 ORDER_TOPICS = "ORDER_TOPIC_CONFIG"
@@ -36,6 +38,14 @@ class KeyValues:
         """A copy of one namespace; None if nothing was ever put there."""
         found = self._table.get(namespace)
         return None if found is None else dict(found)
+
+    def body(self, namespace: str) -> fastjson.Steps[bytes]:
+        """A namespace as the body of an answer; empty if nothing was ever put there. A large table is copied only after the first step,
+        where thousands of requests may wait for their turn."""
+        if self._size > MEMBERS_MAX * ENTRY_CHARS:
+            yield
+        found = self.namespace(namespace)
+        return b"" if found is None else (yield from encode_in_steps(KVTable(found)))
 
     def put(self, namespace: str, key: str, value: str) -> None:
         """Raises `RemoteProtocolError` if there is no room."""

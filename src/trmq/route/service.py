@@ -27,7 +27,6 @@ from trmq.remoting import Answer, Budget, Connection, Deferred, Job, Limits, Rem
 from trmq.wire import fastjson
 from trmq.wire.bodies import (
     DataVersion,
-    KVTable,
     RegisterBrokerBody,
     TopicConfigSerializeWrapper,
     TopicList,
@@ -234,8 +233,7 @@ class NameServer:
         expiry = now + (timeout if timeout is not None else self.config.broker_timeout_ms) / 1000
         self._watch.until(expiry)
         told = headers.RegisterBrokerResponse(ha_server_addr=done.ha_address, master_addr=done.master_address)
-        order = self.kv.namespace(ORDER_TOPICS) if self.config.return_order_topic_config_to_broker else None
-        body = encode_body(KVTable(order)) if order is not None else b""
+        body = (yield from self.kv.body(ORDER_TOPICS)) if self.config.return_order_topic_config_to_broker else b""
         return encode_response(command, ResponseCode.SUCCESS, told, body=body)
 
     def _unregister(self, conn: Connection, command: Command) -> Steps:
@@ -297,6 +295,7 @@ class NameServer:
         return _ok(command, body)
 
     def _cluster_info(self, conn: Connection, command: Command) -> Steps:
+        yield  # thousands may wait for their turn here: not each with a copy of the table
         body = yield from encode_in_steps(self.registry.cluster_info(), quoted_keys=command.version >= STANDARD_JSON_VERSION)
         return _ok(command, body)
 
@@ -306,6 +305,7 @@ class NameServer:
         def handler(conn: Connection, command: Command) -> Steps:
             if not enabled(self.config):
                 return encode_response(command, ResponseCode.SYSTEM_ERROR, remark="disable")
+            yield  # as in `_cluster_info`
             found = make(command)
             if isinstance(found, Generator):
                 found = yield from found
@@ -354,12 +354,12 @@ class NameServer:
             return encode_response(command, ResponseCode.QUERY_NOT_FOUND, remark=remark)
         return encode_response(command, ResponseCode.SUCCESS, headers.GetKVConfigResponse(value=value))
 
-    def _list_kv(self, conn: Connection, command: Command) -> bytes:
+    def _list_kv(self, conn: Connection, command: Command) -> Steps:
         namespace = command.header(headers.GetKVListByNamespace).namespace
-        table = self.kv.namespace(namespace)
-        if table is None:
+        body = yield from self.kv.body(namespace)
+        if not body:
             return encode_response(command, ResponseCode.QUERY_NOT_FOUND, remark=f"No config item, Namespace: {namespace}")
-        return _ok(command, encode_body(KVTable(table)))
+        return _ok(command, body)
 
     def _get_config(self, conn: Connection, command: Command) -> bytes:
         return _ok(command, properties_text(self.config).encode())
