@@ -174,3 +174,8 @@ async def test_many_key_values_are_encoded_in_steps(code: int) -> None:
     fields = dict.fromkeys(("clusterName", "brokerName", "brokerAddr", "haServerAddr", "brokerId"), "0")
     steps: Any = server.handle(Mock(), Command(code, 0, fields=fields | {"namespace": "ORDER_TOPIC_CONFIG"}))
     assert len(list(steps)) >= 10
+
+
+def test_a_long_body_becomes_no_objects_before_it_has_its_turn() -> None:
+    data = b'{"topicConfigSerializeWrapper":{"topicQueueMappingInfoMap":{"T":[%b{}]}}}' % (b"{}," * 20_000)
+    assert kept_by_the_first(registration_in_steps(data, compressed=False)) < 10_000

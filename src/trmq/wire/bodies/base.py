@@ -24,6 +24,9 @@ from trmq.wire.fastjson import Steps, run
 T = TypeVar("T")
 STEP_BYTES = 4096
 """Shorter pieces of a body are no steps of their own."""
+FIRST_STEP_BYTES = 16 * 1024
+"""A longer body is not read in the first step, after which thousands of requests may wait for their turn: as objects it takes twenty times
+the room, which no limit counts."""
 LONG_BYTES = 1 << 20
 """Each pass over a longer text is a step of its own."""
 PART_BYTES, CUTS_MAX = 16 * 1024, 32
@@ -56,6 +59,8 @@ def decode_body(data: bytes | bytearray | memoryview | str, kind: type[T]) -> T:
 
 def decode_in_steps(data: bytes | bytearray | memoryview | str, kind: type[T]) -> Steps[T]:
     """As `decode_body`, for a text of unknown size and origin: what is no standard JSON is read in steps."""
+    if len(data) > FIRST_STEP_BYTES:
+        yield
     try:
         found: T = _decoder(cast(Any, kind)).decode(data)
         return found
