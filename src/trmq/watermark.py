@@ -17,11 +17,12 @@ from .errors import OffsetOutOfRange
 
 
 class Watermark:
-    __slots__ = ("_order", "_value", "_waiters", "_watchers")
+    __slots__ = ("_given_up", "_order", "_value", "_waiters", "_watchers")
 
     def __init__(self, value: int = 0) -> None:
         self._value = value
         self._waiters: list[tuple[int, int, trio.Event]] = []
+        self._given_up = 0  # since the waiters were last sorted out
         self._order = count()
         self._watchers: list[Callable[[int], None]] = []
 
@@ -57,13 +58,15 @@ class Watermark:
             await trio.lowlevel.checkpoint()
             return self._value
         event = trio.Event()
-        entry = (offset, next(self._order), event)
-        heapq.heappush(self._waiters, entry)
+        heapq.heappush(self._waiters, (offset, next(self._order), event))
         try:
             await event.wait()
         except trio.Cancelled:
-            if entry in self._waiters:
-                self._waiters.remove(entry)
+            event.set()  # marks its entry: thousands may give up at once, and must not each search for theirs
+            self._given_up += 1
+            if 2 * self._given_up > len(self._waiters):
+                self._given_up = 0
+                self._waiters = [entry for entry in self._waiters if not entry[2].is_set()]
                 heapq.heapify(self._waiters)
             raise
         if self._value < offset:
@@ -72,4 +75,4 @@ class Watermark:
 
     @property
     def waiting(self) -> int:
-        return len(self._waiters)
+        return sum(not event.is_set() for _, _, event in self._waiters)
