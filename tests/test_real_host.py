@@ -15,6 +15,7 @@ import time
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import MagicMock
 
 import pytest
 import trio
@@ -848,3 +849,19 @@ def test_nobody_waits_for_bytes_that_were_cut_off(disk: RealDisk) -> None:
     assert file.read_at(0, 5) == b"wh"
     assert file.read_at(3, 2) == b""
     file.close()
+
+
+async def test_the_end_of_a_held_write_is_seen_while_names_are_looked_up_in_vain() -> None:
+    """Lookups that hang take all of the threads that Trio shares out."""
+    shared = trio.to_thread.current_default_thread_limiter()
+    shared.total_tokens = 1
+    disk_goes_on = threading.Event()
+    writer = real_host.Writer("writer")
+    with pytest.raises(Held) as caught:
+        writer.write([(MagicMock(write_at=lambda *_: disk_goes_on.wait()), 0, b"")])
+    async with shared, trio.open_nursery() as nursery:
+        nursery.start_soon(caught.value.over)
+        await trio.testing.wait_all_tasks_blocked()
+        disk_goes_on.set()
+        writer.end()
+        assert not shared.statistics().tasks_waiting

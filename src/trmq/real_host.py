@@ -271,6 +271,7 @@ class Writer:
         self._asked: SimpleQueue[tuple[Sequence[Write], Held, threading.Lock] | None] = SimpleQueue()
         self.by_disk = False
         """What the last write was held up by, and not by a busy machine."""
+        self._watchers = trio.CapacityLimiter(SYNCS_MAX)  # not Trio's own, all of which lookups of names may take
         self._thread = threading.Thread(target=self._loop, name=name, daemon=True)
         self._thread.start()
 
@@ -278,7 +279,7 @@ class Writer:
         """Returns when all is written, or raises `Held` if that takes longer than a moment."""
         running = threading.Lock()  # a tenth of what an event costs
         running.acquire()
-        held = Held(partial(_released, running))
+        held = Held(partial(_released, running, self._watchers))
         self._asked.put((writes, held, running))
         try:
             patience = time.perf_counter() + SLOW_S
@@ -315,10 +316,10 @@ def _wait_for(lock: threading.Lock, seconds: float = -1) -> bool:
     return free
 
 
-async def _released(lock: threading.Lock) -> None:
+async def _released(lock: threading.Lock, threads: trio.CapacityLimiter) -> None:
     while lock.locked():
         with unless_no_thread():
-            await trio.to_thread.run_sync(_wait_for, lock, abandon_on_cancel=True)
+            await trio.to_thread.run_sync(_wait_for, lock, abandon_on_cancel=True, limiter=threads)
             return
         await trio.sleep(THREAD_WAIT_S)
 
