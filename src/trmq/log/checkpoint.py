@@ -13,7 +13,8 @@ consume queues, in the key index; then master-flushed and confirm offset, which 
 `flushed`. `reach`: no byte of the log at or above was ever written, so recovery need not look there for remains (0: unknown).
 `checksum position`: where in the checksum file the groups from min(queues, index) on begin.
 
-After a clean stop `queues` lies below `flushed` only while queues are built again.
+After a clean stop `queues` lies below `flushed` only while queues are built again. A `segment size` of 0 says that the store is being
+taken over: nothing counts then but `queues`.
 
 A slot written without a sync (after each flush, so that `kill -9` finds a fine mark) never overwrites the slot that was last synced:
 whatever a power cut tears, that one remains. A start after a kill cannot know which that is, and syncs the newer one first.
@@ -179,9 +180,23 @@ class Checkpoints:
     async def disown(self) -> None:
         """After Apache ran: make it durable that `marks` say nothing of this store, whatever a power cut leaves of Apache's file."""
         assert self.marks is not None
-        taken = (self.apache.crc, self.marks.apache_old, self.marks.apache_new)
+        await self._save_disowned(self.marks)
+
+    async def note_building(self, start: int) -> None:
+        """Make it durable that the queues of a store that is not ours yet are whole below log offset `start` only, until `save`."""
+        await self._save_disowned(attrs.evolve(self.marks or Marks(), segment_size=0, queues=start))
+        for folder in ("trmq", ""):
+            await self._disk.sync_directory(folder)
+
+    @property
+    def building_from(self) -> int | None:
+        """What a start that did not get to its end has told `note_building`."""
+        return None if self.marks is None or self.marks.segment_size else self.marks.queues
+
+    async def _save_disowned(self, marks: Marks) -> None:
+        taken = (self.apache.crc, marks.apache_old, marks.apache_new)
         nobody = next(crc for crc in range(4) if crc not in taken)
-        slot = await self._write(attrs.evolve(self.marks, clean=False, apache_old=nobody, apache_new=nobody))
+        slot = await self._write(attrs.evolve(marks, clean=False, apache_old=nobody, apache_new=nobody))
         assert self._own is not None
         await self._own.sync()
         self._synced_slot = slot

@@ -60,6 +60,8 @@ async def _settle(host: Host, config: StoreConfig, recovered: Recovered) -> Stor
     marks = recovered.checkpoints.marks
     if recovered.void is not None:  # a crash half way must not leave queues that look whole
         await recovered.checkpoints.save(recovered.void, recovered.checkpoints.apache)
+    if recovered.building_from is not None:  # likewise
+        await recovered.checkpoints.note_building(recovered.building_from)
     if recovered.store.index is not None:
         for missing in recovered.store.index.to_load():
             await disk.load(missing)

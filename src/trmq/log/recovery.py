@@ -12,9 +12,7 @@ saves the marks. Order of events, each one harmless if the machine dies in it an
 5. Make the end final: everything behind it becomes zero, later segments go (TRAP-S6), what is not proven durable is written again
    (TRAP-S15: after a failed sync the page cache shows bytes that the disk never got).
 
-Start points. Ours: below min(queues, index) everything is durable. Apache after a crash: the newest segment whose first record is at
-least 3 s older than its checkpoint's log and queue times. Apache after a clean stop: the newest segment that begins at or below the end of
-what the queues hold (`>=`, TRAP-S18). From there on it goes in slices (`slices`).
+Start points. Ours: below min(queues, index) everything is durable. Apache's: see `foreign`. From there on it goes in slices (`slices`).
 
 An empty commit log beside existing queues is refused: going on would hand out queue offsets again that consumers have seen (TRAP-S22).
 
@@ -37,20 +35,20 @@ from trmq.log.commit_log import CommitLog
 from trmq.log.config import StoreConfig
 from trmq.log.deleted_topics import read_deleted_topics
 from trmq.log.dispatch import UNINDEXED, UNQUEUED, tags_and_keys
+from trmq.log.foreign import queues_start
 from trmq.log.index_files import CorruptIndex
 from trmq.log.key_index import Indexed, KeyIndex
 from trmq.log.queue_ends import Ends, distance, first_file, read_ends
 from trmq.log.queue_index import UNIT_SIZE, QueueIndex
 from trmq.log.queue_table import QueueIndexSet
 from trmq.log.reused_offsets import make_way
-from trmq.log.scan import Scan, Scanned, good_after, parse_record
+from trmq.log.scan import Scan, Scanned, good_after
 from trmq.log.segment import load_segments, segment_name, zero_again, zero_out
 from trmq.log.slices import Slices, Step
 from trmq.log.store import QUEUE_FOLDER, Store
 from trmq.message import TRANSACTION_MASK
 
 INDEX_FOLDER = "index"
-APACHE_MARGIN_MS = 3000
 _COPY_BYTES = 4 << 20
 
 
@@ -79,6 +77,8 @@ class Recovered:
     folders: list[str]
     report: Report
     void: Marks | None = None
+    building_from: int | None = None
+    """Of a store that is not ours: for `checkpoints.note_building`, also before any index is written."""
 
 
 def recovery_of(disk: Disk, config: StoreConfig, now_ms: Callable[[], int]) -> _Recovery:
@@ -246,7 +246,7 @@ class _Recovery(Slices):
         self._go_on(lost)
         how = "trmq" if not self.foreign else "apache-dirty" if self.dirty_stop else "apache-clean"
         recovered = self._finish(how, start, scan, scan.end if rewrite_from is None else rewrite_from)
-        recovered.void = None if self.foreign else self.void
+        recovered.void, recovered.building_from = (None, queues_from) if self.foreign else (self.void, None)
         return recovered
 
     def _check_deleted(self) -> None:
@@ -280,19 +280,7 @@ class _Recovery(Slices):
             queues = log.min_phy if marks.has_queues and not self.indexes.keys() else marks.queues
             index = self._index_start() if self._index_gone else marks.index
             return max(queues, log.min_phy), max(index, log.min_phy)
-        start = log.min_phy
-        known = self.indexes.end_phy()
-        apache = self.checkpoints.apache
-        durable_ms = min(apache.log_ms, apache.queues_ms) - APACHE_MARGIN_MS
-        if known:
-            for segment in reversed(log.segments):
-                room = segment.size
-                first = parse_record(segment.file.read_at(0, min(room, 8 << 20)), 0, room, segment.base)
-                if isinstance(first, str):
-                    continue
-                if (0 < first.store_ms <= durable_ms) if self.dirty_stop else segment.base <= known:
-                    start = segment.base
-                    break
+        start = queues_start(log, self.checkpoints, self.indexes.end_phy(), dirty_stop=self.dirty_stop)
         return start, start if self.index is None else min(start, self._index_start())  # an earlier start may have died while it built
 
     def _index_start(self) -> int:

@@ -1,0 +1,29 @@
+"""From where on the queues are built again in a store that is not ours: Apache's, or one without our checkpoint.
+
+After a crash: from the newest segment whose first record is at least 3 s older than the log and queue times of Apache's checkpoint. After a
+clean stop: from the newest that begins at or below the end of what the queues hold (`>=`, TRAP-S18). Both rules take all queues to be
+equally far. They are not if a start of ours has written only some of them, so that one notes where it began (`Checkpoints.note_building`).
+
+Source: `CommitLog#recoverNormally`, `#recoverAbnormally`. Upholds P-REC-6.
+"""
+
+from __future__ import annotations
+
+from trmq.log.checkpoint import Checkpoints
+from trmq.log.commit_log import CommitLog
+from trmq.log.scan import parse_record
+
+APACHE_MARGIN_MS = 3000
+
+
+def queues_start(log: CommitLog, checkpoints: Checkpoints, known: int, *, dirty_stop: bool) -> int:
+    """The log offset of a segment's beginning. `known` is the end of the last record that any queue points to."""
+    durable_ms = min(checkpoints.apache.log_ms, checkpoints.apache.queues_ms) - APACHE_MARGIN_MS
+    building_from = checkpoints.building_from
+    for segment in reversed(log.segments if known else []):
+        if building_from is not None and segment.base > building_from:
+            continue
+        first = parse_record(segment.file.read_at(0, min(segment.size, 8 << 20)), 0, segment.size, segment.base)
+        if not isinstance(first, str) and ((0 < first.store_ms <= durable_ms) if dirty_stop else segment.base <= known):
+            return segment.base
+    return log.min_phy

@@ -1,0 +1,57 @@
+"""Queues that are cut or built again: whatever comes between, none is taken for whole that is not."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import count
+
+import pytest
+
+from log.store_world import Machine, everything, put, run_until_dead, serving
+from trmq.sim.disk import Crash
+
+Sent = dict[tuple[str, int], list[bytes]]
+
+
+async def fill(machine: Machine, queue_ids: list[int], size: int = 400, *, close: bool = True) -> Sent:
+    """A message for each of these queues, ten seconds apart; two fill a segment."""
+    async with serving(machine, close=close) as service:
+        for number, queue_id in enumerate(queue_ids):
+            machine.now_ms += 10_000
+            put(service, "T", queue_id, (b"%d" % number).ljust(size))
+            service.store.commit()
+        await service.flush()
+        return everything(service)
+
+
+async def holds(machine: Machine, sent: Sent) -> None:
+    async with serving(machine) as service:
+        assert everything(service) == sent
+
+
+def lose(machine: Machine, *beginnings: str) -> None:
+    for path in machine.disk.paths():
+        if path.startswith(beginnings):
+            machine.disk.remove(path)
+
+
+@pytest.mark.parametrize(("how", "crashed"), [("kill", False), ("kill", True), ("power", False)])
+def test_a_start_that_dies_while_it_writes_the_queues_of_apaches_log_loses_none(how: Crash, crashed: bool) -> None:
+    left, sent = Machine(), {}
+
+    async def leave() -> None:
+        sent.update(await fill(left, [0, 1, 0, 0, 0, 0]))
+        lose(left, "trmq/", "consumequeue/")
+        if crashed:
+            left.disk.open("abort").write_at(0, b"17")
+        await left.disk.sync_all([], ["trmq", "trmq/checksums", "consumequeue/T/0", "consumequeue/T/1"])
+
+    run_until_dead(left, leave)
+    for fuse in count(1):
+        machine = Machine(left.disk.clone())
+        machine.disk.fuse = fuse
+        if run_until_dead(machine, partial(holds, machine, sent)):
+            break
+        machine.disk = machine.disk.crash(how)
+        assert run_until_dead(machine, partial(holds, machine, sent))
+    assert fuse > 20
