@@ -7,7 +7,8 @@ from itertools import count
 
 import pytest
 
-from log.store_world import Machine, everything, put, run_until_dead, serving
+from log.store_world import SMALL, Machine, everything, put, run_until_dead, serving
+from trmq.log.aside import cut_store
 from trmq.sim.disk import Crash
 
 Sent = dict[tuple[str, int], list[bytes]]
@@ -53,5 +54,44 @@ def test_a_start_that_dies_while_it_writes_the_queues_of_apaches_log_loses_none(
         if run_until_dead(machine, partial(holds, machine, sent)):
             break
         machine.disk = machine.disk.crash(how)
+        assert run_until_dead(machine, partial(holds, machine, sent))
+    assert fuse > 20
+
+
+async def test_apaches_store_may_have_more_queues_than_the_process_may_open_files(autojump_clock: object) -> None:
+    machine = Machine()
+    sent = await fill(machine, list(range(80)), 1)
+    lose(machine, "trmq/", "checkpoint")
+    machine.disk.open("abort").write_at(0, b"17")
+    machine.disk = machine.disk.crash("kill")
+    machine.disk.handles = 64
+    await holds(machine, sent)
+
+
+async def test_a_tail_may_have_more_queues_than_the_process_may_open_files(autojump_clock: object) -> None:
+    machine = Machine()
+    sent = await fill(machine, [0])
+    await fill(machine, list(range(80)), 1)
+    machine.disk.handles = 64
+    await cut_store(machine, SMALL, 492, aside=True)  # type: ignore[arg-type]  # only what a store uses of a Host
+    await holds(machine, sent)
+
+
+def test_a_cut_that_is_done_again_at_once_leaves_nothing_of_the_tail_in_a_queue() -> None:
+    left, sent = Machine(), {}
+
+    async def leave() -> None:
+        sent.update(await fill(left, [0]))
+        await fill(left, [0, 1])
+
+    run_until_dead(left, leave)
+    for fuse in count(1):
+        machine = Machine(left.disk.clone())
+        machine.disk.fuse = fuse
+        cut = partial(cut_store, machine, SMALL, 492, aside=False)  # type: ignore[arg-type]  # likewise
+        if run_until_dead(machine, cut):
+            break
+        machine.disk = machine.disk.crash("kill")
+        assert run_until_dead(machine, cut)
         assert run_until_dead(machine, partial(holds, machine, sent))
     assert fuse > 20

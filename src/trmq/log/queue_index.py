@@ -64,6 +64,7 @@ class QueueIndex:
         self._fill_from: int | None = None  # dummies go into [_fill_from, _base)
         self._fill_alone = False  # dummies are written although no unit follows yet
         self._rest_unknown = False  # something stale may lie behind _base in its file
+        self._cut_due = False  # that is cut off although no unit may follow
         self._unlisted = False  # there may be other files than those in _starts
         self._unsynced: dict[str, File] = {}
 
@@ -169,7 +170,7 @@ class QueueIndex:
     @property
     def dirty(self) -> bool:
         """Whether `write_back` has something to write or to have synced."""
-        return bool(self._tail or self._unsynced or self.new_folders or self._fill_from is not None)
+        return bool(self._tail or self._unsynced or self.new_folders or self._cut_due or self._fill_from is not None)
 
     def write_back(self, below: int | None = None) -> list[File]:
         """Put the tail into files, but no unit of a record at or behind log offset `below`.
@@ -186,6 +187,8 @@ class QueueIndex:
             file = self._open_to_write(self._fill_from)
             file.write_at(self._fill_from % self._per_file * UNIT_SIZE, DUMMY * (at - self._fill_from))
             self._fill_from, self._fill_alone = None, False
+        if self._cut_due and self._rest_unknown and at // self._per_file * self._per_file in self._starts:
+            self._open_to_write(at)
         while at < end:
             file = self._open_to_write(at)
             start = at // self._per_file * self._per_file
@@ -193,7 +196,7 @@ class QueueIndex:
             file.write_at((at - start) * UNIT_SIZE, tail[(at - self._base) * UNIT_SIZE : (stop - self._base) * UNIT_SIZE])
             at = stop
         del self._tail[: (end - self._base) * UNIT_SIZE]
-        self._base = end
+        self._base, self._cut_due = end, False
         files = list(self._unsynced.values())
         self._unsynced.clear()
         return files
@@ -228,8 +231,8 @@ class QueueIndex:
     # --- the two ends
 
     def truncate(self, phy: int, *, followed: bool = False) -> None:
-        """Drop the units of all records at or behind log offset `phy`; they are zero in the file afterwards. With `followed` the caller
-        appends at once, and the next `write_back` cuts the file: a start then holds no file open for each queue."""
+        """Drop the units of all records at or behind log offset `phy`. The next `write_back` cuts the file, so that none is held open for
+        each queue. With `followed` the caller appends at once, and the file is left alone until that is written."""
         if self.end_phy <= phy:
             return
         end = self.find(phy)
@@ -238,20 +241,14 @@ class QueueIndex:
         self.max_offset = end
         if end >= self._base:
             del self._tail[(end - self._base) * UNIT_SIZE :]
-            return
-        self._tail.clear()
-        self._base = end
-        start = end // self._per_file * self._per_file
-        self._remove_files(start + 1)
-        if followed:
+        else:
+            self._tail.clear()
+            self._base = end
+            self._remove_files(end // self._per_file * self._per_file + 1)
             self._rest_unknown = True
-            return
-        if start in self._starts:
-            self._cut_file(end)
-            if self._rest_unknown:
-                self._note_names(with_parents=True)
-            self._rest_unknown = False
-        self._touched()
+        if not followed:
+            self._cut_due = True
+            self._touched()
 
     def correct_min(self, min_phy: int) -> None:
         """Raise `min_offset` to the first unit at or behind log offset `min_phy` and remove files that lie wholly below it. An
