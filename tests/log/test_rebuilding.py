@@ -8,6 +8,7 @@ from itertools import count
 import pytest
 
 from log.store_world import SMALL, Machine, everything, put, run_until_dead, serving
+from trmq.errors import CorruptRecord
 from trmq.log.aside import cut_store
 from trmq.sim.disk import Crash
 
@@ -95,3 +96,17 @@ def test_a_cut_that_is_done_again_at_once_leaves_nothing_of_the_tail_in_a_queue(
         assert run_until_dead(machine, cut)
         assert run_until_dead(machine, partial(holds, machine, sent))
     assert fuse > 20
+
+
+async def test_a_queue_is_not_built_again_up_to_a_damaged_record_only(autojump_clock: object) -> None:
+    machine = Machine()
+    await fill(machine, [0, 1, 0, 0])
+    sent = await fill(machine, [0], close=False)
+    lose(machine, "consumequeue/T/0/")
+    magic = f"commitlog/{0:020d}", 492 + 4  # of the other queue's message
+    machine.disk.flip(*magic)
+    with pytest.raises(CorruptRecord, match="log offset 492"):
+        async with serving(machine) as service:
+            assert service.store.pull("T", 0, 0, 32, 4096).count == 4
+    machine.disk.flip(*magic)
+    await holds(machine, sent)

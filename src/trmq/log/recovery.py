@@ -345,6 +345,8 @@ class _Recovery(Slices):
                 if (record.topic, record.queue_id) in again:
                     self._put_again(record)
             yield from self.between(records)
+        if scan.end < end:  # the queues would lack all that follows, and give its offsets out again
+            self._may_end(scan)
         self.rebuilt = tuple(sorted(again))
 
     def _put_again(self, record: Scanned) -> None:
