@@ -10,6 +10,7 @@ import pytest
 from log.store_world import SMALL, Machine, everything, put, run_until_dead, serving
 from trmq.errors import CorruptRecord
 from trmq.log.aside import cut_store
+from trmq.log.config_file import persist
 from trmq.sim.disk import Crash
 
 Sent = dict[tuple[str, int], list[bytes]]
@@ -110,3 +111,21 @@ async def test_a_queue_is_not_built_again_up_to_a_damaged_record_only(autojump_c
             assert service.store.pull("T", 0, 0, 32, 4096).count == 4
     machine.disk.flip(*magic)
     await holds(machine, sent)
+
+
+def test_a_damaged_queue_of_a_topic_that_was_made_again_is_not_forgotten_by_a_start_that_dies() -> None:
+    left, sent = Machine(), {}
+
+    async def leave() -> None:
+        await fill(left, [0] * 21, 1)
+        sent.update(await fill(left, [1], close=False))
+        await persist(left.disk, "trmq/deleted-topics.json", b'{"deletedTopics": {"T": 0}}')
+        lose(left, f"consumequeue/T/0/{200:020d}")
+
+    run_until_dead(left, leave)
+    for fuse in range(1, 25):
+        machine = Machine(left.disk.clone())
+        machine.disk.fuse = fuse
+        assert not run_until_dead(machine, partial(holds, machine, sent))
+        machine.disk = machine.disk.crash("kill")
+        assert run_until_dead(machine, partial(holds, machine, sent))

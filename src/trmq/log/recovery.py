@@ -240,7 +240,7 @@ class _Recovery(Slices):
         self._may_end(scan)
         if self.index is not None:
             self.index.truncate(scan.end)
-        self._check_deleted()
+        yield from self._check_deleted()
         if self.broken:
             yield from self._rebuild(scan.end)
         self._go_on(lost)
@@ -249,13 +249,15 @@ class _Recovery(Slices):
         recovered.void, recovered.building_from = (None, queues_from) if self.foreign else (self.void, None)
         return recovered
 
-    def _check_deleted(self) -> None:
+    def _check_deleted(self) -> Generator[Step, None, None]:
         """A power cut may undo part of a deletion: files of the topic's former life then lie among those of its next one."""
         known = self.indexes.keys() if self.deleted else ()
         for key in [key for key in known if key[0] in self.deleted and key not in self.broken]:
             try:
                 self.indexes.get(*key)
             except (CorruptIndex, Unreadable):
+                self.rebuilds(self.marks.index)
+                yield from self.save_void()  # no record behind the marks would tell the next start that this queue is missing
                 self.indexes.remove_queue(*key)
                 self.broken.add(key)
 

@@ -85,10 +85,14 @@ class Slices:
             except DiskFull:
                 self.gathers = True  # a store on a full disk can be read all the same
 
-    def _write_back(self) -> Generator[Step, None, None]:
-        if self.void is not None and not self._voided:
+    def save_void(self) -> Generator[Step, None, None]:
+        """Before something is changed that the marks call durable."""
+        if self.void is not None and not self._voided and not self.foreign:
             self._voided = True
             yield self.void
+
+    def _write_back(self) -> Generator[Step, None, None]:
+        yield from self.save_void()
         self._gathered = 0
         yield from self.indexes.write_back(self.marks.flushed)
         if self.index is not None:
