@@ -38,6 +38,10 @@ QUERY_MAX = 64
 """Most offsets one query returns (Apache's maxMsgsNumBatch)."""
 KEYS_A_STEP = 1500
 """Keys that are put in one go, or those of one record: each takes a microsecond or two."""
+KEY_CHARS = 64
+"""So many characters count as one key more: each of them is hashed."""
+NEAR_BYTES = 256 << 10
+"""Of records within so much of the log the characters need not be counted."""
 WAITING_MAX = 50_000
 """Keys that may wait; who has many more has to, too: they can be sent faster than they are put."""
 SECOND_MS = 1000
@@ -125,11 +129,14 @@ class KeyIndex:
 
     def put_all(self, records: Sequence[Indexed]) -> None:
         """`put` each of these records, at the cost of a few. If they have very many keys, the last ones wait for `put_more`."""
-        if not self.waiting and (len(records) == 1 or sum([len(record[1]) for record in records]) <= KEYS_A_STEP):
+        if not self.waiting and (
+            len(records) == 1
+            or (records[-1][2] - records[0][2] <= NEAR_BYTES and sum([len(record[1]) for record in records]) <= KEYS_A_STEP)
+        ):
             self._put_all(records)
             return
         self.waiting += records
-        self.keys_waiting += sum([len(record[1]) for record in records])
+        self.keys_waiting += sum(map(_weight, records))
         self.put_more()
 
     def put_more(self) -> bool:
@@ -138,7 +145,7 @@ class KeyIndex:
         left, waiting = KEYS_A_STEP, self.waiting
         while waiting and left > 0:
             some.append(waiting.popleft())
-            left -= len(some[-1][1])
+            left -= _weight(some[-1])
         self.keys_waiting -= KEYS_A_STEP - left
         if some:
             memory_only, self._disk.memory_only = self._disk.memory_only, False  # a query may ask for this, and half a put is none
@@ -327,6 +334,11 @@ class KeyIndex:
     def close(self) -> None:
         """Give back the handles. Nothing is written: `write_back` comes before."""
         self._cache.close()
+
+
+def _weight(record: Indexed) -> int:
+    """As how many keys it counts."""
+    return len(record[1]) + len("".join(record[1])) // KEY_CHARS
 
 
 def key_hash(topic: str, key: str) -> int:
