@@ -19,3 +19,12 @@ async def test_long_keys_are_indexed_a_few_at_a_time(autojump_clock: object) -> 
         assert len(store.index.waiting) > 15
         assert len(store.query("T", f"{19:032000}", 9, 0, 1 << 60)[0]) == 1
         assert store.index.keys_waiting == 0
+
+
+async def test_a_query_reads_large_records_one_at_a_time(autojump_clock: object) -> None:
+    async with serving(Machine(), WIDE) as service:
+        for _ in range(3):
+            put(service, "T", 0, bytes(300_000), KEYS="k")
+        service.store.commit()
+        search = service.store.search("T", "k", 3, 0, 1 << 60)
+        assert [(search.step(), len(search.found)) for _ in range(3)] == [(False, 1), (False, 2), (True, 3)]

@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 
 FILTER_SCAN_BYTES_MAX = 16_000
 CANDIDATES_MAX = 64
-"""Records that a query reads in one step."""
+CANDIDATE_BYTES_MAX = 256 << 10
+"""Records that a query reads in one step, and after how many bytes it reads no further one."""
 ALL_AT_ONCE = 64
 """Units that are decoded with one call."""
 
@@ -229,6 +230,7 @@ class KeySearch:
     def step(self) -> bool:
         """Look at a few candidates more; True when `found` is complete. With `Disk.memory_only` it raises `NotInMemory`, and the next step
         goes on from there."""
+        size = 0
         for _ in range(CANDIDATES_MAX):
             phy = next(self._candidates, -1) if self._again is None else self._again
             if isinstance(phy, NotInMemory):
@@ -244,6 +246,9 @@ class KeySearch:
                 self.found.append(view)
                 if len(self.found) == self._wanted:
                     return True
+            size += len(view or b"")
+            if size > CANDIDATE_BYTES_MAX:
+                break
         return False
 
 
