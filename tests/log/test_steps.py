@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 import attrs
+import pytest
+import trio
 
 from log.store_world import SMALL, Machine, put, serving
+from log.test_cleaner import LongestRow
+from trmq.log import Store
+from trmq.log.queue_index import QueueIndex
 
 WIDE = attrs.evolve(SMALL, segment_size=4 << 20, index_entries=1000, queue_units=50_000)
 
@@ -28,3 +33,34 @@ async def test_a_query_reads_large_records_one_at_a_time(autojump_clock: object)
         service.store.commit()
         search = service.store.search("T", "k", 3, 0, 1 << 60)
         assert [(search.step(), len(search.found)) for _ in range(3)] == [(False, 1), (False, 2), (True, 3)]
+
+
+def calls_in_a_step(monkeypatch: pytest.MonkeyPatch, owner: type, name: str) -> LongestRow:
+    rows, original = LongestRow(), getattr(owner, name)
+    monkeypatch.setattr(owner, name, lambda *args, **named: (rows.look(), original(*args, **named))[1])
+    trio.lowlevel.add_instrument(rows)
+    return rows
+
+
+async def test_retention_looks_at_a_few_segments_at_a_time(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with serving(Machine()) as service:
+        for _ in range(100):
+            put(service, "T", 0, bytes(800))
+        service.store.commit()
+        await service.flush()
+        rows = calls_in_a_step(monkeypatch, Store, "time_at")
+        assert await service.cleaner.expire(any_hour=True) == 0
+        assert 0 < rows.longest < 50
+
+
+async def test_retention_opens_long_queues_a_few_at_a_time(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
+    machine = Machine()
+    async with serving(machine, WIDE) as service:
+        put(service, "T", 0, b"")
+        service.store.commit()
+        for queue_id in range(10):
+            service.store.indexes.get_or_create("long", queue_id).begin_at(49_000)
+    async with serving(machine, WIDE) as service:
+        rows = calls_in_a_step(monkeypatch, QueueIndex, "recover")
+        await service.cleaner.follow_min()
+        assert 0 < rows.longest < 10

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, TypeVar
 import msgspec
 import trio
 
-from trmq.errors import ConfigError, DiskFull, StoreMismatch, Unreadable
+from trmq.errors import ConfigError, DiskFull, StoreMismatch
 from trmq.log.clock import SlowestClock
 from trmq.log.config_file import load_json_text, persist
 from trmq.log.index_files import UNUSABLE
@@ -34,7 +34,10 @@ if TYPE_CHECKING:
     from trmq.log.service import StoreService
 
 T = TypeVar("T")
+SEGMENTS_PER_SLICE = 32
 QUEUES_PER_SLICE = 32
+UNITS_PER_QUEUE = 10_000
+"""So many units in a queue's last file count as one queue more: opening it reads them all."""
 PATH = "trmq/clock.json"
 NOTE_S = 600.0
 """How often the settings of the clock are written: a crash makes messages younger by this at most."""
@@ -124,9 +127,10 @@ class Cleaner:
         if not (at_once or due or found.level is not Pressure.NONE):
             return 0
         forced = at_once or found.level is Pressure.FORCE
-        for segment in list(store.log.segments):
-            with suppress(Unreadable):
-                await loaded(self._service.host.disk, partial(store.time_at, segment.base))
+        for number, segment in enumerate([segment for segment in store.log.segments if segment.begun_ms is None], 1):
+            await loaded(disk, partial(store.begun_ms, segment, now_ms))
+            if not number % SEGMENTS_PER_SLICE:
+                await trio.lowlevel.checkpoint()
         ages = store.segment_ages(now_ms)
         expired = deletable(config, ages, Pressure.EXPIRED)
         count = deletable(config, ages, Pressure.FORCE) if forced else min(expired, await self._unneeded())
@@ -184,8 +188,13 @@ class Cleaner:
     async def correct(self, queues: Iterable[tuple[str, int]]) -> None:
         """Have these queues begin where the log does. There may be a hundred thousand, and something has to be read of each: others get
         their turn, and nobody waits for the disk."""
-        for count, key in enumerate(queues, 1):
+        store, count = self._service.store, 0
+        for key in queues:
+            count += 1
             with suppress(*UNUSABLE):  # what is below is gone all the same, and pulls pass over it
-                await loaded(self._service.host.disk, partial(self._service.store.indexes.correct_min, *key))
-            if not count % QUEUES_PER_SLICE:
+                await loaded(store.disk, partial(store.indexes.correct_min, *key))
+                if (queue := store.indexes.get(*key)) is not None:
+                    count += queue.max_offset % store.config.queue_units // UNITS_PER_QUEUE
+            if count >= QUEUES_PER_SLICE:
+                count = 0
                 await trio.lowlevel.checkpoint()

@@ -28,6 +28,7 @@ from trmq.record import MAGIC_V1, MAGIC_V2, SYS_FLAG_AT, decode_record
 if TYPE_CHECKING:
     from trmq.log.commit_log import CommitLog
     from trmq.log.queue_index import QueueIndex
+    from trmq.log.segment import Segment
     from trmq.log.store import Queue
 
 FILTER_SCAN_BYTES_MAX = 16_000
@@ -161,12 +162,13 @@ class Reader:
             return max(0, (self.time_at(mark) or 0) - 1)
         return 0
 
-    def _begun_ms(self, base: int, now_ms: int) -> int | None:
+    def begun_ms(self, segment: Segment, now_ms: int) -> int | None:
         """When a segment's first record was stored. One that the disk cannot read counts as the next one that can be read."""
         try:
-            return self.time_at(base)
+            segment.begun_ms = segment.begun_ms or self.time_at(segment.base)
         except Unreadable:
             return now_ms + 1
+        return segment.begun_ms
 
     def earliest_ms(self) -> int:
         """Store time (ms since the epoch) of the oldest record kept, -1 if there is none."""

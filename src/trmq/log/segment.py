@@ -37,7 +37,7 @@ def segment_name(base: int) -> str:
 class Segment:
     """One segment; the file is opened when first needed. `base` is the physical offset of its byte 0."""
 
-    __slots__ = ("_disk", "_file", "base", "dirty", "end", "on_open", "path", "size")
+    __slots__ = ("_disk", "_file", "base", "begun_ms", "dirty", "end", "on_open", "path", "size")
 
     def __init__(self, disk: Disk, folder: str, base: int, size: int) -> None:
         self._disk = disk
@@ -46,6 +46,8 @@ class Segment:
         self.size = size
         self.end = base + size
         self.path = f"{folder}/{segment_name(base)}"
+        self.begun_ms: int | None = None
+        """When its first record was stored, once that has been read."""
         self.dirty = False
         """Something was written since the last sync began."""
         self.on_open: Callable[[Segment], None] = lambda _segment: None

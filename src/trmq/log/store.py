@@ -336,7 +336,7 @@ class Store(Reader):
         the record behind it, the first of the next segment. Left out are segments that are not wholly durable, since a flush may be at
         work on them, and those with records that are not indexed yet: a slave copies faster than it indexes."""
         done = min(self.flushed, self.confirm)
-        return ages([self._begun_ms(segment.base, now_ms) for segment in self.log.segments if segment.base <= done], now_ms)[1:]
+        return ages([self.begun_ms(segment, now_ms) for segment in self.log.segments if segment.base <= done], now_ms)[1:]
 
     # --- queues
 
