@@ -64,3 +64,13 @@ async def test_retention_opens_long_queues_a_few_at_a_time(autojump_clock: objec
         rows = calls_in_a_step(monkeypatch, QueueIndex, "recover")
         await service.cleaner.follow_min()
         assert 0 < rows.longest < 10
+
+
+async def test_queues_that_begin_in_the_middle_are_written_one_at_a_time(autojump_clock: object) -> None:
+    """Those of a new slave: megabytes of dummy units stand before the first one of each."""
+    machine = Machine()
+    async with serving(machine, WIDE) as service:
+        indexes = service.store.indexes
+        for queue_id in range(3):
+            indexes.get_or_create("T", queue_id).append(49_000, 0, 100, 0)
+        assert {len(machine.disk.names("consumequeue/T")) for _ in indexes.write_back()} >= {1, 2, 3}

@@ -172,6 +172,10 @@ class QueueIndex:
         """Whether `write_back` has something to write or to have synced."""
         return bool(self._tail or self._unsynced or self.new_folders or self._cut_due or self._fill_from is not None)
 
+    @property
+    def dummies_due(self) -> int:
+        return 0 if self._fill_from is None else self._base - self._fill_from
+
     def write_back(self, below: int | None = None) -> list[File]:
         """Put the tail into files, but no unit of a record at or behind log offset `below`.
 
@@ -309,8 +313,7 @@ class QueueIndex:
         first = self._starts[0]
         few = self._read_few(first) if len(self._starts) == 1 else None
         if few is None:
-            end = self._find_end(clean)
-            self._base = end
+            self._base = end = self._find_end(clean)
         else:  # looked at in memory: a start may have to do this for 100,000 queues
             end = first + len(few) // UNIT_SIZE
             self._base, self._tail = first, few

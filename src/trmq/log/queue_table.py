@@ -20,6 +20,8 @@ REMOVED = "trmq/removed"
 """Where the folders of deleted topics wait for their removal, under numbers."""
 QUEUES_A_STEP = 8
 """Queues that are written before other tasks get their turn."""
+MANY_DUMMIES = 30_000
+"""They also get it before a queue that begins with more dummy units."""
 
 
 class QueueIndexSet:
@@ -150,6 +152,8 @@ class QueueIndexSet:
         at = 0
         while at < len(todo) or self._unsynced or self._names:
             for queue in todo[at : at + batch]:
+                if queue.dummies_due > MANY_DUMMIES:
+                    yield ToSync([], [])
                 if queue in self._dirty:  # else its topic was deleted meanwhile
                     self._unsynced.update((file.path, file) for file in queue.write_back(below))
                     self._names |= queue.new_folders
