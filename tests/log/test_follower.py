@@ -549,3 +549,22 @@ async def test_queue_offsets_that_the_master_s_log_gives_out_twice_are_the_later
         assert everything(service) == {("T", 0): [b"0", b"1", b"2", b"5", b"6", b"7"]}
     async with serving(machine) as service:
         assert everything(service) == {("T", 0): [b"0", b"1", b"2", b"5", b"6", b"7"]}
+
+
+async def test_retention_may_take_a_segment_whose_checksums_found_no_room(autojump_clock: object) -> None:
+    log, machine = (await master()).store.log, Machine()
+    first, second = (segment.file.read_at(0, segment.size) for segment in log.segments[:2])
+    async with serving(machine) as service:
+        follower = Follower(service.store)
+        follower.append(0, first)
+        await service.flush()
+        follower.dispatch(1 << 20)
+        machine.disk.fail("write", errno.ENOSPC, path="trmq/checksums/*")
+        machine.disk.fail("write", errno.ENOSPC, path="commitlog/*")
+        with pytest.raises(DiskFull):
+            follower.append(len(first), second)
+        await service.flush()
+        assert await service.clean_expired(machine.now_ms, at_once=True) == 1
+        follower.append(len(first), second)
+        follower.dispatch(1 << 20)
+        assert follower.witness() == len(first) + len(second)

@@ -128,8 +128,8 @@ class CommitLog:
         if self.checksums is not None:
             self.checksums.settle()
         segment = self._segment_at(phy)
-        assert segment is not None
-        self._checksums_of(segment, 0 if phy == segment.base else None).write(phy, checks)
+        if segment is not None:  # else retention has taken the records while their checksums waited
+            self._checksums_of(segment, 0 if phy == segment.base else None).write(phy, checks)
 
     def must_fit(self, size: int) -> None:
         """Raises `MessageIllegal` if no segment can hold a record or batch of `size` bytes."""
