@@ -158,6 +158,20 @@ def test_one_record_comes_once_though_a_key_is_given_twice():
     assert find(index, "k") == [0]
 
 
+@pytest.mark.parametrize("count", [1, 15, 16, 17])
+def test_records_that_come_one_at_a_time_are_found_and_written_back(count: int):
+    disk = SimDisk()
+    asked, written, cut = index_on(SimDisk(), 10, 100), index_on(disk, 10, 100), index_on(SimDisk(), 10, 100)
+    for index in (asked, written, cut):
+        for number in range(count):
+            index.put_all([("T", ["k"], 100 + number, BEGIN)])
+    assert written.dirty
+    list(written.write_back())
+    cut.truncate(100)
+    assert find(asked, "k") == find(index_on(disk, 10, 100), "k") == list(range(99 + count, 99, -1))
+    assert find(cut, "k") == []
+
+
 class TestVeryManyKeys:
     RECORDS = [("T", [f"k{i}", f"{i % 7}/{i}", "every"], i * 100, BEGIN + i) for i in range(5000)]
 

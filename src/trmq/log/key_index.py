@@ -10,8 +10,8 @@ Rules that hold here
   are passed over, and one whose keys are there only in part (Apache, killed in the middle) gets the rest.
 - A file says when its first entry was stored and counts from there, so a record from before that (the wall clock was set back by much)
   begins a new file.
-- Very many keys are put in steps, some of them later. Whatever needs all of them puts the rest first, above all `write_back`: so none is
-  called durable that is not.
+- Very many keys are put in steps, and very few are gathered: some are put later. Whatever needs all of them puts the rest first, above all
+  `write_back`: so none is called durable that is not.
 - The index is derived data: a damaged file is reported in `problems` and left aside, never a reason not to start.
 
 Source: reference "store" section 3; `IndexService`. Upholds P-IDX-1, P-IDX-2, P-IDX-3.
@@ -42,6 +42,8 @@ KEY_CHARS = 64
 """So many characters count as one key more: each of them is hashed."""
 NEAR_BYTES = 256 << 10
 """Of records within so much of the log the characters need not be counted."""
+LONE_MAX, LONE_KEYS_MAX = 15, 8
+"""Records that came one at a time, each with so few keys, and wait for more: together they cost a fraction."""
 WAITING_MAX = 50_000
 """Keys that may wait; who has many more has to, too: they can be sent faster than they are put."""
 SECOND_MS = 1000
@@ -67,6 +69,7 @@ class KeyIndex:
         self.waiting: deque[Indexed] = deque()
         """Records whose keys are still to be put; see `put_more`."""
         self.keys_waiting = 0
+        self._lone: list[Indexed] = []  # only while none are `waiting`
         self._disk = disk
         self._wall_ms = wall_ms
         self._slots = slots
@@ -91,7 +94,7 @@ class KeyIndex:
 
     @property
     def dirty(self) -> bool:
-        return self._names_changed or bool(self.waiting) or any(file.dirty for file in self._files[-2:])
+        return self._names_changed or bool(self.waiting or self._lone) or any(file.dirty for file in self._files[-2:])
 
     @property
     def paths(self) -> list[str]:
@@ -128,19 +131,27 @@ class KeyIndex:
         self._end = phy
 
     def put_all(self, records: Sequence[Indexed]) -> None:
-        """`put` each of these records, at the cost of a few. If they have very many keys, the last ones wait for `put_more`."""
-        if not self.waiting and (
-            len(records) == 1
-            or (records[-1][2] - records[0][2] <= NEAR_BYTES and sum([len(record[1]) for record in records]) <= KEYS_A_STEP)
-        ):
+        """`put` each of these records, at the cost of a few. If they have very many keys or very few, some wait for `put_more`."""
+        if len(records) == 1 and len(self._lone) < LONE_MAX and len(records[0][1]) <= LONE_KEYS_MAX and not self.waiting:
+            self._lone += records
+            return
+        if self._lone:
+            records, self._lone = [*self._lone, *records], []
+        near = records[-1][2] - records[0][2] <= NEAR_BYTES
+        if near and not self.waiting and sum([len(record[1]) for record in records]) <= KEYS_A_STEP:
             self._put_all(records)
             return
+        self._let_wait(records)
+        self.put_more()
+
+    def _let_wait(self, records: Sequence[Indexed]) -> None:
         self.waiting += records
         self.keys_waiting += sum(map(_weight, records))
-        self.put_more()
 
     def put_more(self) -> bool:
         """Put some of the keys that wait; whether there are more."""
+        self._let_wait(self._lone)
+        self._lone = []
         some: list[Indexed] = []
         left, waiting = KEYS_A_STEP, self.waiting
         while waiting and left > 0:
@@ -290,6 +301,7 @@ class KeyIndex:
             self._remove(file)
         self._files.clear()
         self.waiting.clear()
+        self._lone.clear()
         self.keys_waiting = 0
         self._end = -1
 
