@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import gc
 
-from trmq.cli.running import keep_survivors
+import trio
+
+from trmq.cli.running import YOUNG_EVERY_S, collect_young, keep_survivors
 
 
-def test_the_collector_looks_at_what_stays_once() -> None:
+async def test_the_collector_looks_at_what_stays_once(autojump_clock: object) -> None:
     """Each full round stops everybody for as long as there are objects to be looked at."""
     gc.callbacks.append(keep_survivors)
     try:
@@ -16,6 +18,11 @@ def test_the_collector_looks_at_what_stays_once() -> None:
             table[number] = [number]
         gc.collect()
         assert len(gc.get_objects()) < 1000, "what the next round looks at"
+        for number, table in enumerate(tables):
+            table[number] = [number]
+        with trio.move_on_after(YOUNG_EVERY_S * 1.5):
+            await collect_young()
+        assert len(gc.get_objects()) < 1000, "also after old objects were replaced by as many new ones"
     finally:
         gc.callbacks.remove(keep_survivors)
         gc.unfreeze()

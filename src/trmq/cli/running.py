@@ -24,6 +24,8 @@ logger = logging.getLogger("trmq.cli")
 GARBAGE = gc.get_threshold()
 GARBAGE_AT_START = 100_000
 """So many more objects than before make the collector look while everything is being loaded."""
+YOUNG_MAX, YOUNG_EVERY_S = 10_000, 0.5
+"""Objects that the collector has not looked at yet, and how often they are counted."""
 ORPHAN_GRACE_S = 10.0
 """What a clean end may take once the program that started this one is gone and can no longer end it."""
 
@@ -55,6 +57,7 @@ def run_until_signal(main: Any, *arguments: Any, end_with: str | None = None, lo
         stop = trio.Event()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watch, stop, nursery.cancel_scope)
+            nursery.start_soon(collect_young)
             if end_with == "stdin":
                 nursery.start_soon(watch_input, stop, nursery.cancel_scope)
             await main(stop, *arguments)
@@ -104,6 +107,15 @@ def keep_survivors(phase: str, info: Mapping[str, int]) -> None:
     """Called by the collector before and after each round."""
     if phase == "stop" and info["generation"] == 2:
         gc.freeze()
+
+
+async def collect_young() -> None:
+    """Python starts the collector when there are *more* objects than before. Heartbeats replace old objects by new ones, so it does not
+    start, and its next round is long: 70 ms with 10,000 clients. No event tells of that, so the new objects are counted now and then."""
+    while True:
+        await trio.sleep(YOUNG_EVERY_S)
+        if keep_survivors in gc.callbacks and len(gc.get_objects()) > YOUNG_MAX:
+            gc.collect()
 
 
 def say_namesrv(address: tuple[str, int]) -> None:
