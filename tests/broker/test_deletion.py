@@ -374,3 +374,15 @@ async def test_a_slave_that_could_open_no_file_removes_a_deleted_topic_later(aut
         disk.handles = None
         await sleep(70)
         assert [key for key in slave.store.queues() if key[0] == "T"] == []
+
+
+async def test_a_deleted_topic_takes_no_retries_of_a_group_that_is_named_after_it(autojump_clock: MockClock) -> None:
+    """Apache's brokers keep what group g pops of topic T again under the name that the retries of a group g_T have."""
+    async with running() as lab:
+        client = await lab.client()
+        await consumed(client, 1)
+        lab.broker.topics.create("%RETRY%g+T", 1)
+        assert (await client.send("%RETRY%g_T", b"again", {"RETRY_TOPIC": "U"})).code == 0
+        await delete(client)
+        assert bodies(await client.pull("%RETRY%g_T", consumer_group="g_T")) == [b"again"]
+        assert "%RETRY%g+T" not in lab.broker.topics

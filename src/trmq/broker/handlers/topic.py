@@ -120,7 +120,9 @@ def reserved(broker: Broker, topic: str) -> bool:
 
 
 def delete_topic(broker: Broker, conn: Connection, command: Command) -> Steps:
-    """Forget the topic, its queues and the offsets of its consumers, and the retry topics that pop consumers made for it."""
+    """Forget the topic, its queues and the offsets of its consumers, and the retry topics that pop consumers made for it.
+
+    Apache also deletes those of the older form, `%RETRY%group_topic`. But that is the retry topic of a group `group_topic` as well."""
     topic = command.header(DeleteTopic).topic
     if not topic.strip():
         raise RemoteProtocolError("The specified topic is blank.", ResponseCode.INVALID_PARAMETER)
@@ -129,7 +131,7 @@ def delete_topic(broker: Broker, conn: Connection, command: Command) -> Steps:
     if topic not in broker.topics and (complaint := check_topic(topic)) is not None:
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # nothing has such a name, and deletions are remembered
     groups = yield from broker.offsets.groups_of(topic)
-    names = [f"{RETRY_PREFIX}{group}{mark}{topic}" for group in groups for mark in "_+"]
+    names = [f"{RETRY_PREFIX}{group}+{topic}" for group in groups]
     return _deletion(broker, command, [topic, *(name for name in names if name in broker.topics)])
 
 
