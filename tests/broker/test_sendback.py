@@ -185,3 +185,16 @@ async def test_a_group_gets_back_all_that_it_gave_when_its_retry_queues_were_mad
         await trio.sleep(2)
         assert lab.broker.topics.table["%RETRY%g"].read_queue_nums == 1
         assert sorted(int(message.body) for message in all_of(lab, "%RETRY%g")) == list(range(12))
+
+
+@pytest.mark.parametrize("topic", ["U", "%DLQ%other"])
+async def test_a_message_that_was_passed_on_outlives_the_topic_that_it_came_from(autojump_clock: MockClock, topic: str) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        await client.send("T")
+        await client.send(topic, b"now", {"RETRY_TOPIC": "T"})
+        await client.send(topic, b"later", {"RETRY_TOPIC": "T", "DELAY": "2"})
+        assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == 0
+        assert (await give_back(client, all_of(lab, topic)[0], level=1)).code == 0
+        await trio.sleep(7)
+        assert [bodies(await client.pull(name)) for name in (topic, "%RETRY%g")] == [[b"now", b"later"], [b"now"]]

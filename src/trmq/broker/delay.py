@@ -40,7 +40,7 @@ from trmq.host import Held
 from trmq.log.dispatch import level_of
 from trmq.log.index_files import UNUSABLE
 from trmq.log.reading import at_hand
-from trmq.message import DELAY, REAL_QID, REAL_TOPIC, RETRY_TOPIC, SCHEDULE_TOPIC, encode_host, encode_properties
+from trmq.message import DELAY, REAL_QID, REAL_TOPIC, RETRY_PREFIX, RETRY_TOPIC, SCHEDULE_TOPIC, encode_host, encode_properties
 from trmq.record import decode_record, record_size
 from trmq.wire.bodies import DataVersion, DelayOffsetWrapper, decode_body, encode_body
 from trmq.wire.codes import ResponseCode
@@ -392,7 +392,8 @@ class DelayService:
         except (CorruptRecord, MessageIllegal):
             return False
         deleted = self._broker.deleted
-        if deleted.covers(topic, phy) or deleted.covers(message.properties.get(RETRY_TOPIC, ""), phy):
+        origin = message.properties.get(RETRY_TOPIC, topic) if topic.startswith(RETRY_PREFIX) else topic
+        if deleted.covers(topic, phy) or deleted.covers(origin, phy):
             return False
         queue_id = self._read_queue(topic, queue_id)
         try:

@@ -26,6 +26,7 @@ from trmq.message import (
     DELAY,
     FIRST_RETRY_LEVEL,
     ORIGIN_MESSAGE_ID,
+    RETRY_PREFIX,
     RETRY_TOPIC,
     UNIQ_KEY,
     UNIT_SUBSCRIPTION,
@@ -131,6 +132,8 @@ def is_meant(message: StoredMessage, origin_id: str | None, origin_topic: str | 
 def retried_properties(message: StoredMessage) -> dict[str, str]:
     """What the copy says: where the message first came from, and that nobody waits for it."""
     properties = {name: value for name, value in message.properties.items() if name != DELAY}
+    if not message.topic.startswith(RETRY_PREFIX):
+        properties.pop(RETRY_TOPIC, None)  # a dead letter, or passed on by a program: this group has it from here
     properties.setdefault(RETRY_TOPIC, message.topic)
     properties.setdefault(ORIGIN_MESSAGE_ID, message_id(encode_host(message.store_host), message.phy_offset))
     properties[WAIT] = "false"
