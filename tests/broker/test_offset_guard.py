@@ -355,3 +355,15 @@ def test_a_connection_is_remembered_to_know_so_many_queues_only(monkeypatch: pyt
         guard.serve(learned, (), "g", queue)
     assert list(learned.told) == [2, 3, 4]
     assert list(learned.served) == [("g", 2), ("g", 3), ("g", 4)]
+
+
+async def test_a_slave_does_not_vouch_for_the_commit_that_comes_with_a_pull(autojump_clock: MockClock) -> None:
+    """The old master is back as a slave, and a consumer with an old route takes it for the master."""
+    async with promoted(5, 3, 6) as (two, client):
+        await client.heartbeat()
+        await two.master(broker_role="SLAVE", broker_id=1)
+        await trio.sleep(10)
+        await (await two.client()).pull(offset=8, sys_flag=4 | 2 | 1, commit_offset=8)
+        await trio.sleep(70)
+        answer = await client.pull(offset=11, **WAITS)
+        assert (answer.code, numbers(answer)[1]) == (MOVED, 5)

@@ -26,6 +26,7 @@ from trmq.wire.headers.pull import (
     GetMaxOffset,
     GetMinOffset,
     OffsetResponse,
+    PullMessage,
     QueryConsumerOffset,
     SearchOffset,
     UpdateConsumerOffset,
@@ -211,7 +212,7 @@ def believed_commit(broker: Broker, conn: Connection, group: str, topic: str, qu
     return offset if offset <= end else committed_here(broker, group, topic, queue_id, end)
 
 
-def _of_this_log(broker: Broker, conn: Connection, header: UpdateConsumerOffset, offset: int) -> bool:
+def _of_this_log(broker: Broker, conn: Connection, header: UpdateConsumerOffset | PullMessage, offset: int) -> bool:
     """Whether a slave may vouch for a commit to its master: a consumer that does not say what it has read may have read on at the master
     before."""
     group, guard = header.consumer_group, broker.offsets.guard
@@ -219,6 +220,12 @@ def _of_this_log(broker: Broker, conn: Connection, header: UpdateConsumerOffset,
         return True
     queue = broker.store.find_queue(header.topic, header.queue_id)
     return queue is None or queue.index.holds_below(offset, guard.parted_at)
+
+
+def store_commit(broker: Broker, conn: Connection, header: UpdateConsumerOffset | PullMessage, offset: int) -> bool:
+    """Keep what is believed of a commit, whichever request brought it; False if the table does not take it."""
+    hand_back = not broker.is_slave or _of_this_log(broker, conn, header, offset)
+    return broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, offset, hand_back=hand_back)
 
 
 def _is_a_tool(broker: Broker, conn: Connection, command: Command, header: UpdateConsumerOffset) -> bool:
@@ -259,8 +266,7 @@ def update_consumer_offset(broker: Broker, conn: Connection, command: Command) -
     says = OFFSET_CHOSEN in command.ext or (header.last_read is None and _is_a_tool(broker, conn, command, header))
     chosen = says and not broker.is_slave and not handed_back
     offset = header.commit_offset if chosen else _believed(broker, conn, header, handed_back)
-    hand_back = not broker.is_slave or _of_this_log(broker, conn, header, offset)
-    if not broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, offset, hand_back=hand_back):
+    if not store_commit(broker, conn, header, offset):
         remark = "Offset has been previously reset"
     return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS, remark=remark)
 

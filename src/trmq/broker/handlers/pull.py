@@ -29,7 +29,7 @@ from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, pull_answer
 from trmq.wire.headers.pull import OFFSET_CHOSEN, PULL_COMMIT_OFFSET, PULL_LITE, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
 
-from .offset import believed_commit, committed_here, goes_on_here, in_doubt, known_here, sound_offset
+from .offset import believed_commit, committed_here, goes_on_here, in_doubt, known_here, sound_offset, store_commit
 
 if TYPE_CHECKING:
     from trmq.broker.service import Broker
@@ -134,7 +134,7 @@ def _commit(broker: Broker, conn: Connection, command: Command, header: PullMess
         return
     group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
     committed = believed_commit(broker, conn, group, topic, queue_id, header.commit_offset, header.last_read)
-    broker.offsets.commit(group, topic, queue_id, committed)
+    store_commit(broker, conn, header, committed)
 
 
 def _shows(conn: Connection, header: PullMessage) -> bool:
