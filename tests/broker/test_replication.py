@@ -1324,3 +1324,12 @@ async def test_a_read_that_fails_once_takes_nothing_from_a_slave(autojump_clock:
         await trio.sleep(60)
         assert disk.struck["io-error"] == 1
         assert bodies(await (await two.client("a1")).pull()) == [b"first", b"second"]
+
+
+async def test_a_slave_forgets_when_delivered_messages_came(autojump_clock: MockClock) -> None:
+    async with pair() as two:
+        client = await two.client()
+        for pause_s in [0.1] * 20 + [25, 0.1]:
+            await put(client, DELAY="1")
+            await trio.sleep(pause_s)
+        assert len(two.lab.brokers["a1"].delay.levels[0].seen) == 1

@@ -42,11 +42,16 @@ class Level:
 
     def note(self, end: int, now: float) -> None:
         """Messages up to queue offset `end` (exclusive) are there."""
+        self._forget_delivered()  # a slave never asks for `latest`
         step = self.delay_s / SEEN_STEPS
         if len(self.seen) > 1 and now - self.seen[-2][1] < step:
             self.seen[-1] = (end, now)
         elif not self.seen or end > self.seen[-1][0]:
             self.seen.append((end, now))
+
+    def _forget_delivered(self) -> None:
+        while self.seen and self.seen[0][0] <= self.offset:
+            self.seen.popleft()
 
     def unread_s(self, offset: int, now: float) -> float:
         """The disk could not read the message at `offset`: for how long that has been so."""
@@ -56,7 +61,6 @@ class Level:
 
     def latest(self) -> float:
         """Trio time at which the head has waited its full delay since it was seen."""
-        while self.seen and self.seen[0][0] <= self.offset:
-            self.seen.popleft()
+        self._forget_delivered()
         longer_s = self.longer[1] if self.longer[0] == self.offset else 0.0
         return (self.seen[0][1] if self.seen else trio.current_time()) + self.delay_s + longer_s
