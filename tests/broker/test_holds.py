@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 import trio.testing
 from hypothesis import given
@@ -128,3 +129,35 @@ def test_the_deadlines_of_holds_that_have_left_go_a_few_at_a_time() -> None:
     holds.add(last := held("here"))
     holds.drop("gone")
     assert [holds.take_expired(10.0, 50) for _ in range(3)] == [[], [], [last]]
+
+
+@pytest.mark.parametrize(("count", "arrives"), [(10, True), (60, True), (60, False)])
+async def test_others_get_their_turn_between_costly_pulls(mock_clock: trio.testing.MockClock, count: int, arrives: bool) -> None:
+    """A message may have megabytes, and a filter thousands of tags."""
+    served: list[str] = []
+
+    def look(hold: Hold[str, str]) -> bool:
+        end(hold)
+        return True
+
+    def end(hold: Hold[str, str]) -> None:
+        mock_clock.jump(0.01)
+        served.append(hold.conn)
+
+    written: list[str] = []
+    driver: HoldDriver[str, str] = HoldDriver(Holds(100), look, end, written.append)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(driver.run)
+        for number in range(count):
+            driver.hold(held(str(number)))
+        await trio.testing.wait_all_tasks_blocked()
+        if arrives:
+            driver.holds.mark(*A)
+            driver.serve_at_once()
+        else:
+            mock_clock.jump(10)
+        for turn in range(count + 3):
+            assert len(served) <= turn + 2
+            await trio.lowlevel.checkpoint()
+        assert served == written == [str(number) for number in range(count)]
+        nursery.cancel_scope.cancel()

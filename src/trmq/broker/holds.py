@@ -132,6 +132,8 @@ AT_ONCE_MAX = 16
 
 HOLDS_A_STEP = 50
 """Held pulls that the driver looks at before other tasks get their turn: a queue may have a hundred thousand."""
+STEP_S = 0.005
+"""Fewer, once they have taken so long: a message may have megabytes, and a filter thousands of tags."""
 
 
 class HoldDriver(Generic[C, R]):
@@ -173,24 +175,37 @@ class HoldDriver(Generic[C, R]):
         if self.holds.count_arrived() > AT_ONCE_MAX:
             self._bell.set()
         else:
-            self._serve(self.holds.take_arrived())
+            arrived = self.holds.take_arrived()
+            for hold in arrived[self._serve(arrived) :]:
+                self.holds.mark(*hold.key)
+                self._bell.set()
 
-    def _serve(self, arrived: list[Hold[C, R]]) -> None:
+    def _serve(self, arrived: list[Hold[C, R]]) -> int:
+        """Look at the first of them, as many as one step has time for; how many that were."""
         answered: dict[C, None] = {}
+        done, until = 0, trio.current_time() + STEP_S if len(arrived) > 1 else math.inf
         for hold in arrived:
+            if done and trio.current_time() > until:
+                break
+            done += 1
             if hold.alive and self._look(hold):
                 self.holds.remove(hold)
                 answered[hold.conn] = None
         for conn in answered:
             self._write(conn)
+        return done
 
     def _end_some(self) -> bool:
         """End the first holds that are late; whether there may be more."""
         now = trio.current_time()
-        late = self.holds.take_expired(now, HOLDS_A_STEP)
-        for hold in late:
-            self._end(hold)
-        for conn in {hold.conn: None for hold in late}:
+        answered: dict[C, None] = {}
+        for _ in range(HOLDS_A_STEP):
+            for hold in self.holds.take_expired(now, 1):
+                self._end(hold)
+                answered[hold.conn] = None
+            if self.holds.next_deadline > now or trio.current_time() > now + STEP_S:
+                break
+        for conn in answered:
             self._write(conn)
         return self.holds.next_deadline <= now
 
@@ -202,8 +217,8 @@ class HoldDriver(Generic[C, R]):
             self._bell = trio.Event()
             while self._end_some():
                 await trio.lowlevel.checkpoint()
-            arrived = self.holds.take_arrived()
-            for start in range(0, len(arrived), HOLDS_A_STEP):
+            arrived, start = self.holds.take_arrived(), 0
+            while start < len(arrived):
                 if start:
                     await trio.lowlevel.checkpoint()
-                self._serve(arrived[start : start + HOLDS_A_STEP])
+                start += self._serve(arrived[start : start + HOLDS_A_STEP])
