@@ -14,7 +14,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from broker.harness import Client, running
+from broker.harness import Client, bodies, running
 from trmq.config import NamesrvConfig
 from trmq.errors import RemoteProtocolError
 from trmq.remoting import RemotingClient, Steps
@@ -298,3 +298,16 @@ async def test_topics_are_gathered_for_a_registration_in_steps(monkeypatch: pyte
         await lab.broker.registration.told()
         assert server.registry.topics.keys() == lab.broker.topics.table.keys()
         assert [len(call.args[0]) for call in gather.call_args_list] == [100, 100, 50]
+
+
+async def test_large_messages_are_found_by_key_in_steps_and_fit_an_answer() -> None:
+    async with running(mapped_file_size_commit_log=32 << 20) as lab:
+        for number in range(5):
+            lab.broker.put("T", 0, b"%d" % number * 3_500_000, {"KEYS": "k"})
+            await lab.broker.commit()
+        asked = {"topic": "T", "key": "k", "maxNum": "64", "beginTimestamp": "0", "endTimestamp": str(1 << 60)}
+        answer = await (await lab.client()).ask(RequestCode.QUERY_MESSAGE, asked)
+        assert [body[:1] for body in bodies(answer)] == [b"4", b"3", b"2", b"1"]
+        search = lab.broker.store.search("T", "k", 64, 0, 1 << 60)
+        assert not search.step()
+        assert len(search.found) <= 1

@@ -33,8 +33,11 @@ if TYPE_CHECKING:
 
 FILTER_SCAN_BYTES_MAX = 16_000
 CANDIDATES_MAX = 64
-CANDIDATE_BYTES_MAX = 256 << 10
-"""Records that a query reads in one step, and after how many bytes it reads no further one."""
+"""Records that a query reads in one step."""
+STEP_BYTES = 256 << 10
+"""Fewer, once they have so many bytes."""
+FOUND_BYTES_MAX = (16 << 20) - 4096
+"""Of the records that a query finds, if they are several: no client takes a frame of more than 16 MiB."""
 ALL_AT_ONCE = 64
 """Units that are decoded with one call."""
 
@@ -232,7 +235,7 @@ class KeySearch:
     def step(self) -> bool:
         """Look at a few candidates more; True when `found` is complete. With `Disk.memory_only` it raises `NotInMemory`, and the next step
         goes on from there."""
-        size = 0
+        read = 0
         for _ in range(CANDIDATES_MAX):
             phy = next(self._candidates, -1) if self._again is None else self._again
             if isinstance(phy, NotInMemory):
@@ -244,12 +247,16 @@ class KeySearch:
             self._again = phy
             view = self._reader.stored(phy)
             self._again = None
-            if view is not None and _has_key(view, self._topic, self._key):
+            if view is None:
+                continue
+            if _has_key(view, self._topic, self._key):
+                if self.found and sum(map(len, self.found)) + len(view) > FOUND_BYTES_MAX:
+                    return True
                 self.found.append(view)
                 if len(self.found) == self._wanted:
                     return True
-            size += len(view or b"")
-            if size > CANDIDATE_BYTES_MAX:
+            read += len(view)
+            if read >= STEP_BYTES:
                 break
         return False
 
