@@ -247,3 +247,23 @@ async def test_the_progress_in_many_small_topics_is_gathered_in_steps(autojump_c
             looked_at = [0, *(query.call_count for _ in steps)]
         assert looked_at[-1] == 1600
         assert max(after - before for before, after in pairwise(looked_at)) <= 200
+
+
+@pytest.mark.parametrize("name", ["UPDATE_CONSUMER_OFFSET", "GET_MAX_OFFSET", "GET_MIN_OFFSET", "CONSUME_MESSAGE_DIRECTLY"])
+async def test_the_first_request_after_a_start_waits_for_the_disk_alone(autojump_clock: MockClock, name: str) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        await client.heartbeat()
+        sent = await client.send()
+        await client.send(body=b"x" * 500_000, queue_id=1)
+    async with running(lab.world) as lab:
+        client = await lab.client()
+        await trio.sleep(1)
+        for path in lab.disk.paths():
+            if path.startswith(("commitlog", "consumequeue")):
+                lab.disk.evict(path)
+        trio.lowlevel.add_instrument(reader := Reader(lab.disk))
+        asked = {"consumerGroup": "g", "topic": "T", "queueId": "0", "commitOffset": "1", "lastRead": "0:0:1", "msgId": sent.ext["msgId"]}
+        answer = await client.ask(RequestCode[name], asked)
+        assert answer.code == 0 or "not online" in str(answer.remark)
+        assert reader.count == 0

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from trmq.host import Held, NotInMemory
 from trmq.log.patience import loaded
+from trmq.log.reading import at_hand
 from trmq.remoting import Answer, Connection, Job
 from trmq.wire.command import Command
 
@@ -42,6 +43,11 @@ def waits_for_the_disk(handler: Handler) -> Handler:
         return Job(lambda: _load_and_run(handler, broker, conn, command, first))
 
     return run
+
+
+def waits_in_order(handler: Handler) -> Handler:
+    """The same for a request that nothing of its connection may overtake: what comes behind it waits with it."""
+    return lambda broker, conn, command: at_hand(broker.host.disk, partial(handler, broker, conn, command))
 
 
 async def _load_and_run(handler: Handler, broker: Broker, conn: Connection, command: Command, missing: NotInMemory) -> bytes | None:

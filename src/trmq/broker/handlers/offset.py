@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from trmq.broker.cold import waits_for_the_disk
+from trmq.broker.cold import waits_for_the_disk, waits_in_order
 from trmq.broker.offset_guard import Compared, compare
 from trmq.errors import RemoteProtocolError
 from trmq.log.index_files import UNUSABLE
@@ -315,9 +315,9 @@ def _offset(command: Command, offset: int) -> bytes:
 
 HANDLERS = {
     RequestCode.QUERY_CONSUMER_OFFSET: waits_for_the_disk(query_consumer_offset),
-    RequestCode.UPDATE_CONSUMER_OFFSET: update_consumer_offset,
-    RequestCode.GET_MAX_OFFSET: get_max_offset,
-    RequestCode.GET_MIN_OFFSET: get_min_offset,
+    RequestCode.UPDATE_CONSUMER_OFFSET: waits_in_order(update_consumer_offset),
+    RequestCode.GET_MAX_OFFSET: waits_for_the_disk(get_max_offset),
+    RequestCode.GET_MIN_OFFSET: waits_for_the_disk(get_min_offset),
     RequestCode.SEARCH_OFFSET_BY_TIMESTAMP: waits_for_the_disk(search_offset),
     RequestCode.GET_EARLIEST_MSG_STORETIME: waits_for_the_disk(get_earliest_store_time),
 }

@@ -16,6 +16,7 @@ import trio
 from trmq.broker.clients import Member
 from trmq.broker.turns import finished
 from trmq.errors import ConnectionLost, MessageIllegal, RemoteProtocolError, RequestTimeout
+from trmq.log.patience import patiently
 from trmq.message import MessageQueue, decode_message_id
 from trmq.remoting import Answer, Connection, Job, Steps
 from trmq.wire.bodies import decode_in_steps, encode_body, encode_in_steps
@@ -93,7 +94,7 @@ def running_info(broker: Broker, conn: Connection, command: Command) -> Answer:
     return _relay(broker, command, header.consumer_group, header.client_id, command.ext, b"")
 
 
-def consume_directly(broker: Broker, conn: Connection, command: Command) -> Answer:
+def consume_directly(broker: Broker, conn: Connection, command: Command) -> Steps:
     """Have a consumer consume one stored message now. Without a client id, the first of the group."""
     header = command.header(ConsumeMessageDirectly)
     fields = dict(command.ext)
@@ -107,7 +108,7 @@ def consume_directly(broker: Broker, conn: Connection, command: Command) -> Answ
         offset = decode_message_id(header.msg_id or "")[1]
     except MessageIllegal as error:
         raise RemoteProtocolError(f"msgId: {error}", ResponseCode.INVALID_PARAMETER) from None
-    view = broker.store.record(offset)
+    view = yield from patiently(broker.host.disk, lambda: broker.store.record(offset))
     if view is None:
         raise RemoteProtocolError(f"can not find message by the offset, {offset}", ResponseCode.SYSTEM_ERROR)
     client_id = header.client_id
@@ -121,7 +122,7 @@ def _size(fields: Mapping[str, str]) -> int:
     return sum(map(len, (*fields, *fields.values())))
 
 
-def _relay(broker: Broker, command: Command, group: str, client_id: str, fields: Mapping[str, str], body: bytes) -> Answer:
+def _relay(broker: Broker, command: Command, group: str, client_id: str, fields: Mapping[str, str], body: bytes) -> Job:
     member = broker.clients.find_consumer(group, client_id)
     if member is None:
         raise RemoteProtocolError(f"The Consumer <{group}> <{client_id}> not online", ResponseCode.SYSTEM_ERROR)
