@@ -12,9 +12,10 @@ from unittest.mock import Mock
 
 import pytest
 import trio
-from trio.testing import wait_all_tasks_blocked
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 from broker.harness import Client, bodies, running
+from trmq.broker.stats import BrokerStats
 from trmq.config import NamesrvConfig
 from trmq.errors import RemoteProtocolError
 from trmq.remoting import RemotingClient, Steps
@@ -311,3 +312,17 @@ async def test_large_messages_are_found_by_key_in_steps_and_fit_an_answer() -> N
         search = lab.broker.store.search("T", "k", 64, 0, 1 << 60)
         assert not search.step()
         assert len(search.found) <= 1
+
+
+async def test_many_counts_are_taken_up_in_steps_after_a_quiet_time(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trmq.broker.stats.ITEMS_AT_ONCE", 20)
+    stats = BrokerStats(lambda: 10**12)
+    for number in range(300):
+        stats.pulled(f"g{number}", "T", 1, 1)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(stats.run)
+        await trio.sleep(4_000)
+        with short_steps(1_000):
+            stats.stored(1, 0)
+            await wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()

@@ -226,7 +226,7 @@ class BrokerStats:
                 self._bell = trio.Event()
                 await self._bell.wait()
                 self._bell = None
-                self._resume()
+                await self._resume()
                 quiet = 0
 
     async def _take(self) -> bool:
@@ -247,13 +247,15 @@ class BrokerStats:
                 await trio.lowlevel.checkpoint()
         return moved
 
-    def _resume(self) -> None:
+    async def _resume(self) -> None:
         """Something moves again: until this moment everything was as the last samples say."""
         self._roll_day()
         now = trio.current_time()
         self._samples.append(self._samples[-1]._replace(at=now))
-        for series in self._series.values():
+        for number, series in enumerate(list(self._series.values()), 1):
             series.sample(now, as_before=True)
+            if not number % ITEMS_AT_ONCE:
+                await trio.lowlevel.checkpoint()
 
     def _sample(self) -> Sample:
         return Sample(trio.current_time(), self.puts, self.found, self.missed, self.transferred)
