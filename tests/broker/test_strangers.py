@@ -22,7 +22,7 @@ from trmq.wire.batch import encode_batch
 from trmq.wire.bodies import ConsumerData, HeartbeatData, SubscriptionGroupConfig, encode_body
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_request
-from trmq.wire.headers.pull import PullMessage
+from trmq.wire.headers.pull import BEGAN_MS, PullMessage
 
 
 def groups(made_max: int, *used: str) -> GroupTable:
@@ -353,3 +353,13 @@ async def test_no_long_text_is_kept_as_the_name_of_an_enum(autojump_clock: MockC
         held = [hold.request for holds in lab.broker.holds.holds._by_queue.values() for hold in holds]
         size = len(str(held)) + len(str(lab.broker.clients.consumers))
         assert size < 5_000
+
+
+async def test_no_number_of_any_length_is_kept_as_the_time_when_a_group_came(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        await client.send("U")
+        await client.heartbeat()
+        asked = {"consumerGroup": "g", "topic": "U", "queueId": "0", BEGAN_MS: "9" * 4_000}
+        assert (await client.ask(RequestCode.QUERY_CONSUMER_OFFSET, asked)).code == 0
+        assert lab.broker.offsets.began["U@g"] <= lab.broker.now_ms()

@@ -63,7 +63,7 @@ def query_consumer_offset(broker: Broker, conn: Connection, command: Command) ->
         offset = min(heard, 0 if queue is None else queue.max_offset)
     if offset is None and header.set_zero_if_not_found is not False:
         if began is not None and began.isdecimal() and group in broker.clients.consumers and topic in broker.topics:
-            broker.offsets.begin(group, topic, int(began))
+            broker.offsets.begin(group, topic, min(int(began), broker.now_ms()))
         offset = 0 if _young(broker, topic, queue_id) else _beginning(broker, group, topic, queue_id)
     if offset is None:
         return encode_response(
