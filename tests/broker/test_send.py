@@ -328,3 +328,12 @@ async def test_long_properties_are_not_remembered(autojump_clock: MockClock) -> 
         for size in (10, 900):
             assert (await client.send(properties={"UNIQ_KEY": "u" * 32, "KEYS": " ".join(map(str, range(size)))})).code == 0
         assert send._remembered.cache_info().currsize == 1
+
+
+async def test_messages_of_a_batch_keep_their_own_ids_keys_and_tags(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        parts = [(0, b"x", b"UNIQ_KEY\x01U%d\x02KEYS\x01k\x02TAGS\x01A" % number) for number in range(2)]
+        answer = await client.send("T", encode_batch(parts), {"UNIQ_KEY": "BATCH", "KEYS": "all", "TAGS": "B"}, code=320)
+        found = [[stored(lab, answer, number).properties[name] for name in ("UNIQ_KEY", "KEYS", "TAGS")] for number in range(2)]
+        assert found == [["U0", "k", "A"], ["U1", "k", "A"]]

@@ -64,6 +64,8 @@ if TYPE_CHECKING:
 
 RARE = frozenset({POP_CK, DELAY, TRAN_MSG, CLUSTER, MSG_REGION, TRACE_ON, TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS})
 """Properties that take a message off the straight path."""
+NOT_COMMON = RARE | {UNIQ_KEY, KEYS, TAGS}
+"""Properties of a batch that its messages do not get. They would hide their own: Java's client gives the batch a UNIQ_KEY, too."""
 SEND_BATCH_MESSAGE = int(RequestCode.SEND_BATCH_MESSAGE)
 PARTS_A_STEP = 1_000
 """Messages of a batch that are prepared before others get their turn."""
@@ -340,7 +342,7 @@ def _common_properties(broker: Broker, header: SendMessage) -> tuple[bytes, bool
     if len(text) > PROPERTIES_BYTES_MAX:
         raise too_long(text.encode())
     pairs = [pair.partition("\x01") for pair in text.split("\x02")]
-    kept = {name: value for name, mark, value in pairs if mark and name and value and name not in RARE}
+    kept = {name: value for name, mark, value in pairs if mark and name and value and name not in NOT_COMMON}
     return encode_properties(kept) + broker.properties_suffix, kept.get(WAIT) != "false"
 
 
