@@ -87,6 +87,11 @@ class Learned:
         """Queue -> the offsets that it was told last, as the queue's end or for a time: a consumer may begin at one of them. What lies
         below them says nothing: programs ask for a queue's end to know how far behind they are."""
 
+    def shown(self, group: str) -> None:
+        """Any name is a group for the asking. Of those beyond the limit it is guessed what they have read, as of official clients."""
+        if len(self.shows) < LEARNED_MAX:
+            self.shows.add(group)
+
     def tell(self, queue: OpenedQueue, offset: int) -> None:
         known = self.told.get(queue.number, ())
         if offset not in known:

@@ -98,7 +98,7 @@ def _pull(broker: Broker, conn: Connection, command: Command, header: PullMessag
         if header.consumer_group in shows and not known_here(broker, conn, header.consumer_group, header.topic, header.queue_id):
             return _moved_answer(broker, command, header, offset, UNSHOWN, RETRY)
     else:
-        shows.add(header.consumer_group)
+        conn.state["learned"].shown(header.consumer_group)
     if (trail or in_doubt(broker, header.topic)) and _goes_on(broker, header):
         lite = bool(header.sys_flag & PULL_LITE)
         found = sound_offset(broker, conn, header.consumer_group, header.topic, header.queue_id, offset, early=lite, trail=trail)
