@@ -39,7 +39,7 @@ from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, RemoteProtocolE
 from trmq.host import Held
 from trmq.log.dispatch import level_of
 from trmq.log.index_files import UNUSABLE
-from trmq.log.reading import at_hand
+from trmq.log.patience import at_hand
 from trmq.message import DELAY, REAL_QID, REAL_TOPIC, RETRY_PREFIX, RETRY_TOPIC, SCHEDULE_TOPIC, encode_host, encode_properties
 from trmq.record import decode_record, record_size
 from trmq.wire.bodies import DataVersion, DelayOffsetWrapper, decode_body, encode_body

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from typing import TypeVar
 
-from trmq.host import Disk, NotInMemory
+from trmq.host import Disk, Held, NotInMemory
 
 T = TypeVar("T")
 LOADS_MAX = 64
@@ -37,3 +37,13 @@ async def loaded(disk: Disk, read: Callable[[], T]) -> T:
             found: T = end.value
             return found
         await load()
+
+
+def at_hand(disk: Disk, read: Callable[[], T]) -> T:
+    """What `read` finds, for who stores something afterwards. Raises `Held` if the disk has to be waited for: then begin again."""
+    try:
+        load = next(patiently(disk, read))
+    except StopIteration as end:
+        found: T = end.value
+        return found
+    raise Held(load)

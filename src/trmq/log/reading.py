@@ -1,20 +1,16 @@
-"""Results of reading, the few lines that check a record before it is handed out, and reading without waiting for the disk."""
+"""Results of reading, and the few lines that check a record before it is handed out."""
 
 from __future__ import annotations
 
 import enum
 import struct
-from collections.abc import Callable
-from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import attrs
 import msgspec
 
-from trmq.host import Disk, Held, NotInMemory
 from trmq.record import FIXED_SIZE, MAGIC_V1, MAGIC_V2
 
-T = TypeVar("T")
 UNIT = struct.Struct(">qiq")
 UNIT_SIZE = UNIT.size
 _FRONT = struct.Struct(">II20xq")
@@ -79,15 +75,3 @@ class StoreStatistics:
     segments: int
     last_store_ms: int
     writable: bool
-
-
-def at_hand(disk: Disk, read: Callable[[], T]) -> T:
-    """What `read` finds, for who stores something afterwards. Raises `Held` if the disk has to be waited for: then begin again."""
-    disk.memory_only = True
-    try:
-        return read()
-    except NotInMemory as missing:
-        load = partial(disk.load, missing)
-    finally:
-        disk.memory_only = False
-    raise Held(load)

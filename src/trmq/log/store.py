@@ -32,9 +32,10 @@ from trmq.log.dispatch import UNCOMMON, UNINDEXED, UNQUEUED, delivery_ms
 from trmq.log.entries import DISPATCHED_AT_ONCE, Entry, Queue, take_ready, without
 from trmq.log.key_index import WAITING_MAX, Indexed, KeyIndex
 from trmq.log.limits import SHORT_BYTES, check_message
+from trmq.log.patience import at_hand
 from trmq.log.queue_index import UNIT
 from trmq.log.queue_table import QueueIndexSet
-from trmq.log.reading import Put, StoreStatistics, at_hand
+from trmq.log.reading import Put, StoreStatistics
 from trmq.log.retention import ages
 from trmq.log.search import Reader
 from trmq.message import (

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 
 from trmq.broker.stored import Stored
 from trmq.errors import RemoteProtocolError
-from trmq.log.reading import at_hand
+from trmq.log.patience import at_hand
 from trmq.message import (
     DELAY,
     FIRST_RETRY_LEVEL,
