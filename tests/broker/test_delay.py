@@ -552,3 +552,42 @@ async def test_a_message_that_was_read_between_two_failures_is_not_given_up(auto
         await trio.sleep(5)
         assert lab.disk.struck["io-error"] == 2
         assert bodies(await client.pull()) == [b"later"]
+
+
+@pytest.mark.parametrize("restart", [False, True])
+async def test_a_message_that_was_unreadable_for_hours_comes_once_and_holds_up_none(restart: bool, autojump_clock: MockClock) -> None:
+    world, path = World(7), f"commitlog/{0:020d}"
+    settings: dict[str, Any] = {"file_reserved_time": 1, "mapped_file_size_commit_log": 1 << 16}
+    async with running(world, **settings) as lab:
+        client = await lab.client()
+        for body in (b"d" * 9000, b"e"):
+            await send_delayed(lab, client, 2, body=body)
+        for _ in range(10):
+            assert (await client.send("Other", bytes(20_000))).code == 0
+        lab.disk.spoil(path, 3000)
+        await trio.sleep(10)
+        assert bodies(await client.pull()) == [b"e"]
+        await trio.sleep(4000)
+        await lab.broker.store_service.cleaner.expire(any_hour=True)
+        assert lab.broker.store.min_phy == 0
+        lab.disk._platter.names[path].unreadable.clear()
+        if not restart:
+            await trio.sleep(100)
+            assert len(lateness(lab, 0, 5)) == 2
+    async with running(world, **settings) as lab:
+        await trio.sleep(200)
+        assert bodies(await (await lab.client()).pull()) == [b"e", b"d" * 9000]
+        assert lab.broker.delay.needed_from() == lab.broker.store.max_phy
+
+
+async def test_a_message_that_was_passed_over_does_not_come_early(autojump_clock: MockClock) -> None:
+    world, path = World(7), f"commitlog/{0:020d}"
+    async with running(world, message_delay_level="1s 10m") as lab:
+        await send_delayed(lab, await lab.client(), 2)
+    async with running(world, message_delay_level="1s 5s") as lab:
+        lab.disk.spoil(path, 100)
+        await trio.sleep(20)
+        lab.disk._platter.names[path].unreadable.clear()
+        await trio.sleep(700)
+        (late,) = lateness(lab, 0, 600)
+        assert late >= 0

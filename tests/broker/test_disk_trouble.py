@@ -154,7 +154,7 @@ async def bytes_that_cannot_be_read() -> None:
 
 
 async def a_delayed_message_that_cannot_be_read() -> None:
-    """It is given up; those behind it are delivered."""
+    """It is passed over; those behind it are delivered."""
     async with running() as lab:
         client = await lab.client()
         for body in (b"d" * 9000, b"e"):

@@ -12,8 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, TypeAlias
 
 from trmq.host import Held, NotInMemory
-from trmq.log.patience import loaded
-from trmq.log.reading import at_hand
+from trmq.log.patience import at_hand, loaded
 from trmq.remoting import Answer, Connection, Job
 from trmq.wire.command import Command
 

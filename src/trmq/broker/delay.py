@@ -17,7 +17,7 @@ and all messages would be due at once; back, and Apache delivers at once, while 
 offset stays in the file: should the level come back, nothing is delivered twice.
 
 Records that are gone (expired, or damaged) are counted and passed over; a full disk stops delivery until there is room again, and a queue
-that cannot be used that of the level which has a message for it.
+that cannot be used that of the level which has a message for it. A record that the disk cannot read comes later (`delay_owed`).
 Arbitrary delays (TIMER_*) need the timer wheel; until it exists they are refused as Apache does with timerWheelEnable=false.
 
 Source: reference "store" section 10, "client_behaviour" section 8; `ScheduleMessageService`, `HookUtils#handleScheduleMessage`.
@@ -34,18 +34,20 @@ from typing import TYPE_CHECKING
 
 import attrs
 import trio
+from msgspec import UNSET
 
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, RemoteProtocolError, Unreadable
 from trmq.host import Held
 from trmq.log.dispatch import level_of
 from trmq.log.index_files import UNUSABLE
-from trmq.log.patience import at_hand
+from trmq.log.patience import at_hand, loaded
 from trmq.message import DELAY, REAL_QID, REAL_TOPIC, RETRY_PREFIX, RETRY_TOPIC, SCHEDULE_TOPIC, encode_host, encode_properties
 from trmq.record import decode_record, record_size
 from trmq.wire.bodies import DataVersion, DelayOffsetWrapper, decode_body, encode_body
 from trmq.wire.codes import ResponseCode
 
-from .delay_level import Level
+from .delay_level import Level, unit_at
+from .delay_owed import Owed
 from .delayed_copy import TIMERS, delivered_properties, real_place, source_field
 from .version import next_version
 
@@ -64,19 +66,11 @@ BATCH_BYTES = 256 << 10
 FULL_DISK_PAUSE_S = 1.0
 HELD_UP_PAUSE_S = 60.0
 READ_AGAIN_S, UNREAD_S = 1.0, 3.0
-"""How often and for how long a record that the disk cannot read is asked for, before it counts as damaged. Its level waits meanwhile."""
+"""How often and for how long a record that the disk cannot read is asked for, before it is passed over. Its level waits meanwhile."""
 HOST_BYTES_MAX = 20
 """An IPv6 address and a port."""
 
 Rewritten = tuple[str, int, dict[str, str], int]
-
-
-def _unit(queue: QueueIndex, offset: int) -> tuple[int, int, int]:
-    """(log offset, size, time of delivery) of a message within the queue's range. Raises `Unreadable`."""
-    unit = queue.unit(offset)
-    if unit is None:
-        raise Unreadable(f"queue {queue.folder}: the file of unit {offset} was cut while in use")
-    return unit
 
 
 @attrs.frozen
@@ -102,6 +96,7 @@ class DelayService:
         self.version = DataVersion(counter=0, state_version=0, timestamp=broker.now_ms())
         self.delivered = 0
         self.lost = 0
+        self._owed = Owed()
         self._idle: set[int] = set()  # queue ids of levels found empty
         self._bell = trio.Event()
         self._dirty = trio.Event()
@@ -158,6 +153,7 @@ class DelayService:
         found = decode_body(data, DelayOffsetWrapper) if data is not None else DelayOffsetWrapper()
         if found.data_version is not None:
             self.version = found.data_version
+        self._owed.replace(found.owed or ())
         for topic, queue_id in self._broker.store.queues():
             if topic == SCHEDULE_TOPIC:
                 self._known(queue_id + 1)
@@ -173,6 +169,7 @@ class DelayService:
         level.offset = 0 if queue is None else min(max(level.offset, queue.min_offset), queue.max_offset)
         if level.queue_id >= self._count and queue is not None:
             level.delay_s = self._former_delay_s(queue, level.offset) or level.delay_s
+        self._owed.end_at(level.number, level.offset)
         level.known = True
 
     def _known(self, number: int) -> Level:
@@ -196,6 +193,7 @@ class DelayService:
         """A slave's: how far the master has delivered. Raises `RemoteProtocolError`."""
         found = decode_body(data, DelayOffsetWrapper)
         self.version = found.data_version or self.version
+        self._owed.replace(found.owed or ())
         for number, offset in found.offset_table.items():
             if number > 0:
                 self._known(number).offset = offset
@@ -208,7 +206,7 @@ class DelayService:
     def text(self) -> bytes:
         """How far delivery has come, in Apache's shape."""
         offsets = {level.number: level.offset for level in self.levels}
-        return encode_body(DelayOffsetWrapper(data_version=self.version, offset_table=offsets))
+        return encode_body(DelayOffsetWrapper(data_version=self.version, offset_table=offsets, owed=self._owed.places() or UNSET))
 
     @property
     def moved(self) -> bool:
@@ -240,9 +238,9 @@ class DelayService:
             queue = level.index
             if not level.known:
                 return 0
-            if queue is not None and (offset := max(level.offset, queue.min_offset)) < queue.max_offset:
+            if queue is not None and (offset := max(self._owed.first(level.number, level.offset), queue.min_offset)) < queue.max_offset:
                 try:
-                    needed = min(needed, _unit(queue, offset)[0])
+                    needed = min(needed, unit_at(queue, offset)[0])
                 except Unreadable:
                     return 0  # it may be anywhere
         return needed
@@ -264,6 +262,7 @@ class DelayService:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._deliver)
                     nursery.start_soon(self._persist)
+                    nursery.start_soon(self._owed.run, self._deliver_late)
         finally:
             self._ended.set()
 
@@ -335,8 +334,8 @@ class DelayService:
                 if queue is None or offset >= queue.max_offset:
                     self._idle.add(level.queue_id)
                     return good, bad, inf
-                phy, size, due_ms = at_hand(broker.host.disk, partial(_unit, queue, offset))
-                wait_s = (due_ms - broker.store_service.now_ms(level.delay_s, due_ms - int(level.delay_s * 1000))) / 1000
+                phy, size, due_ms = at_hand(broker.host.disk, partial(unit_at, queue, offset))
+                wait_s = self._wait_s(level, due_ms)
                 now = trio.current_time()
                 if wait_s > 0:
                     if offset != level.offset:
@@ -348,12 +347,15 @@ class DelayService:
                     view = at_hand(broker.host.disk, partial(broker.store.record, phy, size))
                     level.unread = None
                 except Unreadable as error:
-                    if level.unread_s(offset, now) < UNREAD_S:
+                    if level.unread_s(offset, now) < UNREAD_S or offset != level.offset:
                         return good, bad, now + READ_AGAIN_S
-                    logger.error("a message of delay level %d is given up: %s", level.number, error)
-                    view = None
+                    logger.error("a message of delay level %d is passed over until the disk can read it: %s", level.number, error)
+                    self._owed.add(level.number, offset)
+                    level.offset += 1
+                    self._dirty.set()
+                    break
                 if wait_s > 0 and view is not None and level.longer[0] != offset:
-                    level.longer = offset, self._longer_s(level, view, due_ms)
+                    level.longer = offset, level.longer_s(view, due_ms)
                     return 0, 0, now
                 copied = view is not None and self._copy(view, phy, source_field(level.number, offset))
                 good += copied
@@ -369,11 +371,28 @@ class DelayService:
             return good, bad, self._held_up(level, error)
         return good, bad, trio.current_time()
 
-    def _longer_s(self, level: Level, view: memoryview, due_ms: int) -> float:
-        """How much longer than its level's delay is now this record has to wait: the configuration may have changed since."""
-        with suppress(CorruptRecord):
-            return max(0.0, (due_ms - decode_record(view, check_crc=False).store_ms) / 1000 - level.delay_s)
-        return 0.0
+    async def _deliver_late(self, number: int, offset: int, waited_s: float) -> None:
+        """Deliver a message that was passed over so long ago, if it is due. Raises `DiskFull`, `Held`, or one of `UNUSABLE`."""
+        broker, level, view, copied = self._broker, self._known(number), None, False
+        if not level.known:
+            return
+        if level.index is not None and offset >= level.index.min_offset:
+            phy, size, due_ms = await loaded(broker.host.disk, partial(unit_at, level.index, offset))
+            view = await loaded(broker.host.disk, partial(broker.store.record, phy, size))
+        if view is not None:
+            if self._wait_s(level, due_ms) > 0 and waited_s < level.delay_s + level.longer_s(view, due_ms):
+                return
+            copied = self._copy(view, phy, source_field(number, offset))
+        with trio.CancelScope(shield=True):
+            await broker.commit()
+        self._owed.settle(number, offset)
+        self.delivered += copied
+        self.lost += not copied
+        self._dirty.set()
+
+    def _wait_s(self, level: Level, due_ms: int) -> float:
+        """By the wall clock."""
+        return (due_ms - self._broker.store_service.now_ms(level.delay_s, due_ms - int(level.delay_s * 1000))) / 1000
 
     def _held_up(self, level: Level, error: Exception) -> float:
         """A queue that this level needs cannot be used until a person has looked: nothing is passed over. Returns when to try again."""

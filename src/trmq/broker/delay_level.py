@@ -3,13 +3,24 @@
 from __future__ import annotations
 
 from collections import deque
+from contextlib import suppress
 
 import trio
 
+from trmq.errors import CorruptRecord, Unreadable
 from trmq.log.queue_index import QueueIndex
+from trmq.record import decode_record
 
 SEEN_STEPS = 64
 """How finely, in parts of its delay, a level remembers when its messages came."""
+
+
+def unit_at(queue: QueueIndex, offset: int) -> tuple[int, int, int]:
+    """(log offset, size, time of delivery) of a message within the queue's range. Raises `Unreadable`."""
+    unit = queue.unit(offset)
+    if unit is None:
+        raise Unreadable(f"queue {queue.folder}: the file of unit {offset} was cut while in use")
+    return unit
 
 
 class Level:
@@ -58,6 +69,12 @@ class Level:
         if self.unread is None or self.unread[0] != offset:
             self.unread = offset, now
         return now - self.unread[1]
+
+    def longer_s(self, view: memoryview, due_ms: int) -> float:
+        """How much longer than its level's delay is now this record has to wait: the configuration may have changed since."""
+        with suppress(CorruptRecord):
+            return max(0.0, (due_ms - decode_record(view, check_crc=False).store_ms) / 1000 - self.delay_s)
+        return 0.0
 
     def latest(self) -> float:
         """Trio time at which the head has waited its full delay since it was seen."""

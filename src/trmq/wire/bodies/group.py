@@ -75,3 +75,5 @@ class DelayOffsetWrapper(Body):
 
     data_version: DataVersion | None = None
     offset_table: dict[int, int] = field(default_factory=dict)
+    owed: list[tuple[int, int]] | UnsetType = UNSET
+    """trmq's own: (level, queue offset) of messages below those offsets that are not delivered yet."""
