@@ -46,6 +46,21 @@ WINDOW_SLACK = 64 * 1024
 _crc32 = zlib.crc32
 
 
+class UnreadLog(Unreadable):
+    """The disk cannot read what is to be dispatched next. `read` tries the same again."""
+
+    def __init__(self, sentence: str, read: Callable[[], object]) -> None:
+        super().__init__(sentence)
+        self.read = read
+
+
+def _read(segment: Segment, at: int, size: int) -> memoryview:
+    try:
+        return segment.file.read_at(at - segment.base, size)
+    except Unreadable as error:
+        raise UnreadLog(str(error), lambda: _read(segment, at, size)) from error
+
+
 class _Alike(NamedTuple):
     """What follows a record's body, but for the UNIQ_KEY in its middle, and what it means: one producer's records mostly differ in nothing
     else, and two comparisons then tell what decoding would."""
@@ -143,7 +158,7 @@ class Follower:
 
         Raises `CorruptRecord` for bytes that are no sound record: they came over the wire that way, or the disk changed them;
         `CorruptIndex` for a queue that does not fit the log; `DiskFull` when a queue's files cannot be opened now; `Held` while the system
-        keeps checksums waiting and more are due. `confirm` stays then.
+        keeps checksums waiting and more are due; `UnreadLog`. `confirm` stays then.
         """
         store, log, limit = self.store, self.store.log, self._limit
         if store.index is not None and store.index.waiting and store.index.put_more():
@@ -163,10 +178,10 @@ class Follower:
         try:
             while at < stop:
                 there = min(limit, segment.end) - at
-                view = log.blocks.just_written(at, there) or segment.file.read_at(at - segment.base, min(there, stop - at + WINDOW_SLACK))
+                view = log.blocks.just_written(at, there) or _read(segment, at, min(there, stop - at + WINDOW_SLACK))
                 went = self._walk(view, at, segment, stop, keyed, whole=len(view) == there)
                 if went == at:  # a record larger than the window
-                    view = segment.file.read_at(at - segment.base, min(there, int.from_bytes(view[:4], "big")))
+                    view = _read(segment, at, min(there, int.from_bytes(view[:4], "big")))
                     went = self._walk(view, at, segment, min(stop, at + 1), keyed, whole=True)
                 at = went
             touched = self._extend()

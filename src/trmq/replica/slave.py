@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 import attrs
 import trio
@@ -22,8 +23,9 @@ import trio
 from trmq.errors import CorruptRecord, DiskFailed, DiskFull, RemoteProtocolError, ReplicaError, Unreadable
 from trmq.host import Address, Held, Host
 from trmq.log import StoreService
-from trmq.log.follower import Follower
+from trmq.log.follower import Follower, UnreadLog
 from trmq.log.index_files import CorruptIndex
+from trmq.log.patience import loaded
 from trmq.nursery import first_cause
 from trmq.replica.ack import EVERYTHING
 from trmq.replica.rate import Rate
@@ -33,6 +35,7 @@ logger = logging.getLogger("trmq.replica")
 
 CONNECT_S = 3.0
 PAUSE_MIN_S, PAUSE_MAX_S = 0.05, 1.0
+READ_AGAIN_MAX_S = 30.0
 READ_BYTES = 1 << 20
 DISPATCH_BYTES = 128 * 1024
 """What is looked at in one step; a slave that serves readers must not be away for long."""
@@ -116,12 +119,28 @@ class Slave:
 
     async def run(self) -> None:
         """Follow for ever. Raises `Cut` when the log must be cut first, `DiskFailed`."""
-        try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._dispatch_behind)
-                await self._follow_for_ever()
-        except BaseExceptionGroup as group:
-            raise first_cause(group) from None
+        while True:
+            try:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._dispatch_behind)
+                    await self._follow_for_ever()
+            except BaseExceptionGroup as group:
+                error = first_cause(group.split(UnreadLog)[1] or group)
+                if not isinstance(error, UnreadLog):
+                    raise error from None
+                await self._until_readable(error)
+                self._work.set()
+
+    async def _until_readable(self, error: UnreadLog) -> None:
+        """Nothing is cut, since the master was told that it is here; and no more is copied, since nobody could be given it."""
+        self._trouble(f"{error}; if that lasts, stop this slave and run `trmq store resync` on its store, while its master is there")
+        pause = PAUSE_MIN_S
+        while True:
+            await trio.sleep(pause)
+            with suppress(Unreadable, DiskFull):
+                await loaded(self.host.disk, error.read)
+                return
+            pause = min(pause * 2, READ_AGAIN_MAX_S)
 
     async def _follow_for_ever(self) -> None:
         pause = PAUSE_MIN_S
@@ -289,17 +308,17 @@ class Slave:
         try:
             if self._follower.dispatch(FLOOD_BYTES):
                 self._work.set()
+        except (DiskFull, Held, UnreadLog):
+            self._work.set()  # its task waits until the disk has room again, or answers
         except (CorruptRecord, CorruptIndex) as error:
             raise self._unsound(error) from error
-        except (DiskFull, Held):
-            self._work.set()  # its task waits until the disk has room again, or answers
 
     def _unsound(self, error: CorruptRecord | CorruptIndex) -> Cut:
         store = self._service.store
         if isinstance(error, CorruptIndex):  # nothing has to go, but what opens the store builds the queue again
             logger.warning("a queue is damaged and will be built again from the log: %s", error)
             return Cut(EVERYTHING, str(error), aside=False)
-        if isinstance(error, Unreadable):  # that says nothing against the records, and the master was told that they are here
+        if isinstance(error, Unreadable):  # of an index: that says nothing against the records
             logger.warning("the store is opened anew: %s", error)
             return Cut(EVERYTHING, str(error), aside=False)
         at = store.confirm
@@ -317,6 +336,8 @@ class Slave:
                     if not self._follower.dispatch(DISPATCH_BYTES_MEANWHILE if meanwhile else DISPATCH_BYTES):
                         break
                     await trio.lowlevel.checkpoint()
+            except UnreadLog:
+                raise
             except (CorruptRecord, CorruptIndex) as error:
                 raise self._unsound(error) from error
             except DiskFull:  # everything that came is in the log

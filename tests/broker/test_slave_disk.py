@@ -1,0 +1,33 @@
+"""What a slave has said that it holds stays, whatever its disk does."""
+
+from __future__ import annotations
+
+import trio
+from trio.testing import MockClock
+
+from broker.harness import bodies
+from broker.test_replication import NO_SLAVE, OK, pair, put
+
+LOG = f"commitlog/{0:020d}"
+
+
+async def test_a_slave_that_cannot_read_what_it_copied_serves_the_rest_and_vouches_for_no_more(autojump_clock: MockClock) -> None:
+    async with pair() as two:
+        client, disk, slave = await two.client(), two.lab.world.host("broker-a1").disk, two.lab.brokers["a1"]
+        await put(client, b"first")
+        await trio.sleep(10)
+        disk.hold = lambda: 0.1  # such a write is read back to be indexed
+        disk.fail("read", path=LOG, times=1000)
+        assert (await put(client, b"second")).code == OK
+        disk.hold = None
+        disk._faults.clear()
+        disk.spoil(LOG, slave.store.max_phy - 1)
+        await trio.sleep(60)
+        assert bodies(await (await two.client("a1")).pull()) == [b"first"]
+        assert (await put(client, b"third")).code == NO_SLAVE
+        assert slave.replication.following is not None
+        assert "cannot read" in slave.replication.following.slave.problem
+        disk._platter.names[LOG].unreadable.clear()
+        await trio.sleep(40)
+        assert (await put(client, b"fourth")).code == OK
+        assert bodies(await (await two.client("a1")).pull()) == [b"first", b"second", b"third", b"fourth"]
