@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
+import pytest
 import trio
 from trio.testing import MockClock
 
 from broker.harness import bodies
 from broker.test_replication import NO_SLAVE, OK, pair, put
+from trmq.log import limits
+from trmq.wire.codes import RequestCode
 
 LOG = f"commitlog/{0:020d}"
 
@@ -31,3 +36,20 @@ async def test_a_slave_that_cannot_read_what_it_copied_serves_the_rest_and_vouch
         await trio.sleep(40)
         assert (await put(client, b"fourth")).code == OK
         assert bodies(await (await two.client("a1")).pull()) == [b"first", b"second", b"third", b"fourth"]
+
+
+@pytest.mark.parametrize(("flush", "fault"), [("ASYNC_FLUSH", "kill"), ("SYNC_FLUSH", "power")])
+async def test_zeros_that_an_apache_master_accepted_do_not_end_the_log(
+    flush: str, fault: Literal["kill", "power"], autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(limits, "LOST_SECTOR", b"nothing is refused")
+    async with pair(slaves=0) as two:
+        client, master = await two.client(), two.lab.brokers["a"]
+        master.handlers = {code: handler for code, handler in master.handlers.items() if code != RequestCode.TRMQ_JOIN}
+        await two.slave(flush_disk_type=flush)
+        await trio.sleep(40)
+        for note in ("plain", "\0" * 1100):
+            assert (await put(client, note=note)).code == OK
+        two.lab.world.host("broker-a1").crash(fault, kept="none")
+        two.lab.crash("a")
+        assert (await two.slave(flush_disk_type=flush)).store.max_phy == master.store.max_phy

@@ -212,6 +212,21 @@ class Scan:
             yield found
 
 
+def look_torn(phy: int, records: memoryview) -> bool:
+    """Whether one of these whole records and blanks, which begin at `phy`, has zeros in its properties as a lost sector leaves them."""
+    if LOST_SECTOR not in bytes(records):
+        return False
+    at = 0
+    while at < len(records):
+        size, _ = BLANK.unpack_from(records, at)
+        if size > SECTOR:
+            found = parse_record(records, at, size + BLANK_SIZE_MIN, phy + at, check_body=False)
+            if not isinstance(found, str) and LOST_SECTOR in found.properties:
+                return True
+        at += size
+    return False
+
+
 def good_after(log: CommitLog, end: int, durable_ms: int) -> int | None:
     """Where a sound record behind `end` begins that was stored up to `durable_ms`, or None: with one the log cannot honestly end there."""
     segment = log.segment_at(end)

@@ -26,6 +26,7 @@ from trmq.log import StoreService
 from trmq.log.follower import Follower, UnreadLog
 from trmq.log.index_files import CorruptIndex
 from trmq.log.patience import loaded
+from trmq.log.scan import look_torn
 from trmq.nursery import first_cause
 from trmq.replica.ack import EVERYTHING
 from trmq.replica.rate import Rate
@@ -104,6 +105,8 @@ class Slave:
         self._stream: trio.abc.Stream | None = None
         self._sync_flush = service.config.sync_flush
         self._reported = -1
+        self._unproven = EVERYTHING
+        """From here on nothing is reported before `_prove`."""
         self._out = b""
         self._sending = False
         self._wrote_at = 0.0
@@ -183,6 +186,8 @@ class Slave:
     # --- one connection
 
     async def _follow(self, lead: Lead) -> None:
+        if lead.token is None or self._unproven != EVERYTHING:  # what `find` has fetched, or the last connection has left
+            await self._prove()
         stream = None
         with trio.move_on_after(CONNECT_S):
             stream = await self.host.connect(lead.ha_address)
@@ -220,6 +225,7 @@ class Slave:
     async def _read(self, stream: trio.abc.Stream) -> None:
         follower, silence = self._follower, self._silence_s
         end = SlaveEnd(follower.end, self._service.config.segment_size)
+        of_apache = self.lead is not None and self.lead.token is None
         with trio.move_on_after(silence) as patience:
             while True:
                 data = await stream.receive_some(READ_BYTES)
@@ -227,6 +233,8 @@ class Slave:
                     raise CannotFollow("the master closed the replication connection: it ended, or its log says why it refused")
                 found = end.feed(data)
                 if found is not None:
+                    if doubtful := of_apache and look_torn(*found):
+                        self._unproven = found[0]
                     if follower.needs_segment(found[1]):
                         await self.host.disk.ready()
                     try:
@@ -235,7 +243,9 @@ class Slave:
                         await self._service.settle()
                     if not self._has_begun:
                         await self._service.flush()
-                    if not self._sync_flush:
+                    if doubtful:
+                        await self._prove()
+                    if doubtful or not self._sync_flush:
                         self._report()
                 now = trio.current_time()  # all that follows after the report: a producer waits for that one
                 if patience.deadline < now + silence * 0.9:
@@ -247,6 +257,12 @@ class Slave:
         raise CannotFollow(f"no sign of life of the master for {silence:g} s")
 
     # --- saying how far it is
+
+    async def _prove(self) -> None:
+        """Apache's masters accept properties that recovery takes for a lost sector, unless a durable mark lies behind them."""
+        if await self._service.flush() > self._service.durable_flushed:
+            await self._service.save_marks()
+        self._unproven = EVERYTHING
 
     def _flushed(self, _end: int) -> None:
         if self._sync_flush and self._stream is not None:
@@ -262,6 +278,7 @@ class Slave:
         """Tell the master where the log ends (under SYNC_FLUSH: where what is durable ends), if it does not know."""
         log, store = self._service.store.log, self._service.store
         end = (store.flushed if self._sync_flush or not self._has_begun else log.max_phy) if log.segments else 0
+        end = min(end, self._unproven)
         if end <= self._reported and not again:
             return
         self._reported = end
