@@ -193,3 +193,16 @@ async def test_a_clock_that_is_ahead_costs_nothing_of_a_topic_that_was_waited_fo
         await make_anew(mq, 1)
         async with mq.consumer("T", group="g", broadcasting=True) as back:
             assert [message.offset for message in await take(back, 1)] == [0]
+
+
+@pytest.mark.parametrize("count", [3, 5, 8])
+async def test_who_never_read_from_a_queue_gets_all_of_its_next_life(count: int, autojump_clock: Clock) -> None:
+    async with running() as lab, lab.connect() as mq:
+        await make_anew(mq, 5)
+        async with lab.connect("one") as one, one.consumer("T", group="g", broadcasting=True):
+            pass
+        assert await one_life(lab) == []
+        await make_anew(mq, count)
+        lab.crash()
+        await lab.start_broker()
+        assert [await one_life(lab), await one_life(lab)] == [list(range(count)), []]

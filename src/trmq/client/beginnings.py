@@ -47,7 +47,7 @@ class Beginnings:
         """Raises `TrmqError` when it cannot be known now."""
         stored = await self._offsets.read(queue)
         if stored is not None:
-            return stored
+            return await self._of_this_life(queue, stored)
         if queue.topic.startswith(RETRY_PREFIX):
             return 0
         since_ms = await self._group_since_ms(queue.topic)
@@ -56,6 +56,16 @@ class Beginnings:
             return begins
         self.new.add(queue)
         return await self._choose(queue, since_ms)
+
+    async def _of_this_life(self, queue: MessageQueue, stored: int) -> int:
+        """The stored offset, or the queue's first message if even that is younger: then the topic was made again."""
+        noted_ms = self._offsets.unproven_ms(queue)
+        if noted_ms is None or not stored:
+            return stored
+        since = await self.since(queue, noted_ms - CLOCKS_APART_MS)
+        if since >= stored or since > await self._ask(queue, RequestCode.GET_MIN_OFFSET):
+            return stored
+        return since if since < await self._ask(queue, RequestCode.GET_MAX_OFFSET) else stored  # a slave may have nothing yet
 
     async def _group_since_ms(self, topic: str) -> int | None:
         """Since when the group consumes the topic, as far as anybody knows; None if it is new and nobody does."""

@@ -2,10 +2,12 @@
 
 **Shape**: `<ip>@DEFAULT/<group>/offsets.json`, with `.bak` beside it, for a host with one member, as Java's client has it; `offsets.2.json`
 and so on for members beside it. Content `{"offsetTable":{<MessageQueue>:offset},"seenMs":...,"sinceMs":...,"beganMs":{topic:...},
-"lastRead":{"topic@broker@id":trail}}`, replaced as a whole. A member holds the lock of its file as long as it lives.
+"lastRead":{"topic@broker@id":trail},"notedMs":{"topic@broker@id":...}}`, replaced as a whole. A member holds the lock of its file as
+long as it lives.
 
 A file may outlive the messages that its offsets count: a topic is deleted and made again, a disk is lost. So it has what was read as well
-(`trmq.wire.trail`), by which trmq's brokers see that, and send the member back.
+(`trmq.wire.trail`), by which trmq's brokers see that, and send the member back. Of a queue from which nothing was read, the time tells at
+which its offset was noted (`beginnings`).
 
 Members have no names, so one that starts cannot know which file was its own. Of those that lived at the same time it begins where the one
 that was furthest behind stopped, and so do those that start after it: each gets everything, some of it twice. A file to which nobody came
@@ -60,6 +62,8 @@ class Progress:
     """Since when (ms) topics are consumed."""
     trails: Mapping[str, str] = attrs.Factory(dict)
     """What was read, by `name_of` its queue."""
+    noted: Mapping[str, int] = attrs.Factory(dict)
+    """When (ms) offsets were noted, by the same names."""
 
     def lacks(self, queue: MessageQueue) -> bool:
         """Whether its member consumes the topic and never had this queue: it is behind all who have an offset there."""
@@ -117,6 +121,8 @@ class LocalOffsets:
         self._table: dict[MessageQueue, int] = {}
         self._began: dict[str, int] = {}
         self._trails: dict[str, str] = {}
+        self._noted: dict[str, int] = {}
+        self._committed: set[MessageQueue] = set()  # in this life
         self._began_ms = self._since_ms = 0
 
     def _path(self, number: int) -> str:
@@ -201,11 +207,13 @@ class LocalOffsets:
         lived = [progress for number, progress in found.items() if number not in gone]
         self._began = least(progress.began for progress in lived)
         self._trails = oldest_trails(self._table, lived)
+        self._noted = least(progress.noted for progress in lived)
         self._began_ms, self._since_ms = self._host.wall_ms(), last_seen(found).since_ms
         self._write(self._number, self._progress())
         for number in free[1:]:
             if number not in gone:
-                self._write(number, attrs.evolve(found[number], table=self._table, began=self._began, trails=self._trails))
+                same = attrs.evolve(found[number], table=self._table, began=self._began, trails=self._trails, noted=self._noted)
+                self._write(number, same)
             elif gone[number]:
                 self._disk.remove(self._path(number))
             self._disk.unlock(self._path(number) + ".lock")
@@ -214,7 +222,7 @@ class LocalOffsets:
         """Ours, now. `complete`: this life ends, and in order."""
         now = self._host.wall_ms()
         since_ms = self._began_ms if complete or now - self._began_ms >= LIFE_MS else self._since_ms
-        return Progress(self._table, now, since_ms, dict.fromkeys(self._topics, self._began_ms) | self._began, self._trails)
+        return Progress(self._table, now, since_ms, dict.fromkeys(self._topics, self._began_ms) | self._began, self._trails, self._noted)
 
     def _load(self, path: str) -> Progress:
         for name in (path, path + ".bak"):
@@ -226,7 +234,8 @@ class LocalOffsets:
                 table = {queue: int(offset) for queue, offset in found["offsetTable"].items() if isinstance(queue, MessageQueue)}
                 began = {queue.topic: 0 for queue in table} | dict(found.get("beganMs", {}))
                 trails = {name: str(text) for name, text in found.get("lastRead", {}).items()}
-                return Progress(table, int(found.get("seenMs", 0)), int(found.get("sinceMs", 0)), began, trails)
+                noted = {name: int(ms) for name, ms in found.get("notedMs", {}).items()}
+                return Progress(table, int(found.get("seenMs", 0)), int(found.get("sinceMs", 0)), began, trails, noted)
             except (TrmqError, ValueError, KeyError, TypeError, AttributeError) as error:
                 logger.warning("the offset file %s cannot be read (%s)", name, error)
             finally:
@@ -236,7 +245,7 @@ class LocalOffsets:
     def _write(self, number: int, progress: Progress) -> None:
         path = self._path(number)
         content = {"offsetTable": progress.table, "seenMs": progress.seen_ms, "sinceMs": progress.since_ms, "beganMs": progress.began}
-        data = fastjson.dumps({**content, "lastRead": progress.trails}, quoted_keys=True)
+        data = fastjson.dumps({**content, "lastRead": progress.trails, "notedMs": progress.noted}, quoted_keys=True)
         file = self._disk.open(path + ".tmp")
         try:
             file.truncate(0)
@@ -253,6 +262,10 @@ class LocalOffsets:
     def trail(self, queue: MessageQueue) -> Trail:
         return Trail(self._trails.get(name_of(queue), ""))
 
+    def unproven_ms(self, queue: MessageQueue) -> int | None:
+        name = name_of(queue)
+        return None if queue in self._committed or self._trails.get(name) else self._noted.get(name)
+
     async def begin(self, queue: MessageQueue, since_ms: int | None) -> int | None:
         return None  # its broker knows nothing of this member
 
@@ -263,7 +276,9 @@ class LocalOffsets:
         self, offsets: Mapping[MessageQueue, int], *, confirmed: bool, trails: Mapping[MessageQueue, Trail] = NO_TRAILS,
     ) -> set[MessageQueue]:
         self._table |= offsets
+        self._committed.update(offsets)
         for queue in offsets:
+            self._noted[name_of(queue)] = self._host.wall_ms()
             self._trails[name_of(queue)] = trails[queue].text() if queue in trails else ""
             self._began.setdefault(queue.topic, self._began_ms)
         path = self._path(self._number)

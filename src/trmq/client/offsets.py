@@ -41,6 +41,10 @@ class Offsets(Protocol):
         """What was read on the way to the stored offset."""
         ...
 
+    def unproven_ms(self, queue: MessageQueue) -> int | None:
+        """When the offset was stored, if nothing else tells whether it is of a former life of its queue."""
+        ...
+
     async def begin(self, queue: MessageQueue, since_ms: int | None) -> int | None:
         """Where its broker has a group begin that stored no offset, and consumes the topic since that time; None: where it wants. Raises
         `TrmqError`."""
@@ -77,6 +81,9 @@ class BrokerOffsets:
 
     def trail(self, queue: MessageQueue) -> Trail:
         return Trail()  # an offset that a broker keeps is of its own log
+
+    def unproven_ms(self, queue: MessageQueue) -> int | None:
+        return None
 
     async def begin(self, queue: MessageQueue, since_ms: int | None) -> int | None:
         return await self._query(queue, {} if since_ms is None else {BEGAN_MS: str(since_ms)})
