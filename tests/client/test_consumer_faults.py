@@ -882,3 +882,28 @@ async def test_taking_many_queues_does_not_compare_each_with_each(autojump_clock
         monkeypatch.setattr(trmq.MessageQueue, "__eq__", counting)
         async with mq.consumer("T", group="g"):
             assert len(compared) < 10 * 128
+
+
+@pytest.mark.parametrize("orderly", [False, True])
+async def test_a_group_goes_back_when_the_broker_returns_that_knows_since_when_it_is_there(
+    orderly: bool, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Until then it cannot be told from a new one, and reads what is new."""
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await fill(mq, 1)
+        async with mq.consumer("T", group="g") as consumer:
+            await take(consumer, 1)
+        await lab.start_broker("b")
+        await mq.admin.create_topic("T", queues=1)
+        await trio.sleep(40)
+        _, at_b = await fill(mq, 3)
+        await trio.sleep(300)
+        monkeypatch.setattr(offset, "YOUNG_BYTES", -1)
+        lab.crash("a")
+        async with lab.connect("service") as service, service.consumer("T", group="g", orderly=orderly) as consumer:
+            await producer.send("T", "new", queue=at_b)
+            assert [message.body for message in await take(consumer, 1)] == [b"new"]
+            await lab.start_broker("a")
+            assert [message.offset for message in await take(consumer, 7) if message.queue == at_b] == [0, 1, 2, 3]
+            await trio.sleep(100)
+            assert consumer.take_nowait() is None

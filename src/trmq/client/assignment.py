@@ -161,6 +161,7 @@ class Assignment:
         if self._options.orderly:
             self._unlock_unused(topic, mine, nursery)
         settled = not new or await self._take(topic, new)
+        self._beginnings.review(topic, self, nursery)
         self._tell(topic, len(route.subscribe))
         return settled and not (self._leaving.keys() & set(mine))
 
@@ -291,6 +292,7 @@ class Assignment:
 
         Queues that others hold are theirs to move: they are told as well.
         """
+        self._beginnings.moved(queues)
         for queue in queues.keys() & self._taking.keys():
             self._taking[queue] = queues[queue]
         cells = [cell for cell in self.held() if cell.queue in queues]

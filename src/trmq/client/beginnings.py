@@ -4,6 +4,9 @@
 earliest that any of them knows: one may be new, or have been away. A queue without an offset begins with what was stored since then. So
 whoever is inside `async with` misses nothing that is sent from then on, whichever member gets the queue, and whenever.
 
+**While all brokers that know the time are away** the group cannot be told from a new one, and is not kept waiting. When one returns, the
+member that began a queue too late goes back (`review`).
+
 **Apache's brokers remember no such time**, and broadcasting members keep their own (`local_offsets`). There a new group that begins at the
 end begins a minute before its consumer opened, since another member may have opened a moment ago; a broadcasting one begins at the end
 itself. Its broker has to be told of that at once (`new`): until it knows, the queue's next owner would decide anew, and pass over what was
@@ -14,14 +17,25 @@ Source: `RebalancePushImpl#computePullFromWhere`; reference "client behaviour" s
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
 import trio
 
+from trmq.errors import TrmqError
 from trmq.message import RETRY_PREFIX, MessageQueue
 from trmq.wire.codes import RequestCode
 
 from .instance import Instance
 from .offsets import Offsets
 from .options import ConsumerOptions, FromWhere
+
+if TYPE_CHECKING:
+    from .assignment import Assignment
+
+logger = logging.getLogger("trmq.client")
 
 CLOCKS_APART_MS = 60_000
 """So far the clocks of a group's brokers, and of its consumers, may differ without a message being passed over."""
@@ -42,6 +56,8 @@ class Beginnings:
         self._since_ms: dict[str, int | None] = {}
         """Topic -> since when the group consumes it, as the brokers said."""
         self._asking = trio.Lock()
+        self._begun: dict[str, dict[MessageQueue, tuple[int, int]]] = {}
+        """Topic -> queues that this member began behind their first message -> at which offset, and for which time (ms)."""
 
     async def find(self, queue: MessageQueue) -> int:
         """Raises `TrmqError` when it cannot be known now."""
@@ -52,10 +68,38 @@ class Beginnings:
             return 0
         since_ms = await self._group_since_ms(queue.topic)
         begins = await self._offsets.begin(queue, since_ms)
-        if begins is not None:
-            return begins
-        self.new.add(queue)
-        return await self._choose(queue, since_ms)
+        if begins is None:
+            self.new.add(queue)
+            begins = await self._choose(queue, since_ms)
+        if begins and not self._options.broadcasting:
+            self._begun.setdefault(queue.topic, {})[queue] = begins, self._opened_ms if since_ms is None else since_ms
+        return begins
+
+    def moved(self, queues: Iterable[MessageQueue]) -> None:
+        """Somebody has said where these go on: where they began matters no more."""
+        for queue in queues:
+            self._begun.get(queue.topic, {}).pop(queue, None)
+
+    def review(self, topic: str, assignment: Assignment, nursery: trio.Nursery) -> None:
+        """Have the brokers asked that were not heard yet, and go back if the group is older than was known. Nobody waits for that."""
+        if self._begun.get(topic):
+            nursery.start_soon(self._review, topic, assignment, nursery)
+
+    async def _review(self, topic: str, assignment: Assignment, nursery: trio.Nursery) -> None:
+        since_ms = self._since_ms[topic] = await self._offsets.since_ms(topic)
+        begun = self._begun[topic]
+        for queue, (began, for_ms) in list(begun.items()):
+            if since_ms is None or since_ms >= for_ms or queue not in assignment.cells:
+                continue
+            with suppress(TrmqError):  # the next round tries again
+                place = await self.since(queue, since_ms)
+                if begun.get(queue) != (began, for_ms) or queue not in assignment.cells:
+                    continue
+                if place < began:
+                    logger.warning("%s was begun at %d, but its group is older than was known: it goes back to %d", queue, began, place)
+                    for cell in assignment.set_aside({queue: place}):
+                        nursery.start_soon(assignment.go_on, cell, place)
+                begun[queue] = min(place, began), since_ms
 
     async def _of_this_life(self, queue: MessageQueue, stored: int) -> int:
         """The stored offset, or the queue's first message if even that is younger: then the topic was made again."""

@@ -72,6 +72,8 @@ class BrokerOffsets:
         """Broker name -> until when its master, which is lost, is not looked for."""
         self._masters: dict[str, str] = {}
         """Broker name -> the master's address when it was last known: a name server may forget a broker that lives."""
+        self._since_ms: dict[str, dict[str, int | None]] = {}
+        """Topic -> broker name -> since when the group consumes it, as that one said. Who has answered is not asked again."""
 
     def _fields(self, queue: MessageQueue) -> dict[str, str]:
         return {"consumerGroup": self._group, "topic": queue.topic, "queueId": str(queue.queue_id), "bname": queue.broker_name}
@@ -106,17 +108,19 @@ class BrokerOffsets:
     async def since_ms(self, topic: str) -> int | None:
         instance, route = self._instance, self._instance.known_route(topic)
         fields = {"consumerGroup": self._group, "topic": topic, "queueId": "0", BEGAN_MS: ""}
+        answers = self._since_ms.setdefault(topic, {})
 
         async def ask(address: str) -> int | None:
             answer = await instance.ask(address, RequestCode.QUERY_CONSUMER_OFFSET, fields)
             return int(answer.ext[BEGAN_MS]) if BEGAN_MS in answer.ext else None
 
-        async def ask_group(name: str) -> int | None:
+        async def ask_group(name: str) -> None:
             """Its master, or a slave. A slow one is waited for: it may be the only one that knows."""
             there = [one.address for one in instance.members.order(route, name) if not instance.members.is_lost(one.address)]
-            return (await ask_first(there, ask, head_start=SOON))[1] if there else None
+            if there:
+                _, answers[name] = await ask_first(there, ask, head_start=SOON)
 
-        answers, _ = await ask_each(() if route is None else sorted(route.brokers), ask_group)
+        await ask_each(() if route is None else sorted(route.brokers.keys() - answers.keys()), ask_group)
         return min((ms for ms in answers.values() if ms is not None), default=None)
 
     async def store(self, queue: MessageQueue, offset: int, trail: Trail | None = None) -> None:
