@@ -18,6 +18,7 @@ from client.lab import NAMES, Lab, running
 from trmq.broker import replication
 from trmq.broker.handlers.topic import all_topics
 from trmq.broker.service import Broker
+from trmq.broker.turns import finished
 from trmq.errors import ConfigError, ConnectionLost
 from trmq.log.segment import segment_name
 from trmq.record import decode_records
@@ -552,6 +553,7 @@ async def test_a_slave_told_not_to_serves_no_pulls(autojump_clock: MockClock) ->
 async def test_a_slave_moves_nobodys_offset(autojump_clock: MockClock) -> None:
     async with pair() as two:
         await put(await two.client(), b"one")
+        await trio.sleep(1)  # simulated: the slave has copied the table of topics
         reader = await two.client("a1")
         began = trio.current_time()
         answer = await reader.pull("T", 77, sys_flag=6)
@@ -1253,22 +1255,28 @@ async def test_a_slave_believes_since_when_a_group_is_there(autojump_clock: Mock
         assert (await client.ask(RequestCode.QUERY_CONSUMER_OFFSET, fields)).ext["offset"] == "0"
 
 
-async def test_a_slave_sends_nobody_to_a_master_that_died_while_its_resets_were_read(autojump_clock: MockClock) -> None:
-    """The table waits for the log, which the slave's disk holds up, and is read in steps."""
+async def test_a_slave_sends_nobody_to_a_master_that_died_while_its_resets_were_read(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The table is read in steps, between which anything may happen."""
+
+    async def dies_meanwhile(steps: Any) -> Any:
+        found = await finished(steps)
+        if getattr(found, "resets", None):
+            two.lab.crash("a")
+            await trio.sleep(1)
+        return found
+
+    monkeypatch.setattr("trmq.broker.following.finished", dies_meanwhile)
     async with pair(broker_role="ASYNC_MASTER") as two:
-        client, offsets, disk = await two.client(), two.lab.brokers["a"].offsets, two.lab.world.host("broker-a1").disk
+        client = await two.client()
         await put(client, b"first")
         await client.heartbeat()
-        await trio.sleep(10)
-        disk.hold = lambda: 3.0
         await put(client, b"second")
-        offsets.reset("g", "T", 0, 0)
-        for number in range(20_000):
-            offsets.commit(f"g{number}", "T", 0, 0)
-        await trio.sleep(2)
-        disk.hold = None
-        two.lab.crash("a")
+        await trio.sleep(10)
+        two.lab.brokers["a"].offsets.reset("g", "T", 0, 0)
         await trio.sleep(60)
+        assert not two.lab.brokers["a1"].replication.link_is_up
         assert bodies(await (await two.client("a1")).pull()) == [b"first", b"second"]
 
 
