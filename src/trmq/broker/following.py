@@ -1,13 +1,7 @@
-"""What a slave does beside copying the log: find its master, ask it for its consent, and copy its tables.
+"""What a slave does beside copying the log: join its master (`joining`), and copy its tables.
 
-    find      name servers (or haMasterAddress) say where the master is ─▶ JOIN over the remoting port ─▶ a token for the HA port
-              an Apache master knows no JOIN: its configuration, its log's end and a record tell whether it may be followed
     copy      topics, groups, consumer and delay offsets: at once when the master says that one changed, and now and then anyway
     hand back commits that clients made here while the master was away, as far as they are ahead of the master's
-
-A log that is longer than its master's, or differs from it, is no copy. If this store was a master itself before (its group was switched by
-hand), what the new master lacks is set aside and cut off (`Cut`); else the slave says what is wrong and waits: it may hold acknowledged
-messages that its master lost, and only a person can decide that.
 
 Offsets and delay progress are taken over only when the log has come as far as the master's was when it told them (apache/rocketmq #4771).
 Since when groups are there is taken at once: a slave that is still copying would take them for new, and have them begin at its end.
@@ -17,7 +11,6 @@ Source: reference "ha" section 3; `SlaveSynchronize`, `DefaultHAClient`. Upholds
 
 from __future__ import annotations
 
-import hashlib
 import logging
 from collections.abc import Mapping
 from functools import partial
@@ -25,22 +18,20 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from trmq.errors import ConfigError, ConnectionLost, RemoteProtocolError, RequestTimeout, TrmqError
+from trmq.errors import ConnectionLost, RemoteProtocolError, TrmqError
 from trmq.log.follower import Follower
-from trmq.remoting import Answer, Connection, Job, Limits, RemotingClient, parse_address
-from trmq.replica.slave import CannotFollow, Cut, Lead, Slave
+from trmq.remoting import Answer, Connection, Job, Limits, RemotingClient
+from trmq.replica.slave import Lead, Slave
 from trmq.wire.bodies import OffsetsAndResets, SubscriptionGroupWrapper, TopicsAndDeleted, decode_table
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.frame import ANSWER_HEADER_BYTES_MAX
-from trmq.wire.headers.replica import Join, JoinResponse, MetadataChanged
+from trmq.wire.headers.replica import MetadataChanged
 
 from . import delay, deletion, groups, offsets, topics
-from .apache_master import ApacheMaster
 from .deletion import WITH_DELETED, end_with_log, remove_former_lives
-from .neighbours import cluster_info
+from .joining import ASK_S, Joining
 from .offset_keys import of_any
-from .same_log import Records
 from .turns import finished
 
 if TYPE_CHECKING:
@@ -48,11 +39,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("trmq.replica")
 
-ASK_S = 3.0
 TABLE_S = 60.0
 """A master that has much to do makes the text of a large table in many short steps."""
-FIRST_ANSWER_S = 1.0
-TAIL_BYTES = 64 * 1024
 APACHE_PERIOD_S, PERIOD_S = 10.0, 60.0
 WAIT_FOR_LOG_S = 10.0
 TABLE_BYTES_MAX = 1 << 30
@@ -68,14 +56,11 @@ class Following:
     def __init__(self, broker: Broker, was_master: bool) -> None:
         self._broker = broker
         self.follower = Follower(broker.store, broker.deleted.covers)
-        self.was_master = was_master
-        """This store was a master's when it was last used."""
+        self._joining = Joining(broker, self.follower, was_master)
         self.slave = Slave(
             broker.host, broker.store_service, self.follower, self._find, heartbeat_s=broker.config.ha_send_heartbeat_interval / 1000,
             silence_s=broker.config.ha_housekeeping_interval / 1000, changed=self._link_changed,
         )
-        self._client: RemotingClient
-        self._master = ""
         self._due: dict[str, None] = {}
         self._bell = trio.Event()
         self._copied = trio.Event()
@@ -85,13 +70,10 @@ class Following:
         self._of_this_log = trio.CancelScope()
         """Of copying offsets or delay progress. They may wait for the log, and mean nothing in that of the next master."""
         self._anew = True
-        self._apache = False
         self._swept = False
         self._former: set[str] = set()
         """Deleted topics whose queues are still to go: there may be no descriptor to look at them with."""
         self._noting = trio.Lock()
-        self._parted_at: int | None = None
-        """Where the master's log parts from that of the one before."""
         if broker.offsets.kept is None:
             broker.offsets.kept = {}
             broker.offsets.follow_resets({})  # of the time when it was the master
@@ -100,160 +82,22 @@ class Following:
     async def run(self, nursery: trio.Nursery) -> None:
         """Follow and copy until cancelled. Raises `Cut`."""
         limits = Limits(frame_bytes_max=TABLE_BYTES_MAX, header_bytes_max=ANSWER_HEADER_BYTES_MAX)
-        self._client = RemotingClient(self._broker.host, nursery, on_request=self._told, limits=limits)
+        self._joining.client = RemotingClient(self._broker.host, nursery, on_request=self._told, limits=limits)
         async with trio.open_nursery() as own:
             own.start_soon(self._copy_tables)
             await self.slave.run()
 
-    # --- who is the master
-
     async def _find(self) -> Lead:
-        lead = await self._look_for_master()
+        lead = await self._joining.find()
         await end_with_log(self._broker)  # it may be another master than the one that told of deletions
         return lead
-
-    async def _look_for_master(self) -> Lead:
-        broker, config = self._broker, self._broker.config
-        with trio.move_on_after(FIRST_ANSWER_S if config.namesrv_addresses else 0):
-            await broker.registration.answered.wait()
-        known = broker.registration.master
-        if config.ha_master_address:
-            ha = config.ha_master_address
-        elif known is not None:
-            ha = known[1]
-        else:
-            broker.registration.refresh()
-            raise CannotFollow(await self._nobody())
-        self._master = beside(ha) if known is None else known[0]
-        for address in (self._master, ha):  # a name server repeats whatever a broker says of itself
-            try:
-                parse_address(address)
-            except ConfigError as error:
-                raise CannotFollow(f"the master of broker {config.broker_name} cannot be reached: {error}") from None
-        self._parted_at = None
-        if broker.store.config.sync_flush:
-            await broker.store_service.flush()  # so that what is reported first is where the log ends
-        try:
-            answer = await self._ask_to_join(0)
-        except (ConnectionLost, RequestTimeout) as error:
-            broker.registration.refresh()
-            if known is None:
-                return self._unasked_lead(ha)
-            raise CannotFollow(f"the master at {self._master} does not answer: {error}") from None
-        self._apache = answer.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED
-        if self._apache:
-            return await self._apache_lead(ha)
-        if answer.code != ResponseCode.SUCCESS:
-            raise CannotFollow(f"the master at {self._master} refuses this slave: {answer.remark}")
-        told = answer.header(JoinResponse)
-        if told.verdict != "follow":
-            await self._differs(told.max_offset, told.min_offset)
-        broker.offsets.guard.follow(told.parted_at, trio.current_time())
-        self._parted_at = told.parted_at
-        return Lead(parse_address(ha), self._master, token=told.token)
-
-    async def _ask_to_join(self, since: int) -> Command:
-        """The master's answer, which compares the ends of the logs. Only what lies at or behind `since` is told."""
-        answer = await self._client.request(self._master, RequestCode.TRMQ_JOIN, self._request(since), timeout=ASK_S)
-        if answer.code == ResponseCode.SUCCESS:
-            told = answer.header(JoinResponse)
-            if told.verdict == "shorter tail" and told.min_offset > since:  # its log begins later
-                return await self._ask_to_join(told.min_offset)
-        return answer
-
-    def _unasked_lead(self, ha: str) -> Lead:
-        """A master of which only the HA port is known: no log can be compared with its, and no table copied."""
-        if self._broker.store.log.max_phy:
-            raise CannotFollow(
-                f"the master with the HA address {ha} cannot be asked whether this slave's log is a copy of its own: nothing answers at "
-                f"{self._master}, and no name server knows it; set namesrvAddr to the master's name servers, or its haListenPort to "
-                "listenPort + 1"
-            )
-        self._master = ""
-        return Lead(parse_address(ha), ha)
-
-    def _request(self, since: int) -> Join:
-        broker, config, log = self._broker, self._broker.config, self._broker.store.log
-        tail = min(TAIL_BYTES, log.max_phy - max(log.min_phy, since))
-        return Join(
-            cluster_name=config.broker_cluster_name, broker_name=config.broker_name, broker_id=config.broker_id,
-            broker_addr=broker.registration.broker_addr or f"{config.broker_ip1}:{broker.address[1]}", store_id=broker.identity.store_id,
-            segment_size=log.segment_size, min_offset=log.min_phy, max_offset=log.max_phy, tail_size=tail,
-            tail_digest=tail_digest(broker, log.max_phy, tail), sync_from_last_file=config.sync_from_last_file,
-        )
-
-    async def _nobody(self) -> str:
-        config = self._broker.config
-        if not config.namesrv_addresses:
-            return "this slave has neither namesrvAddr nor haMasterAddress: set one of them"
-        for name_server in config.namesrv_addresses:
-            info = await cluster_info(self._client, name_server)
-            group = info.broker_addr_table.get(config.broker_name) if info is not None else None
-            if group is not None and group.cluster != config.broker_cluster_name and 0 in group.broker_addrs:
-                return (
-                    f"broker {config.broker_name} belongs to cluster {group.cluster} (its master is at {group.broker_addrs[0]}), this "
-                    f"slave to {config.broker_cluster_name}: set brokerClusterName={group.cluster}"
-                )
-        return (
-            f"no master of broker {config.broker_name} in cluster {config.broker_cluster_name} is registered at {config.namesrv_addr}: "
-            "start it, or make this broker the master (brokerRole, brokerId=0)"
-        )
-
-    # --- is it a copy
-
-    async def _apache_lead(self, ha: str) -> Lead:
-        """The same questions, asked of a master that knows no JOIN."""
-        apache = ApacheMaster(self._client, self._master)
-        log = self._broker.store.log
-        await apache.check(self._broker.config, log.segment_size)
-        low, high = await apache.ends()
-        if self.follower.end is None:
-            start = None
-            if not self._broker.config.sync_from_last_file:
-                start = await apache.start(self._broker.store_service, self.follower, low, high)
-            return Lead(parse_address(ha), self._master, start=start)
-        records = Records(log)
-        last = await records.last()
-        if log.max_phy > high or (last is not None and last >= low and not await apache.holds(last, records.read(last))):
-            await self._differs(high, low)
-        if log.max_phy < low:
-            raise CannotFollow(expired(log.max_phy, low))
-        return Lead(parse_address(ha), self._master)
-
-    async def _differs(self, high: int, low: int) -> None:
-        """This log is longer than the master's, or has another end. Raises what has to be done about it."""
-        log = self._broker.store.log
-        master = ApacheMaster(self._client, self._master)  # every broker answers these requests
-        at = await Records(log).consistent_point(master.holds, low)
-        ends = f"this slave's log ends at {log.max_phy}, that of its master at {self._master} at {high}"
-        if at == log.max_phy <= high:
-            raise CannotFollow(
-                f"{ends}, both have the record that ends at {at}, and what lies before it differs: one of the two logs is damaged; "
-                f"`trmq store check` says which (stop the broker first); if it is this one, {RESYNC}"
-            )
-        if at is None or not self.was_master:
-            common = "they have no record in common" if at is None else f"they are the same up to {at} only"
-            raise CannotFollow(
-                f"{ends}, and {common}: the master does not have what this slave holds, so make this slave the master (brokerRole, "
-                f"brokerId=0) to keep it, or {RESYNC} to give it up"
-            )
-        needed, (_, free) = log.max_phy - at, self._broker.host.disk.space("")
-        if needed > free:
-            raise CannotFollow(
-                f"{ends}; both are the same up to {at}, and the disk has no room to keep the {needed} bytes behind it aside: {free} are "
-                "free, make room on it"
-            )
-        until, why = self._broker.replication.uncut
-        if trio.current_time() < until:
-            raise CannotFollow(f"{ends}; both are the same up to {at}, and what is behind it cannot be kept aside: {why}; make room for it")
-        raise Cut(at, f"{ends}; both were the same up to {at}", aside=True)
 
     # --- tables
 
     def _link_changed(self) -> None:
         self._anew = True
         if self.slave.lead is not None:
-            self.was_master = False
+            self._joining.was_master = False
             self._of_this_log.cancel()
             self._broker.offsets.heard = {}
             self._broker.nursery.start_soon(self._note_role)
@@ -265,7 +109,7 @@ class Following:
 
     async def _note_role(self) -> None:
         async with self._noting:
-            news = self._broker.identity.follow(self._parted_at, self._broker.now_ms())
+            news = self._broker.identity.follow(self._joining.parted_at, self._broker.now_ms())
             await self._broker.note_role(anew=news)
 
     def _told(self, conn: Connection, command: Command) -> Answer:
@@ -289,11 +133,11 @@ class Following:
 
     async def _copy_tables(self) -> None:
         while True:
-            period = APACHE_PERIOD_S if self._apache else PERIOD_S
+            period = APACHE_PERIOD_S if self._joining.apache else PERIOD_S
             with trio.move_on_after(period) as waited:
                 await self._bell.wait()
             self._bell = trio.Event()
-            if self.slave.lead is None or not self._master:
+            if self.slave.lead is None or not self._joining.master:
                 continue
             if waited.cancelled_caught:
                 self._due.update(dict.fromkeys(TABLES))
@@ -303,7 +147,7 @@ class Following:
                 try:
                     await self._copy(path)
                 except (TrmqError, OSError) as error:
-                    logger.info("%s was not copied from %s: %s", path, self._master, error)
+                    logger.info("%s was not copied from %s: %s", path, self._joining.master, error)
             copied.set()
 
     async def _copy(self, path: str) -> None:
@@ -330,7 +174,7 @@ class Following:
         answer = await self._ask(RequestCode.GET_ALL_TOPIC_CONFIG, {WITH_DELETED: "true"})
         found = await finished(decode_table(answer.body, TopicsAndDeleted))
         known = {topic for topic in broker.topics.table if topic not in found.topic_config_table}
-        if not self._swept and not self._apache:  # queues of topics that were deleted before deletions were written down
+        if not self._swept and not self._joining.apache:  # queues of topics that were deleted before deletions were written down
             known.update(topic for topic, _ in broker.store.queues())
             self._swept = True
         known -= broker.topics.system
@@ -373,7 +217,7 @@ class Following:
 
     async def clean_unused(self) -> None:
         """Remove the queues of topics that the master does not have. Raises `TrmqError` if it cannot be asked."""
-        if self.slave.lead is None or not self._master:
+        if self.slave.lead is None or not self._joining.master:
             raise RemoteProtocolError("this slave follows no master now, which has to say what topics there are: try again later")
         end, broker = await self._copy_topics(), self._broker
         found = {topic for topic, _ in broker.store.queues()}
@@ -401,13 +245,13 @@ class Following:
                     "consumerGroup": group, "topic": topic, "queueId": str(queue_id), "commitOffset": str(offset), "onlyForward": "true",
                     **broker.deleted.known(topic, group, broker.store.min_phy),
                 }
-                answer = await self._client.request(self._master, RequestCode.UPDATE_CONSUMER_OFFSET, fields, timeout=ASK_S)
+                answer = await self._joining.client.request(self._joining.master, RequestCode.UPDATE_CONSUMER_OFFSET, fields, timeout=ASK_S)
                 if answer.code == ResponseCode.SUCCESS:  # else the master does not know the group yet, or the topic any more
                     broker.offsets.handed_back(key, queue_id, offset)
 
     async def _ask(self, code: int, fields: dict[str, str] | None = None) -> Command:
         with trio.CancelScope() as self._asking:
-            answer = await self._client.request(self._master, code, fields, timeout=TABLE_S)
+            answer = await self._joining.client.request(self._joining.master, code, fields, timeout=TABLE_S)
             if answer.code != ResponseCode.SUCCESS:
                 raise RemoteProtocolError(f"request {code}: {answer.remark} (code {answer.code})")
             return answer
@@ -422,28 +266,3 @@ class Following:
         with trio.move_on_after(WAIT_FOR_LOG_S):
             await self._broker.store_service.written.reach(end)
         return self._broker.store.max_phy >= end
-
-
-RESYNC = "stop it and run `trmq store resync` on its store"
-
-
-def beside(ha_address: str) -> str:
-    """Where a broker with this HA address listens for clients if nobody says otherwise: one port below."""
-    ip, _, port = ha_address.rpartition(":")
-    return f"{ip}:{max(1, int(port) - 1)}"
-
-
-def expired(end: int, low: int) -> str:
-    return f"this slave's log ends at {end} but its master's begins at {low}: what lies between has expired there; {RESYNC}"
-
-
-def tail_digest(broker: Broker, end: int, size: int) -> str:
-    """SHA-256 of the `size` log bytes before `end`."""
-    log, digest, at = broker.store.log, hashlib.sha256(), end - size
-    while at < end:
-        segment = log.segment_at(at)
-        assert segment is not None
-        stop = min(end, segment.end)
-        digest.update(segment.file.read_at(at - segment.base, stop - at))
-        at = stop
-    return digest.hexdigest()

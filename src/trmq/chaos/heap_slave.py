@@ -1,4 +1,4 @@
-"""A slave on the heap: `SlaveEnd` and `Follower` decide and write, this carries (`trmq.replica.slave`, `trmq.broker.following`)."""
+"""A slave on the heap: `SlaveEnd` and `Follower` decide and write, this carries (`trmq.replica.slave`, `trmq.broker.joining`)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from specs.history import Asked, Said, Told
 
-from trmq.broker.following import TAIL_BYTES
+from trmq.broker.joining import TAIL_BYTES
 from trmq.broker.same_log import Records
 from trmq.chaos.heap_disk import at_once
 from trmq.chaos.heap_master import BEAT, SILENCE, Feed, MasterRole, Request
@@ -117,7 +117,7 @@ class SlaveRole(Role):
             self.differs(master, low)
 
     def differs(self, master: Node, low: int) -> None:
-        """As `Following._differs`: what an old master has too much is set aside; a slave waits for somebody to decide."""
+        """As `Joining._differs`: what an old master has too much is set aside; a slave waits for somebody to decide."""
         node, world = self.node, self.world
         role = master.role
         if not isinstance(role, MasterRole):

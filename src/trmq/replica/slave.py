@@ -4,7 +4,7 @@
                                               under SYNC_FLUSH the report waits for the flush, and says what is durable
     far behind: appending goes on at the speed of the wire, and a task of its own dispatches
 
-`find` decides who the master is and whether it may be followed (`trmq.broker.following`): it asks the name servers and the master, and
+`find` decides who the master is and whether it may be followed (`trmq.broker.joining`): it asks the name servers and the master, and
 raises `CannotFollow` with a sentence when it must not be. The sentence is what `trmq ha status` shows.
 
 Source: reference "ha" section 1; `DefaultHAClient`. Differs on purpose: reports at once after connecting (TRAP-H3), under SYNC_FLUSH

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from trmq.broker.cold import waits_for_the_disk
-from trmq.broker.following import tail_digest
+from trmq.broker.joining import tail_digest
 from trmq.errors import RemoteProtocolError
 from trmq.remoting import Answer, Connection
 from trmq.replica.consent import consent

@@ -1,0 +1,215 @@
+"""How a slave finds its master, and learns whether it may follow it.
+
+    name servers (or haMasterAddress) say where the master is ─▶ JOIN over the remoting port ─▶ a token for the HA port
+    an Apache master knows no JOIN: its configuration, its log's end and a record tell whether it may be followed
+
+A log that is longer than its master's, or differs from it, is no copy. If this store was a master itself before (its group was switched by
+hand), what the new master lacks is set aside and cut off (`Cut`); else the slave says what is wrong and waits: it may hold acknowledged
+messages that its master lost, and only a person can decide that.
+
+Source: reference "ha" section 3; `DefaultHAClient`. Upholds P-HA-1.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import TYPE_CHECKING
+
+import trio
+
+from trmq.errors import ConfigError, ConnectionLost, RequestTimeout
+from trmq.log.follower import Follower
+from trmq.remoting import RemotingClient, parse_address
+from trmq.replica.slave import CannotFollow, Cut, Lead
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command
+from trmq.wire.headers.replica import Join, JoinResponse
+
+from .apache_master import ApacheMaster
+from .neighbours import cluster_info
+from .same_log import Records
+
+if TYPE_CHECKING:
+    from trmq.broker.service import Broker
+
+ASK_S = 3.0
+FIRST_ANSWER_S = 1.0
+TAIL_BYTES = 64 * 1024
+
+
+class Joining:
+    """`client` is set before anything is asked."""
+
+    def __init__(self, broker: Broker, follower: Follower, was_master: bool) -> None:
+        self._broker = broker
+        self.follower = follower
+        self.was_master = was_master
+        """This store was a master's when it was last used."""
+        self.client: RemotingClient
+        self.master = ""
+        """Where the master listens for clients; "" if it cannot be asked."""
+        self.apache = False
+        self.parted_at: int | None = None
+        """Where the master's log parts from that of the one before."""
+
+    async def find(self) -> Lead:
+        """Raises `CannotFollow`, `Cut`."""
+        broker, config = self._broker, self._broker.config
+        with trio.move_on_after(FIRST_ANSWER_S if config.namesrv_addresses else 0):
+            await broker.registration.answered.wait()
+        known = broker.registration.master
+        if config.ha_master_address:
+            ha = config.ha_master_address
+        elif known is not None:
+            ha = known[1]
+        else:
+            broker.registration.refresh()
+            raise CannotFollow(await self._nobody())
+        self.master = beside(ha) if known is None else known[0]
+        for address in (self.master, ha):  # a name server repeats whatever a broker says of itself
+            try:
+                parse_address(address)
+            except ConfigError as error:
+                raise CannotFollow(f"the master of broker {config.broker_name} cannot be reached: {error}") from None
+        self.parted_at = None
+        if broker.store.config.sync_flush:
+            await broker.store_service.flush()  # so that what is reported first is where the log ends
+        try:
+            answer = await self._ask_to_join(0)
+        except (ConnectionLost, RequestTimeout) as error:
+            broker.registration.refresh()
+            if known is None:
+                return self._unasked_lead(ha)
+            raise CannotFollow(f"the master at {self.master} does not answer: {error}") from None
+        self.apache = answer.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED
+        if self.apache:
+            return await self._apache_lead(ha)
+        if answer.code != ResponseCode.SUCCESS:
+            raise CannotFollow(f"the master at {self.master} refuses this slave: {answer.remark}")
+        told = answer.header(JoinResponse)
+        if told.verdict != "follow":
+            await self._differs(told.max_offset, told.min_offset)
+        broker.offsets.guard.follow(told.parted_at, trio.current_time())
+        self.parted_at = told.parted_at
+        return Lead(parse_address(ha), self.master, token=told.token)
+
+    async def _ask_to_join(self, since: int) -> Command:
+        """The master's answer, which compares the ends of the logs. Only what lies at or behind `since` is told."""
+        answer = await self.client.request(self.master, RequestCode.TRMQ_JOIN, self._request(since), timeout=ASK_S)
+        if answer.code == ResponseCode.SUCCESS:
+            told = answer.header(JoinResponse)
+            if told.verdict == "shorter tail" and told.min_offset > since:  # its log begins later
+                return await self._ask_to_join(told.min_offset)
+        return answer
+
+    def _unasked_lead(self, ha: str) -> Lead:
+        """A master of which only the HA port is known: no log can be compared with its, and no table copied."""
+        if self._broker.store.log.max_phy:
+            raise CannotFollow(
+                f"the master with the HA address {ha} cannot be asked whether this slave's log is a copy of its own: nothing answers at "
+                f"{self.master}, and no name server knows it; set namesrvAddr to the master's name servers, or its haListenPort to "
+                "listenPort + 1"
+            )
+        self.master = ""
+        return Lead(parse_address(ha), ha)
+
+    def _request(self, since: int) -> Join:
+        broker, config, log = self._broker, self._broker.config, self._broker.store.log
+        tail = min(TAIL_BYTES, log.max_phy - max(log.min_phy, since))
+        return Join(
+            cluster_name=config.broker_cluster_name, broker_name=config.broker_name, broker_id=config.broker_id,
+            broker_addr=broker.registration.broker_addr or f"{config.broker_ip1}:{broker.address[1]}", store_id=broker.identity.store_id,
+            segment_size=log.segment_size, min_offset=log.min_phy, max_offset=log.max_phy, tail_size=tail,
+            tail_digest=tail_digest(broker, log.max_phy, tail), sync_from_last_file=config.sync_from_last_file,
+        )
+
+    async def _nobody(self) -> str:
+        config = self._broker.config
+        if not config.namesrv_addresses:
+            return "this slave has neither namesrvAddr nor haMasterAddress: set one of them"
+        for name_server in config.namesrv_addresses:
+            info = await cluster_info(self.client, name_server)
+            group = info.broker_addr_table.get(config.broker_name) if info is not None else None
+            if group is not None and group.cluster != config.broker_cluster_name and 0 in group.broker_addrs:
+                return (
+                    f"broker {config.broker_name} belongs to cluster {group.cluster} (its master is at {group.broker_addrs[0]}), this "
+                    f"slave to {config.broker_cluster_name}: set brokerClusterName={group.cluster}"
+                )
+        return (
+            f"no master of broker {config.broker_name} in cluster {config.broker_cluster_name} is registered at {config.namesrv_addr}: "
+            "start it, or make this broker the master (brokerRole, brokerId=0)"
+        )
+
+    # --- is it a copy
+
+    async def _apache_lead(self, ha: str) -> Lead:
+        """The same questions, asked of a master that knows no JOIN."""
+        apache = ApacheMaster(self.client, self.master)
+        log = self._broker.store.log
+        await apache.check(self._broker.config, log.segment_size)
+        low, high = await apache.ends()
+        if self.follower.end is None:
+            start = None
+            if not self._broker.config.sync_from_last_file:
+                start = await apache.start(self._broker.store_service, self.follower, low, high)
+            return Lead(parse_address(ha), self.master, start=start)
+        records = Records(log)
+        last = await records.last()
+        if log.max_phy > high or (last is not None and last >= low and not await apache.holds(last, records.read(last))):
+            await self._differs(high, low)
+        if log.max_phy < low:
+            raise CannotFollow(expired(log.max_phy, low))
+        return Lead(parse_address(ha), self.master)
+
+    async def _differs(self, high: int, low: int) -> None:
+        """This log is longer than the master's, or has another end. Raises what has to be done about it."""
+        log = self._broker.store.log
+        master = ApacheMaster(self.client, self.master)  # every broker answers these requests
+        at = await Records(log).consistent_point(master.holds, low)
+        ends = f"this slave's log ends at {log.max_phy}, that of its master at {self.master} at {high}"
+        if at == log.max_phy <= high:
+            raise CannotFollow(
+                f"{ends}, both have the record that ends at {at}, and what lies before it differs: one of the two logs is damaged; "
+                f"`trmq store check` says which (stop the broker first); if it is this one, {RESYNC}"
+            )
+        if at is None or not self.was_master:
+            common = "they have no record in common" if at is None else f"they are the same up to {at} only"
+            raise CannotFollow(
+                f"{ends}, and {common}: the master does not have what this slave holds, so make this slave the master (brokerRole, "
+                f"brokerId=0) to keep it, or {RESYNC} to give it up"
+            )
+        needed, (_, free) = log.max_phy - at, self._broker.host.disk.space("")
+        if needed > free:
+            raise CannotFollow(
+                f"{ends}; both are the same up to {at}, and the disk has no room to keep the {needed} bytes behind it aside: {free} are "
+                "free, make room on it"
+            )
+        until, why = self._broker.replication.uncut
+        if trio.current_time() < until:
+            raise CannotFollow(f"{ends}; both are the same up to {at}, and what is behind it cannot be kept aside: {why}; make room for it")
+        raise Cut(at, f"{ends}; both were the same up to {at}", aside=True)
+
+
+RESYNC = "stop it and run `trmq store resync` on its store"
+
+
+def beside(ha_address: str) -> str:
+    """Where a broker with this HA address listens for clients if nobody says otherwise: one port below."""
+    ip, _, port = ha_address.rpartition(":")
+    return f"{ip}:{max(1, int(port) - 1)}"
+
+
+def expired(end: int, low: int) -> str:
+    return f"this slave's log ends at {end} but its master's begins at {low}: what lies between has expired there; {RESYNC}"
+
+
+def tail_digest(broker: Broker, end: int, size: int) -> str:
+    """SHA-256 of the `size` log bytes before `end`."""
+    log, digest, at = broker.store.log, hashlib.sha256(), end - size
+    while at < end:
+        segment = log.segment_at(at)
+        assert segment is not None
+        stop = min(end, segment.end)
+        digest.update(segment.file.read_at(at - segment.base, stop - at))
+        at = stop
+    return digest.hexdigest()
