@@ -12,6 +12,7 @@ from trmq.config import BrokerConfig
 from trmq.errors import ConnectionLost, RemoteProtocolError, RequestTimeout
 from trmq.host import Held
 from trmq.log import StoreService
+from trmq.log.commit_log import CommitLog
 from trmq.log.follower import Follower
 from trmq.remoting import RemotingClient
 from trmq.replica.slave import CannotFollow
@@ -20,6 +21,7 @@ from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 
 from .neighbours import broker_config
+from .same_log import Records
 
 ASK_S = 3.0
 
@@ -65,6 +67,13 @@ class ApacheMaster:
     async def holds(self, offset: int, record: bytes) -> bool:
         """Whether it has this very record at this offset."""
         return await self.record(offset) == record
+
+    async def continues(self, log: CommitLog) -> bool:
+        """Whether its log goes on from this one, as far as that can be told."""
+        records, end = Records(log), log.max_phy
+        low, high = await self.ends()
+        last = await records.last()
+        return end <= high and (last is None or last < low or await self.holds(last, records.read(last)))
 
     async def start(self, service: StoreService, follower: Follower, low: int, high: int) -> int | None:
         """Where an empty slave is to ask it to begin, so that it gets everything: Apache takes 0 for "the last file" (TRAP-H1). Of a log

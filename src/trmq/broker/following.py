@@ -245,16 +245,22 @@ class Following:
                     "consumerGroup": group, "topic": topic, "queueId": str(queue_id), "commitOffset": str(offset), "onlyForward": "true",
                     **broker.deleted.known(topic, group, broker.store.min_phy),
                 }
-                answer = await self._joining.client.request(self._joining.master, RequestCode.UPDATE_CONSUMER_OFFSET, fields, timeout=ASK_S)
+                answer = await self._request(RequestCode.UPDATE_CONSUMER_OFFSET, fields, ASK_S)
                 if answer.code == ResponseCode.SUCCESS:  # else the master does not know the group yet, or the topic any more
                     broker.offsets.handed_back(key, queue_id, offset)
 
     async def _ask(self, code: int, fields: dict[str, str] | None = None) -> Command:
-        with trio.CancelScope() as self._asking:
-            answer = await self._joining.client.request(self._joining.master, code, fields, timeout=TABLE_S)
-            if answer.code != ResponseCode.SUCCESS:
-                raise RemoteProtocolError(f"request {code}: {answer.remark} (code {answer.code})")
-            return answer
+        answer = await self._request(code, fields, TABLE_S)
+        if answer.code != ResponseCode.SUCCESS:
+            raise RemoteProtocolError(f"request {code}: {answer.remark} (code {answer.code})")
+        return answer
+
+    async def _request(self, code: int, fields: dict[str, str] | None, timeout_s: float) -> Command:
+        """Of the master that is followed now, and of nobody else."""
+        if self.slave.lead is not None:
+            with trio.CancelScope() as self._asking:
+                conn = await self._joining.connection()
+                return await conn.request(code, fields, timeout=timeout_s)
         raise ConnectionLost("this slave does not follow it any more", definite=True)
 
     async def _log_is_there(self, answer: Command) -> bool:

@@ -19,7 +19,7 @@ import trio
 
 from trmq.errors import ConfigError, ConnectionLost, RequestTimeout
 from trmq.log.follower import Follower
-from trmq.remoting import RemotingClient, parse_address
+from trmq.remoting import Connection, RemotingClient, parse_address
 from trmq.replica.slave import CannotFollow, Cut, Lead
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
@@ -51,6 +51,24 @@ class Joining:
         self.apache = False
         self.parted_at: int | None = None
         """Where the master's log parts from that of the one before."""
+        self._compared: Connection | None = None
+        """At its other end is a broker whose log was found to go on from this one."""
+
+    async def connection(self) -> Connection:
+        """To the master that was found. Another broker may have its address by now, or the same with another log, and its tables would
+        take away what only this slave has: so the logs are compared on each new connection. Raises `TrmqError`."""
+        conn = await self.client.connection(self.master, timeout=ASK_S)
+        if conn is not self._compared:
+            if not await self._is_copy():
+                raise CannotFollow(f"the broker at {self.master} is not the master of this slave's log any more")
+            self._compared = conn
+        return conn
+
+    async def _is_copy(self) -> bool:
+        if self.apache:
+            return await ApacheMaster(self.client, self.master).continues(self._broker.store.log)
+        answer = await self._ask_to_join(0)
+        return answer.code == ResponseCode.SUCCESS and answer.header(JoinResponse).verdict == "follow"
 
     async def find(self) -> Lead:
         """Raises `CannotFollow`, `Cut`."""
@@ -75,6 +93,7 @@ class Joining:
         if broker.store.config.sync_flush:
             await broker.store_service.flush()  # so that what is reported first is where the log ends
         try:
+            conn = await self.client.connection(self.master, timeout=ASK_S)
             answer = await self._ask_to_join(0)
         except (ConnectionLost, RequestTimeout) as error:
             broker.registration.refresh()
@@ -82,14 +101,17 @@ class Joining:
                 return self._unasked_lead(ha)
             raise CannotFollow(f"the master at {self.master} does not answer: {error}") from None
         self.apache = answer.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED
-        if self.apache:
-            return await self._apache_lead(ha)
+        lead = await (self._apache_lead(ha) if self.apache else self._joined_lead(ha, answer))
+        self._compared = conn
+        return lead
+
+    async def _joined_lead(self, ha: str, answer: Command) -> Lead:
         if answer.code != ResponseCode.SUCCESS:
             raise CannotFollow(f"the master at {self.master} refuses this slave: {answer.remark}")
         told = answer.header(JoinResponse)
         if told.verdict != "follow":
             await self._differs(told.max_offset, told.min_offset)
-        broker.offsets.guard.follow(told.parted_at, trio.current_time())
+        self._broker.offsets.guard.follow(told.parted_at, trio.current_time())
         self.parted_at = told.parted_at
         return Lead(parse_address(ha), self.master, token=told.token)
 
@@ -153,9 +175,7 @@ class Joining:
             if not self._broker.config.sync_from_last_file:
                 start = await apache.start(self._broker.store_service, self.follower, low, high)
             return Lead(parse_address(ha), self.master, start=start)
-        records = Records(log)
-        last = await records.last()
-        if log.max_phy > high or (last is not None and last >= low and not await apache.holds(last, records.read(last))):
+        if not await apache.continues(log):
             await self._differs(high, low)
         if log.max_phy < low:
             raise CannotFollow(expired(log.max_phy, low))

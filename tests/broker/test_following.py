@@ -1,0 +1,73 @@
+"""What a slave believes of its master, and what following costs those whom it serves."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from broker.harness import bodies
+from broker.test_replication import OK, pair, put
+from trmq.broker import offsets, topics
+from trmq.broker.service import Broker
+from trmq.wire.codes import RequestCode
+from trmq.wire.command import encode_response
+
+
+def as_apaches(master: Broker) -> None:
+    """It knows no JOIN, and does not say of which log its tables speak."""
+    master.handlers = {code: handler for code, handler in master.handlers.items() if code != RequestCode.TRMQ_JOIN} | {
+        RequestCode.GET_ALL_DELAY_OFFSET: lambda _, __, command: encode_response(command, OK, body=master.delay.text()),
+        RequestCode.GET_ALL_CONSUMER_OFFSET: lambda _, __, command: encode_response(command, OK, body=b"".join(master.offsets.pieces())),
+    }
+
+
+@pytest.mark.parametrize("apache", [False, True])
+async def test_no_table_is_taken_from_a_master_that_came_back_with_another_log(apache: bool, autojump_clock: MockClock) -> None:
+    """Its machine says nothing when it dies, so the slave's link seems to be up for a while."""
+    async with pair(slaves=0) as two:
+        if apache:
+            as_apaches(two.lab.brokers["a"])
+        slave, client = await two.slave(ha_send_heartbeat_interval=200_000, ha_housekeeping_interval=200_000), await two.client()
+        await client.heartbeat()
+        assert (await put(client, b"only copy")).code == OK
+        await client.commit("g", "T", 0, 0)
+        await trio.sleep(11)
+        two.lab.world.host("broker-a").crash("disk")
+        empty = await two.master()
+        if apache:
+            as_apaches(empty)
+        await trio.sleep(150)
+        assert (slave.offsets.query("g", "T", 0), bodies(await (await two.client("a1")).pull())[:1]) == (0, [b"only copy"])
+
+
+async def test_tables_that_were_due_are_not_asked_of_a_master_that_refuses_the_slave(autojump_clock: MockClock) -> None:
+    """The slave is behind: offsets wait for the log, and topics behind them. Meanwhile the master is back with an empty disk."""
+    async with pair() as two:
+        client, master = await two.client(), two.lab.brokers["a"]
+        assert (await put(client, b"only copy")).code == OK
+        await trio.sleep(1)
+        two.lab.world.host("broker-a1").disk.hold = lambda: 5.0
+        for _ in range(2):
+            await put(client, WAIT="false")
+            await trio.sleep(0.1)
+        master.metadata.mark(offsets.PATH)
+        master.metadata.mark(topics.PATH)
+        await trio.sleep(0.1)
+        two.lab.crash("a")
+        two.lab.world.host("broker-a").crash("disk")
+        await two.master()
+        await trio.sleep(30)
+        assert bodies(await (await two.client("a1")).pull())[:1] == [b"only copy"]
+
+
+@pytest.mark.parametrize("apache", [False, True])
+async def test_tables_are_copied_though_the_master_closes_idle_connections(apache: bool, autojump_clock: MockClock) -> None:
+    async with pair(slaves=0, server_channel_max_idle_time_seconds=2) as two:
+        if apache:
+            as_apaches(two.lab.brokers["a"])
+        slave = await two.slave()
+        await trio.sleep(30)
+        assert (await put(await two.client())).code == OK
+        await trio.sleep(65)
+        assert "T" in slave.topics
