@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+
 import pytest
 import trio
 from trio.testing import MockClock
@@ -20,6 +22,27 @@ def as_apaches(master: Broker) -> None:
         RequestCode.GET_ALL_DELAY_OFFSET: lambda _, __, command: encode_response(command, OK, body=master.delay.text()),
         RequestCode.GET_ALL_CONSUMER_OFFSET: lambda _, __, command: encode_response(command, OK, body=b"".join(master.offsets.pieces())),
     }
+
+
+async def test_what_an_apache_master_has_delivered_and_groups_have_consumed_waits_for_the_log(autojump_clock: MockClock) -> None:
+    async with pair(slaves=0) as two:
+        as_apaches(two.lab.brokers["a"])
+        await two.slave()
+        client = await two.client()
+        await client.heartbeat()
+        assert (await put(client, b"first")).code == OK
+        await client.commit("g", "T", 0, 1)
+        await trio.sleep(11)
+        assert (await put(client, b"delayed", DELAY="1")).code == OK
+        two.lab.world.host("broker-a1").disk.fail("write", errno.ENOSPC, path="commitlog/*", times=1000)
+        await trio.sleep(2)
+        assert bodies(await client.pull("T", 1)) == [b"delayed"]
+        await client.commit("g", "T", 0, 2)
+        await trio.sleep(30)
+        two.lab.crash("a")
+        two.lab.crash("a1")
+        new = await two.slave(broker_role="SYNC_MASTER", broker_id=0)
+        assert (new.offsets.query("g", "T", 0), bodies(await (await two.client("a1")).pull())) == (1, [b"first", b"delayed"])
 
 
 @pytest.mark.parametrize("apache", [False, True])

@@ -26,6 +26,15 @@ from .same_log import Records
 ASK_S = 3.0
 
 
+def ends_of(runtime_info: Command, address: str) -> tuple[int, int]:
+    """(first, end) of the log of the broker that answered so. Raises `CannotFollow`."""
+    try:
+        table = decode_body(runtime_info.body, KVTable).table
+        return max(0, int(table["commitLogMinOffset"])), int(table["commitLogMaxOffset"])
+    except (RemoteProtocolError, KeyError, ValueError):
+        raise CannotFollow(f"the master at {address} does not say where its log begins and ends") from None
+
+
 class ApacheMaster:
     def __init__(self, client: RemotingClient, address: str) -> None:
         self._client = client
@@ -52,12 +61,7 @@ class ApacheMaster:
 
     async def ends(self) -> tuple[int, int]:
         """(first, end) of its log."""
-        answer = await self._ask(RequestCode.GET_BROKER_RUNTIME_INFO)
-        try:
-            table = decode_body(answer.body, KVTable).table
-            return max(0, int(table["commitLogMinOffset"])), int(table["commitLogMaxOffset"])
-        except (RemoteProtocolError, KeyError, ValueError):
-            raise CannotFollow(f"the master at {self._address} does not say where its log begins and ends") from None
+        return ends_of(await self._ask(RequestCode.GET_BROKER_RUNTIME_INFO), self._address)
 
     async def record(self, offset: int) -> bytes | None:
         """The record at a log offset, None if there is none."""

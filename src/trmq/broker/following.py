@@ -29,6 +29,7 @@ from trmq.wire.frame import ANSWER_HEADER_BYTES_MAX
 from trmq.wire.headers.replica import MetadataChanged
 
 from . import delay, deletion, groups, offsets, topics
+from .apache_master import ends_of
 from .deletion import WITH_DELETED, end_with_log, remove_former_lives
 from .joining import ASK_S, Joining
 from .offset_keys import of_any
@@ -265,10 +266,13 @@ class Following:
 
     async def _log_is_there(self, answer: Command) -> bool:
         """Whether the log has come as far as the master's was when it answered; waits for it a while."""
-        try:
-            end = int(answer.ext.get(MAX_PHY, "0"))
-        except ValueError:
-            return False
+        if self._joining.apache:  # it does not say so in the answer, but its log has not become shorter since
+            _, end = ends_of(await self._ask(RequestCode.GET_BROKER_RUNTIME_INFO), self._joining.master)
+        else:
+            try:
+                end = int(answer.ext.get(MAX_PHY, "0"))
+            except ValueError:
+                return False
         with trio.move_on_after(WAIT_FOR_LOG_S):
             await self._broker.store_service.written.reach(end)
         return self._broker.store.max_phy >= end
