@@ -94,3 +94,20 @@ async def test_tables_are_copied_though_the_master_closes_idle_connections(apach
         assert (await put(await two.client())).code == OK
         await trio.sleep(65)
         assert "T" in slave.topics
+
+
+async def test_a_slave_removes_the_queues_of_many_deleted_topics_by_turns(autojump_clock: MockClock) -> None:
+    async with pair() as two:
+        client, slave, names = await two.client(), two.lab.brokers["a1"], [f"T{number}" for number in range(30)]
+        for name in names:
+            assert (await client.send(name)).code == OK
+        await trio.sleep(1)
+        assert slave.replication.following is not None
+        left = set()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(slave.replication.following._forget, dict.fromkeys(names, slave.store.max_phy))
+            while nursery.child_tasks:
+                left.add(len(slave.store.queues()))
+                await trio.sleep(0)
+        assert not slave.store.queues()
+        assert len(left) > 10

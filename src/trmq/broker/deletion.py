@@ -195,11 +195,7 @@ async def end_with_log(broker: Broker) -> None:
 
 def remove_former_lives(store: Store, deleted: Mapping[str, int]) -> None:
     """Remove what queues hold of a former life of their topic, and those queues that hold nothing else."""
-    queues: dict[str, list[int]] = {}
-    for topic, queue_id in store.queues():
-        if topic in deleted:
-            queues.setdefault(topic, []).append(queue_id)
-    for topic, ids in queues.items():
+    for topic, ids in store.indexes.of_topics(deleted).items():
         former = [queue_id for queue_id in ids if _is_former(store, topic, queue_id, deleted[topic])]
         if len(former) == len(ids):
             store.delete_topic(topic)

@@ -13,12 +13,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
-from trmq.errors import ConnectionLost, RemoteProtocolError, TrmqError
+from trmq.errors import ConnectionLost, DiskFull, RemoteProtocolError, TrmqError
 from trmq.log.follower import Follower
 from trmq.remoting import Answer, Connection, Job, Limits, RemotingClient
 from trmq.replica.slave import Lead, Slave
@@ -200,6 +201,10 @@ class Following:
             broker.offsets.unwritten.update(late)
             broker.metadata.mark(offsets.PATH)
             await broker.metadata.saved()
+            with suppress(DiskFull):  # by turns, as there may be thousands; what is left or comes meanwhile goes below
+                for name in store.indexes.of_topics(late):
+                    remove_former_lives(store, {name: late[name]})
+                    await trio.lowlevel.checkpoint()
             remove_offsets = await finished(broker.offsets.removal(of_any(late)))
             for name, end in late.items():
                 broker.deleted.heard(name, end, broker.now_ms())

@@ -6,7 +6,7 @@ A start costs one look at the folder names; a queue is read when it is first nee
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import suppress
 from itertools import chain, count
 
@@ -127,6 +127,13 @@ class QueueIndexSet:
 
     def of_topic(self, topic: str) -> list[tuple[str, int]]:
         return sorted(key for key in chain(self._closed, self._open) if key[0] == topic)
+
+    def of_topics(self, topics: Container[str]) -> dict[str, list[int]]:
+        """The queue ids of those of them that have queues."""
+        found: dict[str, list[int]] = {}
+        for topic, queue_id in sorted(key for key in chain(self._closed, self._open) if key[0] in topics):
+            found.setdefault(topic, []).append(queue_id)
+        return found
 
     def __len__(self) -> int:
         return len(self._open) + len(self._closed)
