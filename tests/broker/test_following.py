@@ -96,6 +96,22 @@ async def test_tables_are_copied_though_the_master_closes_idle_connections(apach
         assert "T" in slave.topics
 
 
+async def test_a_topic_that_a_killed_master_had_not_written_down_is_not_deleted(autojump_clock: MockClock) -> None:
+    """It has no queue yet from which the master could tell: its first message is a delayed one."""
+    async with pair() as two:
+        two.lab.world.host("broker-a").disk.latency = lambda op, path: 1.0 if path.startswith("config/") else 0.0
+        assert (await put(await two.client(), b"delayed", DELAY="4")).code == OK
+        await trio.sleep(0.5)
+        two.lab.crash("a")
+        await two.master()
+        await trio.sleep(5)
+        two.lab.crash("a")
+        two.lab.crash("a1")
+        await two.slave(broker_role="SYNC_MASTER", broker_id=0)
+        await trio.sleep(30)
+        assert bodies(await (await two.client("a1")).pull()) == [b"delayed"]
+
+
 async def test_a_slave_removes_the_queues_of_many_deleted_topics_by_turns(autojump_clock: MockClock) -> None:
     async with pair() as two:
         client, slave, names = await two.client(), two.lab.brokers["a1"], [f"T{number}" for number in range(30)]

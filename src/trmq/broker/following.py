@@ -176,6 +176,8 @@ class Following:
         answer = await self._ask(RequestCode.GET_ALL_TOPIC_CONFIG, {WITH_DELETED: "true"})
         found = await finished(decode_table(answer.body, TopicsAndDeleted))
         known = {topic for topic in broker.topics.table if topic not in found.topic_config_table}
+        if known and not self._joining.apache:  # a master that was killed may have forgotten one that has only delayed messages yet
+            known = set(broker.store.indexes.of_topics(known))
         if not self._swept and not self._joining.apache:  # queues of topics that were deleted before deletions were written down
             known.update(topic for topic, _ in broker.store.queues())
             self._swept = True
