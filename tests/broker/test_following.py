@@ -112,6 +112,22 @@ async def test_a_topic_that_a_killed_master_had_not_written_down_is_not_deleted(
         assert bodies(await (await two.client("a1")).pull()) == [b"delayed"]
 
 
+async def test_a_master_that_stops_waits_for_a_slave_that_never_joined(autojump_clock: MockClock) -> None:
+    """As Apache's do not."""
+    async with pair(slaves=0, broker_role="ASYNC_MASTER") as two:
+        master = two.lab.brokers["a"]
+        as_apaches(master)
+        two.lab.world.net.window = 16384
+        slave, client = await two.slave(), await two.client()
+        two.lab.world.host("broker-a1").disk.hold = lambda: 0.05
+        for _ in range(10):
+            assert (await put(client, bytes(20_000))).code == OK
+        assert slave.store.max_phy < master.store.max_phy
+        master.stop()
+        await trio.sleep(10)
+        assert slave.store.max_phy == master.store.max_phy
+
+
 async def test_a_slave_removes_the_queues_of_many_deleted_topics_by_turns(autojump_clock: MockClock) -> None:
     async with pair() as two:
         client, slave, names = await two.client(), two.lab.brokers["a1"], [f"T{number}" for number in range(30)]

@@ -177,14 +177,22 @@ class Replication:
         """Before an orderly stop: store and deliver nothing more, and let the slaves copy the end of the log and how far groups and delayed
         messages are. One of them may be the next master, and would do again what it does not know of."""
         broker, slaves = self._broker, list(self.joined)
-        if self.newer or not slaves:
+        if self.newer or (self.alone and not slaves):
             return
         broker.handlers = all_handlers(leaving=True)
         await broker.delay.stopped()
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._log_copied)
             for conn in slaves:
                 for path in (offsets.PATH, delay.PATH):
                     nursery.start_soon(self._copied, conn, path)
+
+    async def _log_copied(self) -> None:
+        """Of slaves that have not joined, as Apache's, no more can be known."""
+        assert self.master is not None
+        if not self.alone:
+            with trio.move_on_after(HAND_OVER_S):
+                await self.master.held(1 + self.master.holders.connected).reach(self.master.max_phy)
 
     async def slaves_know(self) -> None:
         """Return when the connected slaves have the table of topics as it is now, and have deleted what was deleted; a silent one is waited
