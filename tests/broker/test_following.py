@@ -128,6 +128,24 @@ async def test_a_master_that_stops_waits_for_a_slave_that_never_joined(autojump_
         assert slave.store.max_phy == master.store.max_phy
 
 
+async def test_logs_are_compared_without_everybody_waiting_for_the_disk(autojump_clock: MockClock) -> None:
+    small = {"mapped_file_size_commit_log": 1 << 16}
+    async with pair(slave=small, **small) as two:
+        client, disk = await two.client(), two.lab.world.host("broker-a1").disk
+        for _ in range(10):
+            assert (await put(client, bytes(20_000))).code == OK
+        await trio.sleep(11)
+        for path in disk.paths():
+            if path.startswith("commitlog/"):
+                disk.evict(path)
+        two.lab.crash("a")
+        two.lab.world.host("broker-a").crash("disk")
+        await two.master(**small)
+        await trio.sleep(2)
+        assert "no record in common" in two.lab.brokers["a1"].replication.report()["haProblem"]
+        assert not disk.struck["cold-read"]
+
+
 async def test_a_slave_removes_the_queues_of_many_deleted_topics_by_turns(autojump_clock: MockClock) -> None:
     async with pair() as two:
         client, slave, names = await two.client(), two.lab.brokers["a1"], [f"T{number}" for number in range(30)]

@@ -77,7 +77,7 @@ class ApacheMaster:
         records, end = Records(log), log.max_phy
         low, high = await self.ends()
         last = await records.last()
-        return end <= high and (last is None or last < low or await self.holds(last, records.read(last)))
+        return end <= high and (last is None or last < low or await self.holds(last, await records.read(last)))
 
     async def start(self, service: StoreService, follower: Follower, low: int, high: int) -> int | None:
         """Where an empty slave is to ask it to begin, so that it gets everything: Apache takes 0 for "the last file" (TRAP-H1). Of a log

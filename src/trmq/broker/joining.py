@@ -13,12 +13,14 @@ Source: reference "ha" section 3; `DefaultHAClient`. Upholds P-HA-1.
 from __future__ import annotations
 
 import hashlib
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
 from trmq.errors import ConfigError, ConnectionLost, RequestTimeout
 from trmq.log.follower import Follower
+from trmq.log.patience import loaded
 from trmq.remoting import Connection, RemotingClient, parse_address
 from trmq.replica.slave import CannotFollow, Cut, Lead
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -117,7 +119,8 @@ class Joining:
 
     async def _ask_to_join(self, since: int) -> Command:
         """The master's answer, which compares the ends of the logs. Only what lies at or behind `since` is told."""
-        answer = await self.client.request(self.master, RequestCode.TRMQ_JOIN, self._request(since), timeout=ASK_S)
+        join = await loaded(self._broker.host.disk, partial(self._request, since))
+        answer = await self.client.request(self.master, RequestCode.TRMQ_JOIN, join, timeout=ASK_S)
         if answer.code == ResponseCode.SUCCESS:
             told = answer.header(JoinResponse)
             if told.verdict == "shorter tail" and told.min_offset > since:  # its log begins later

@@ -9,16 +9,20 @@ Source: docs/en/controller/design.md of Apache RocketMQ, "Truncation algorithm" 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from array import array
+from bisect import bisect_left
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 
 import trio
 
 from trmq.errors import Unreadable
 from trmq.log.commit_log import CommitLog
+from trmq.log.patience import loaded
 from trmq.log.segment import Segment
 from trmq.record import FIXED_SIZE, MAGIC_V1, MAGIC_V2
 
-STEP = 4096
+STEP = 1024
 """Records looked at between two checkpoints."""
 Same = Callable[[int, bytes], Awaitable[bool]]
 
@@ -29,20 +33,25 @@ class Records:
     def __init__(self, log: CommitLog) -> None:
         self._log = log
 
-    def read(self, start: int) -> bytes:
+    async def read(self, start: int) -> bytes:
         """The record at `start`. Raises `Unreadable` if it has expired."""
+        return await self._bytes(start, int.from_bytes(await self._bytes(start, 4), "big"))
+
+    async def _bytes(self, start: int, size: int) -> bytes:
+        return await loaded(self._log.disk, partial(self._read_at, start, size))
+
+    def _read_at(self, start: int, size: int) -> bytes:
         segment = self._log.segment_at(start)
         if segment is None:
             raise Unreadable(f"the record at log offset {start} has expired meanwhile")
-        at = start - segment.base
-        return bytes(segment.file.read_at(at, int.from_bytes(segment.file.read_at(at, 4), "big")))
+        return bytes(segment.file.read_at(start - segment.base, size))
 
-    async def starts(self, segment: Segment) -> list[int]:
+    async def starts(self, segment: Segment) -> Sequence[int]:
         """Where the records of a segment begin."""
-        found: list[int] = []
+        found = array("q")  # there may be millions
         at, end = segment.base, min(segment.end, self._log.max_phy)
         while at + FIXED_SIZE <= end:
-            head = segment.file.read_at(at - segment.base, 8)
+            head = await self._bytes(at, 8)
             size, magic = int.from_bytes(head[:4], "big"), int.from_bytes(head[4:8], "big")
             if magic not in (MAGIC_V1, MAGIC_V2) or size < FIXED_SIZE:
                 break
@@ -63,15 +72,15 @@ class Records:
     async def consistent_point(self, same: Same, low: int) -> int | None:
         """The end of the last record that both have; only records from `low` on can be asked for. None if there is none."""
         for segment in reversed(self._log.segments):
-            found = [start for start in await self.starts(segment) if start >= low]
-            if not found or not await same(found[0], self.read(found[0])):
+            found = await self.starts(segment)
+            known, other = bisect_left(found, low), len(found)
+            if known == other or not await same(found[known], await self.read(found[known])):
                 continue
-            known, other = 0, len(found)
             while other - known > 1:
                 middle = (known + other) // 2
-                if await same(found[middle], self.read(found[middle])):
+                if await same(found[middle], await self.read(found[middle])):
                     known = middle
                 else:
                     other = middle
-            return found[known] + len(self.read(found[known]))
+            return found[known] + len(await self.read(found[known]))
         return None
