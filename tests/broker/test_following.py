@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import tracemalloc
 
 import pytest
 import trio
@@ -12,6 +13,8 @@ from broker.harness import bodies
 from broker.test_replication import OK, pair, put
 from trmq.broker import offsets, topics
 from trmq.broker.service import Broker
+from trmq.record import encode_record
+from trmq.replica.transfer import SlaveEnd, encode_header
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import encode_response
 
@@ -161,3 +164,15 @@ async def test_a_slave_removes_the_queues_of_many_deleted_topics_by_turns(autoju
                 await trio.sleep(0)
         assert not slave.store.queues()
         assert len(left) > 10
+
+
+def test_a_large_record_is_not_copied_anew_for_each_piece_of_it() -> None:
+    record = encode_record(b"T", 0, 0, 0, bytes(4 << 20), b"", 0, 0, 0, bytes(8), 0, bytes(8), 0, 0)
+    frame, end = encode_header(0, len(record)) + record, SlaveEnd(0, 1 << 30)
+    tracemalloc.start()
+    try:
+        found = [end.feed(frame[at : at + 65_536]) for at in range(0, len(frame), 65_536)]
+        assert tracemalloc.get_traced_memory()[1] < 1.5 * len(record)
+    finally:
+        tracemalloc.stop()
+    assert [(offset, bytes(run)) for offset, run in filter(None, found)] == [(0, record)]

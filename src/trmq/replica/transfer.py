@@ -171,7 +171,7 @@ class SlaveEnd:
         """Log bytes received."""
         self._head = b""
         self._body_left = 0
-        self._tail = b""  # behind `end`: not a whole record yet
+        self._tail = bytearray()  # behind `end`: not a whole record yet
         self._topics: set[bytes] = set()  # that are UTF-8
 
     @property
@@ -194,7 +194,8 @@ class SlaveEnd:
                 self._body_left = 0
                 self.total += length
                 return self._take(view[HEADER_SIZE:])
-        bodies: list[Buffer] = [self._tail] if self._tail else []
+        bodies: list[Buffer] = []
+        gathered = len(self._tail)
         while at < size:
             if not self._body_left:
                 if self._head or size - at < HEADER_SIZE:
@@ -208,21 +209,27 @@ class SlaveEnd:
                 else:
                     offset, length = HEADER.unpack_from(view, at)
                     at += HEADER_SIZE
-                self._begin_frame(offset, length, sum(map(len, bodies)))
+                self._begin_frame(offset, length, gathered)
                 continue
             stop = min(size, at + self._body_left)
             bodies.append(view[at:stop])
             self._body_left -= stop - at
             self.total += stop - at
+            gathered += stop - at
             at = stop
         if not bodies:
             return None
-        return self._take(memoryview(bodies[0] if len(bodies) == 1 else b"".join(bodies)))
+        run = bodies[0] if len(bodies) == 1 else b"".join(bodies)
+        if self._tail:
+            self._tail += run  # in place: a large record comes in hundreds of pieces
+            run = self._tail
+        return self._take(memoryview(run))
 
     def _take(self, run: memoryview) -> tuple[int, memoryview] | None:
         assert self.end is not None
         start, whole = self.end, self._whole(run)
-        self._tail = bytes(run[whole:])
+        if whole or not self._tail:
+            self._tail = bytearray(run[whole:])
         self.end += whole
         return (start, run[:whole]) if whole else None
 
