@@ -13,8 +13,9 @@ from broker.harness import bodies
 from broker.test_replication import OK, pair, put
 from trmq.broker import offsets, topics
 from trmq.broker.service import Broker
+from trmq.message import BORN_HOST_V6
 from trmq.record import encode_record
-from trmq.replica.transfer import SlaveEnd, encode_header
+from trmq.replica.transfer import PeerRefused, SlaveEnd, encode_header
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import encode_response
 
@@ -176,3 +177,10 @@ def test_a_large_record_is_not_copied_anew_for_each_piece_of_it() -> None:
     finally:
         tracemalloc.stop()
     assert [(offset, bytes(run)) for offset, run in filter(None, found)] == [(0, record)]
+
+
+def test_a_record_too_short_for_the_hosts_that_it_names_is_refused() -> None:
+    record = bytearray(encode_record(b"T", 0, 0, 0, b"x", b"", 0, 0, 0, bytes(8), 0, bytes(8), 0, 0))
+    record[39] |= BORN_HOST_V6
+    with pytest.raises(PeerRefused, match="do not add up"):
+        SlaveEnd(0, 1 << 30).feed(encode_header(0, len(record)) + record)

@@ -271,6 +271,8 @@ class SlaveEnd:
                 body_at = at + front_size
                 if flags & HOSTS_V6:
                     body_at += 12 * (bool(flags & BORN_HOST_V6) + bool(flags & STORE_HOST_V6))
+                    if body_at > at + length:
+                        raise PeerRefused(DAMAGED.format(base + at, "its parts do not add up to its size"))
                     (body,) = _BODY_SIZE.unpack_from(run, body_at - _BODY_SIZE.size)
                 if body and crc32(run[body_at : body_at + body]) & 0x7FFFFFFF != crc:
                     raise PeerRefused(DAMAGED.format(base + at, "its body does not match its checksum"))
