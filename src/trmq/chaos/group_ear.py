@@ -23,7 +23,7 @@ from trmq.wire import fastjson
 from trmq.wire.bodies import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
-from trmq.wire.headers.pull import PULL_COMMIT_OFFSET
+from trmq.wire.headers.pull import BEGAN_MS, PULL_COMMIT_OFFSET
 
 SENDS = (RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2)
 REQUESTS = frozenset({
@@ -144,6 +144,8 @@ class GroupEar:
             self.cluster.note(Locked(client, node, body["consumerGroup"], queues_of(found) - given_up, now))
         elif isinstance(asked, Command) and asked.code == RequestCode.QUERY_CONSUMER_OFFSET and answer.code in (0, NOT_FOUND):
             ext, group = asked.ext, self.cluster.group_of(node)
+            if ext.get(BEGAN_MS) == "":  # it asked only since when its group is there
+                return
             offset = int(answer.ext["offset"]) if answer.code == 0 else -1
             queue = (ext["topic"], int(ext["queueId"]))
             self.cluster.note(OffsetTold(client, node, ext["consumerGroup"], group, queue, offset, now))
