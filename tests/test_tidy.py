@@ -51,7 +51,7 @@ SHELL_ROOMS = {
     "aio",
 }  # fmt: skip
 SHELL_MODULES = {
-    "log/aside.py", "log/cleaner.py", "log/opening.py", "log/patience.py", "log/rest.py", "log/service.py",
+    "log/aside.py", "log/cleaner.py", "log/index_keeper.py", "log/opening.py", "log/patience.py", "log/rest.py", "log/service.py",
     "log/checkpoint.py", "log/config_file.py", "replica/master.py", "replica/slave.py", "route/service.py", "route/watch.py",
 }  # fmt: skip
 """Shell modules in core rooms. `aside`, `checkpoint` and `config_file` await `sync` between two writes, `patience` awaits what is loaded

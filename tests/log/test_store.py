@@ -505,3 +505,19 @@ async def test_checksums_that_cannot_be_taken_back_at_once_do_no_harm(size: int,
         machine.disk = machine.disk.crash("power", kept="none")
     async with serving(machine) as service:
         assert everything(service) == {("A", 0): [b"first", b"last"] if goes_on else [b"first"]}
+
+
+async def test_the_indexes_rest_while_dispatch_is_far_behind(autojump_clock: object) -> None:
+    machine = Machine()
+    machine.disk.latency = 0.01
+    async with serving(machine, attrs.evolve(SMALL, write_back_bytes=100, write_back_bytes_max=500)) as service:
+        service.store.confirm_limit = 0
+        put(service, "A", 0, bytes(800))
+        service.store.commit()
+        await trio.sleep(1)
+        before = machine.disk.calls
+        await trio.sleep(SMALL.write_back_interval_s)
+        assert machine.disk.calls - before < 10
+        service.store.confirm_all()
+        await trio.sleep(2 * SMALL.write_back_interval_s)
+        assert service.indexed == service.store.max_phy

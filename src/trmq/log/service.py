@@ -32,6 +32,7 @@ from trmq.log.cleaner import Cleaner
 from trmq.log.clock import SlowestClock
 from trmq.log.config import StoreConfig
 from trmq.log.index_files import CorruptIndex
+from trmq.log.index_keeper import SPACE_RETRY_S, keep_indexes
 from trmq.log.queue_ends import QueueEnds, write_ends
 from trmq.log.queue_index import UNIT_SIZE
 from trmq.log.recovery import Recovered, Report
@@ -43,11 +44,8 @@ from trmq.watermark import Watermark
 REACH_BYTES = 256 << 20
 """How far ahead of the log's end the checkpoint says that it may reach. As much is looked through for remains after a crash, and no more
 may be written without having become durable: puts are refused when a disk is that far behind."""
-SPACE_RETRY_S = 1.0
 STEP_GRACE_S = 10.0
 """How long one step of writing the indexes back may take while the store is closed."""
-WRITE_BACK_REST = 10
-"""How many times as long as the indexes take to be written back they then rest."""
 
 
 class StoreService:
@@ -123,6 +121,11 @@ class StoreService:
     @property
     def durable_flushed(self) -> int:
         return self._checkpoints.durable_flushed
+
+    @property
+    def indexed(self) -> int:
+        """Below this log offset queues and key index are durable."""
+        return self._durable[0]
 
     async def save_marks(self) -> None:
         """Make durable up to where the log is."""
@@ -272,27 +275,6 @@ class StoreService:
         self._durable = min(marks.queues, marks.index), marks.checksum_position
         await self._save(self._checkpoints.apache)
 
-    async def _index_keeper(self) -> None:
-        """Write the indexes back now and then: at least once per so much log, but where that takes long (thousands of queues, the whole
-        hash table of the key index) only for a small share of the time, until there is too much to be parsed again by a restart."""
-        config = self.config
-        rest_s = 0.0
-        while True:
-            await self.flushed.reach(self._durable[0] + 1)
-            began = trio.current_time()
-            with trio.move_on_after(rest_s):
-                await self.flushed.reach(self._durable[0] + config.write_back_bytes_max)
-            with trio.move_on_at(began + config.write_back_interval_s):
-                await self.flushed.reach(self._durable[0] + config.write_back_bytes)
-            began = trio.current_time()
-            try:
-                await self.checkpoint_now()
-                self.cleaner.unindexed = None
-            except DiskFull as error:  # everything stays in memory; space is the cleaner's business
-                self.cleaner.unindexed = self._durable[0], str(error)
-                await trio.sleep(SPACE_RETRY_S)
-            rest_s = (trio.current_time() - began) * WRITE_BACK_REST
-
     # --- space
 
     def now_ms(self, window_s: float, stored_ms: int = 0) -> int:
@@ -384,7 +366,7 @@ class StoreService:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._flusher)
                 nursery.start_soon(Rest(self.store).run)
-                nursery.start_soon(self._index_keeper)
+                nursery.start_soon(keep_indexes, self)
                 nursery.start_soon(self.cleaner.run)
                 task_status.started()
         except BaseExceptionGroup as group:
