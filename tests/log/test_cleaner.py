@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+
 import attrs
 import pytest
 import trio
@@ -107,3 +109,19 @@ async def test_files_of_a_deleted_topic_that_cannot_go_now_stop_no_broker(
         assert machine.disk.names(REMOVED)
         await trio.sleep(2 * SMALL.clean_interval_s)
         assert not machine.disk.names(REMOVED)
+
+
+@pytest.mark.parametrize("room", [True, False])
+async def test_a_quiet_queue_keeps_its_numbering_when_its_newest_messages_go(room: bool, autojump_clock: object) -> None:
+    """Where the queue finds no room, a segment goes first and makes some."""
+    machine = Machine()
+    async with serving(machine, close=False) as service:
+        put(service, "quiet", 0, b"x")
+        for _ in range(4):
+            put(service, "busy", 0, bytes(700))
+        service.store.commit()
+        await service.flush()
+        machine.disk.fail("write", errno.ENOSPC, path="consumequeue/*", times=0 if room else 1)
+        assert await service.clean_expired(machine.now_ms, at_once=True) == 3
+    async with serving(machine) as service:
+        assert put(service, "quiet", 0, b"y").queue_offset == 1

@@ -140,6 +140,8 @@ class Cleaner:
         while gone < count:
             if gone >= expired and not at_once and self._pressure().level is not Pressure.FORCE:
                 break  # there is room again: what has not expired stays
+            with suppress(DiskFull):  # then it goes all the same: nothing else makes room
+                await service.save_queues(store.log.segments[0].end)  # soon only their files tell how far queues have counted
             if not forced and self.needed_anew is not None and self.needed_anew() < store.log.segments[0].end:
                 break
             await disk.ready()

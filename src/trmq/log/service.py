@@ -269,6 +269,14 @@ class StoreService:
             apache = ApacheMarks(ms, ms, ms, old.master_flushed, old.confirm) if ms else old
             await self._save(apache, clean=clean)
 
+    async def save_queues(self, below: int) -> None:
+        """Make the queue units of records below this log offset durable, which are flushed and dispatched. Raises `DiskFull`."""
+        if below > self.indexed:
+            async with self._writing_back:
+                await self.host.disk.ready()
+                for step in self.store.indexes.write_back(below):
+                    await self.host.disk.sync_all(step.files, step.folders)
+
     async def start_from(self, marks: Marks) -> None:
         """Serve with what recovery built of the indexes in memory, and leave the marks where they were: after a kill nobody waits for
         100,000 queues to be written, nor for room on a full disk. The index keeper writes them back."""
