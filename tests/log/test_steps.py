@@ -6,10 +6,15 @@ import attrs
 import pytest
 import trio
 
-from log.store_world import SMALL, Machine, put, serving
+from log.store_world import BORN, SMALL, Machine, put, serving
 from log.test_cleaner import LongestRow
+from trmq.host import Held
 from trmq.log import Store
+from trmq.log.follower import Follower
+from trmq.log.patience import loaded
 from trmq.log.queue_index import QueueIndex
+from trmq.record import encode_record
+from trmq.sim.disk import SimFile
 
 WIDE = attrs.evolve(SMALL, segment_size=4 << 20, index_entries=1000, queue_units=50_000)
 
@@ -74,3 +79,35 @@ async def test_queues_that_begin_in_the_middle_are_written_one_at_a_time(autojum
         for queue_id in range(3):
             indexes.get_or_create("T", queue_id).append(49_000, 0, 100, 0)
         assert {len(machine.disk.names("consumequeue/T")) for _ in indexes.write_back()} >= {1, 2, 3}
+
+
+@pytest.mark.parametrize("who", ["a request", "a slave"])
+async def test_a_long_queue_is_opened_in_steps(who: str, autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
+    machine, config = Machine(), attrs.evolve(WIDE, queue_units=300_000)
+    async with serving(machine, config) as service:
+        service.store.indexes.get_or_create("T", 0).begin_at(290_000)
+        put(service, "T", 0, b"")
+        end = service.store.commit()
+    async with serving(machine, config) as service:
+        store, rows, read_at = service.store, LongestRow(), SimFile.read_at
+
+        def counted(file: SimFile, offset: int, size: int) -> memoryview:
+            rows.row += size
+            rows.look()
+            return read_at(file, offset, size)
+
+        monkeypatch.setattr(SimFile, "read_at", counted)
+        trio.lowlevel.add_instrument(rows)
+        if who == "a request":
+            assert (await loaded(machine.disk, lambda: store.open_queue("T", 0))).next_offset == 290_001
+        else:
+            follower = Follower(store)
+            for topic, offset in ((b"U", 0), (b"T", 290_001)):
+                end = follower.append(end, memoryview(encode_record(topic, 0, offset, end, b"", b"", 0, 0, 1, BORN, 1, BORN)))
+            while follower.waiting:
+                try:
+                    follower.dispatch(1 << 20)
+                except Held as held:
+                    await held.over()
+            assert store.indexes.ends() == {("T", 0): (290_000, 290_002), ("U", 0): (0, 1)}
+        assert rows.longest < 1 << 20

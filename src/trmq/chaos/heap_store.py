@@ -243,7 +243,7 @@ class HeapStore:
         self.follower = Follower(self)  # type: ignore[arg-type]
         return self.follower
 
-    def open_queue(self, topic: str, queue_id: int) -> _NoQueue:
+    def queue_at_hand(self, topic: str, queue_id: int) -> _NoQueue:
         return NO_QUEUE
 
     # --- ending

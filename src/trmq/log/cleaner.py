@@ -36,8 +36,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 SEGMENTS_PER_SLICE = 32
 QUEUES_PER_SLICE = 32
-UNITS_PER_QUEUE = 10_000
-"""So many units in a queue's last file count as one queue more: opening it reads them all."""
 PATH = "trmq/clock.json"
 NOTE_S = 600.0
 """How often the settings of the clock are written: a crash makes messages younger by this at most."""
@@ -190,13 +188,9 @@ class Cleaner:
     async def correct(self, queues: Iterable[tuple[str, int]]) -> None:
         """Have these queues begin where the log does. There may be a hundred thousand, and something has to be read of each: others get
         their turn, and nobody waits for the disk."""
-        store, count = self._service.store, 0
-        for key in queues:
-            count += 1
+        store = self._service.store
+        for number, key in enumerate(queues, 1):
             with suppress(*UNUSABLE):  # what is below is gone all the same, and pulls pass over it
                 await loaded(store.disk, partial(store.indexes.correct_min, *key))
-                if (queue := store.indexes.get(*key)) is not None:
-                    count += queue.max_offset % store.config.queue_units // UNITS_PER_QUEUE
-            if count >= QUEUES_PER_SLICE:
-                count = 0
+            if not number % QUEUES_PER_SLICE:
                 await trio.lowlevel.checkpoint()

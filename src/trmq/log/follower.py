@@ -158,7 +158,7 @@ class Follower:
 
         Raises `CorruptRecord` for bytes that are no sound record: they came over the wire that way, or the disk changed them;
         `CorruptIndex` for a queue that does not fit the log; `DiskFull` when a queue's files cannot be opened now; `Held` while the system
-        keeps checksums waiting and more are due; `UnreadLog`. `confirm` stays then.
+        keeps checksums waiting and more are due, or while a queue is being opened; `UnreadLog`. `confirm` stays then.
         """
         store, log, limit = self.store, self.store.log, self._limit
         if store.index is not None and store.index.waiting and store.index.put_more():
@@ -185,7 +185,7 @@ class Follower:
                     went = self._walk(view, at, segment, min(stop, at + 1), keyed, whole=True)
                 at = went
             touched = self._extend()
-        except LogError:  # no file can be opened, say: all of it comes again, and finds the units that are there
+        except (LogError, Held):  # no file can be opened, say: all of it comes again, and finds the units that are there
             self._done, self._runs = [], {}
             self._checks = [] if self._checks_end > store.confirm else self._checks
             raise
@@ -307,7 +307,7 @@ class Follower:
         if done is not None:
             self._done.append(done)
         try:  # a topic's next life begins at offset 0, so no run goes on into it
-            queue = None if self._former(name, phy) else self.store.open_queue(name, queue_id)
+            queue = None if self._former(name, phy) else self.store.queue_at_hand(name, queue_id)
         except Unreadable as error:  # of the queue's file, not of the log's
             raise CorruptIndex(str(error)) from error
         run = self._runs[topic, queue_id] = _Run(name, queue, queue_offset, phy)

@@ -11,11 +11,13 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from trmq.errors import LogError, StoreMismatch, Unreadable
-from trmq.host import Disk, File
+from trmq.host import Disk, File, NotInMemory
 
 OPEN_FILES_MAX = 512
 UNIT_SIZE = 20
 """Of a consume queue, see `queue_index`."""
+CHUNK_UNITS = 200  # 4,000 bytes: a queue that has hardly anything in its last file costs one page
+STEP_UNITS = 30_000  # are looked at in about a millisecond
 
 
 class CorruptIndex(LogError):
@@ -104,6 +106,28 @@ class FileCache:
             oldest = next((path for path in self._open if path not in self._pinned), newest)
             if oldest != newest:
                 self.drop(oldest)
+
+
+class UnitCounter:
+    """Counts the units in the files of one queue, which do not change meanwhile. That may take long: with `Disk.memory_only` it raises
+    `NotInMemory` before each large piece, so that others have their turn, and goes on from there when it is asked again."""
+
+    def __init__(self, disk: Disk) -> None:
+        self._disk = disk
+        self._valid: dict[str, int] = {}  # by path
+
+    def count(self, file: File, limit: int) -> int:
+        """How many of the first `limit` units of a file are valid without a hole."""
+        done = first = self._valid.get(file.path, 0)
+        while done < limit:
+            wanted = min(max(CHUNK_UNITS, 8 * done), STEP_UNITS, limit - done)
+            if self._disk.memory_only and done - first > CHUNK_UNITS:
+                raise NotInMemory(file, done * UNIT_SIZE, wanted * UNIT_SIZE)
+            valid = valid_prefix(bytes(file.read_at(done * UNIT_SIZE, wanted * UNIT_SIZE)))
+            if valid < wanted:
+                return done + valid
+            done = self._valid[file.path] = done + valid
+        return limit
 
 
 def first_true(low: int, high: int, true_at: Callable[[int], bool]) -> int:

@@ -24,7 +24,7 @@ from itertools import pairwise
 
 from trmq.errors import StoreMismatch
 from trmq.host import Buffer, Disk, File
-from trmq.log.index_files import UNIT_SIZE, CorruptIndex, FileCache, first_true, valid_prefix
+from trmq.log.index_files import CHUNK_UNITS, UNIT_SIZE, CorruptIndex, FileCache, UnitCounter, first_true, valid_prefix
 from trmq.log.queue_ends import REMEDY
 
 UNIT = struct.Struct(">qiq")
@@ -32,7 +32,6 @@ assert UNIT.size == UNIT_SIZE
 UNITS_PER_FILE = 300_000
 DUMMY = UNIT.pack(0, 0x7FFFFFFF, 0)
 """Fills the first file of a queue that does not start at 0, up to its first unit. Never a message."""
-_CHUNK_UNITS = 200  # 4,000 bytes: a queue that has hardly anything in its last file costs one page
 _SCAN_FILES = 16  # more than one write-back ever reaches over, so a hole can't lie before them (Apache: 3)
 _pack = UNIT.pack
 
@@ -300,11 +299,11 @@ class QueueIndex:
 
     # --- recovery
 
-    def recover(self, *, clean: bool = False, min_phy: int = 0, below: int | None = None) -> None:
+    def recover(self, *, clean: bool = False, min_phy: int = 0, below: int | None = None, counter: UnitCounter | None = None) -> None:
         """Find the ends of what is on disk. After an unclean stop the last files are scanned for holes; units that were not proven durable
         are to be left out: those of records at or behind log offset `below`, which the caller appends again at once. Records below log
         offset `min_phy` are gone, so files of them alone may be missing. Raises `StoreMismatch` for files of another size, `CorruptIndex`
-        if another file in the middle is missing."""
+        if another file in the middle is missing. `counter` is that of an earlier attempt which had to wait for the disk."""
         self._starts = self._list_files()
         if not self._starts:
             return
@@ -313,7 +312,7 @@ class QueueIndex:
         first = self._starts[0]
         few = self._read_few(first) if len(self._starts) == 1 else None
         if few is None:
-            self._base = end = self._find_end(clean)
+            self._base = end = self._find_end(clean, counter or UnitCounter(self._disk))
         else:  # looked at in memory: a start may have to do this for 100,000 queues
             end = first + len(few) // UNIT_SIZE
             self._base, self._tail = first, few
@@ -333,7 +332,7 @@ class QueueIndex:
     def resume(self, end: int, min_phy: int, below: int) -> bool:
         """The same for a queue of few units: `end` of them, of records between log offsets `min_phy` and `below`. It takes one look at the
         first file. False if that does not show just this: then nothing is known yet."""
-        if not 0 < end <= min(self._per_file, _CHUNK_UNITS):
+        if not 0 < end <= min(self._per_file, CHUNK_UNITS):
             return False
         data = self._disk.head(f"{self.folder}/{0:020d}", (end + 1) * UNIT_SIZE)
         data, following = data[: end * UNIT_SIZE], data[end * UNIT_SIZE :]
@@ -352,19 +351,19 @@ class QueueIndex:
 
     def _read_few(self, start: int) -> bytearray | None:
         """The units of a file that has few of them, None if it has more."""
-        data = bytes(self._file(start).read_at(0, min(self._per_file, _CHUNK_UNITS) * UNIT_SIZE))
+        data = bytes(self._file(start).read_at(0, min(self._per_file, CHUNK_UNITS) * UNIT_SIZE))
         count = valid_prefix(data)
-        return bytearray(data[: count * UNIT_SIZE]) if count < min(self._per_file, _CHUNK_UNITS) else None
+        return bytearray(data[: count * UNIT_SIZE]) if count < min(self._per_file, CHUNK_UNITS) else None
 
-    def _find_end(self, clean: bool) -> int:
+    def _find_end(self, clean: bool, counter: UnitCounter) -> int:
         k = len(self._starts) - 1
-        while k > 0 and not self._scan(self._starts[k], 1):
+        while k > 0 and not counter.count(self._file(self._starts[k]), 1):
             k -= 1  # a file made ahead, or made and never written
         if not clean:
             k = max(0, min(k, len(self._starts) - _SCAN_FILES))
         end = self._starts[k]
         for start in self._starts[k:]:
-            end = start + self._scan(start, self._per_file)
+            end = start + counter.count(self._file(start), self._per_file)
             if end < start + self._per_file:
                 break
         return end
@@ -402,20 +401,6 @@ class QueueIndex:
                     raise CorruptIndex(f"{self.folder}: the file before {after * UNIT_SIZE:020d} is missing; {REMEDY}")
                 self._remove_files(after)
                 return
-
-    def _scan(self, start: int, count: int) -> int:
-        """How many of the first `count` units of a file are valid without a hole."""
-        file = self._file(start)
-        done, step = 0, min(count, _CHUNK_UNITS)
-        while done < count:
-            wanted = min(step, count - done)
-            data = bytes(file.read_at(done * UNIT_SIZE, wanted * UNIT_SIZE))
-            valid = valid_prefix(data)
-            done += valid
-            if valid < wanted:
-                break
-            step *= 8
-        return done
 
     # --- files
 

@@ -12,7 +12,7 @@ from itertools import chain, count
 
 from trmq.errors import ConfigError, DiskFull
 from trmq.host import Disk, File
-from trmq.log.index_files import OPEN_FILES_MAX, CorruptIndex, FileCache, ToSync
+from trmq.log.index_files import OPEN_FILES_MAX, CorruptIndex, FileCache, ToSync, UnitCounter
 from trmq.log.queue_ends import REMEDY, Ends
 from trmq.log.queue_index import UNITS_PER_FILE, QueueIndex
 
@@ -35,7 +35,7 @@ class QueueIndexSet:
         self._disk = disk
         self._per_file = units_per_file
         self._open: dict[tuple[str, int], QueueIndex] = {}
-        self._closed: dict[tuple[str, int], None] = {}  # on disk, not looked at yet
+        self._closed: dict[tuple[str, int], UnitCounter | None] = {}  # on disk, not looked at yet or only in part
         self._dirty: dict[QueueIndex, None] = {}
         self._unsynced: dict[str, File] = {}  # written, to be synced
         self._names: set[str] = set()  # folders to be synced
@@ -61,7 +61,8 @@ class QueueIndexSet:
         queue = self._open.get(key)
         if queue is None and key in self._closed:
             queue = self._make(topic, queue_id)
-            queue.recover(clean=self._clean, min_phy=self.min_phy, below=below)
+            counter = self._closed[key] = self._closed[key] or UnitCounter(self._disk)
+            queue.recover(clean=self._clean, min_phy=self.min_phy, below=below, counter=counter)
             self._compare(queue, key)
             self._closed.pop(key, None)
             self._open[key] = queue

@@ -20,6 +20,7 @@ from __future__ import annotations
 import zlib
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 
 from trmq.errors import DiskFull, LogError, MessageIllegal
 from trmq.host import Buffer, Disk, Held
@@ -347,7 +348,11 @@ class Store(Reader):
             raise MessageIllegal(f"topic {topic[:80]!r} cannot be stored: 1 to {RETRY_TOPIC_BYTES_MAX} bytes without '/' are allowed")
         if queue_id < 0:
             raise MessageIllegal(f"queue id {queue_id} is negative")
-        return at_hand(self.disk, lambda: self.open_queue(topic, queue_id))
+        return self.queue_at_hand(topic, queue_id)
+
+    def queue_at_hand(self, topic: str, queue_id: int) -> Queue:
+        """`open_queue` without waiting for the disk. Raises `Held`: then ask again."""
+        return self._queues.get((topic, queue_id)) or at_hand(self.disk, partial(self.open_queue, topic, queue_id))
 
     def open_queue(self, topic: str, queue_id: int) -> Queue:
         """The queue, from memory or from its files; a new one if it has none."""
