@@ -568,3 +568,27 @@ async def test_retention_may_take_a_segment_whose_checksums_found_no_room(autoju
         follower.append(len(first), second)
         follower.dispatch(1 << 20)
         assert follower.witness() == len(first) + len(second)
+
+
+@pytest.mark.parametrize("common", [0, 1])
+async def test_checksums_of_a_lost_segment_say_nothing_against_the_next_one_in_its_place(common: int, autojump_clock: object) -> None:
+    """Power takes a master's new segment and leaves its checksums. As a slave it gets other records there, and dies before dispatch."""
+    source, machine = await master(0), Machine()
+    async with serving(machine, close=False) as service:
+        for each, body in ((source, b"new"), (service, b"old")):
+            for _ in range(common):
+                put(each, "A", 0, bytes(800))
+            each.store.commit()
+            await each.flush()
+            put(each, "A", 0, body * 200)
+            each.store.commit()
+    machine.disk.remove(f"commitlog/{common * 1024:020d}")
+    async with serving(machine, close=False) as service:
+        follower, log = Follower(service.store), source.store.log
+        while (at := service.store.max_phy) < log.max_phy:
+            view = log.read(at, min(log.max_phy - at, 1024 - at % 1024))
+            assert view is not None
+            follower.append(at, view)
+        await service.flush()
+    async with serving(machine) as service:
+        assert everything(service) == everything(source)

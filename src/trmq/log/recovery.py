@@ -43,7 +43,7 @@ from trmq.log.queue_index import UNIT_SIZE, QueueIndex
 from trmq.log.queue_table import QueueIndexSet
 from trmq.log.reused_offsets import make_way
 from trmq.log.scan import Scan, Scanned, good_after
-from trmq.log.segment import load_segments, segment_name, zero_again, zero_out
+from trmq.log.segment import load_segments, zero_again, zero_out
 from trmq.log.slices import Slices, Step
 from trmq.log.store import QUEUE_FOLDER, Store
 from trmq.message import TRANSACTION_MASK
@@ -378,6 +378,7 @@ class _Recovery(Slices):
             self.folders[log.folder] = None  # a killed predecessor may have made files without syncing their names
             self._rewrite(max(rewrite_from, log.min_phy), end)
             self._touch(files_of(self.disk, [segment.base for segment in log.segments if segment.end > rewrite_from]))
+        self._forget_checksums(log.segments[-1].end if log.segments else 0)  # a slave stores other records there before it writes theirs
         log.start_at(end, position)
         self._touch(segment.file for segment in log.take_dirty())
         store = Store(self.disk, self.config, self.now_ms, log, self.indexes, self.index)
@@ -396,8 +397,7 @@ class _Recovery(Slices):
             segment = log.segments.pop()
             segment.close()
             self.disk.remove(segment.path)
-            self.disk.remove(f"{CHECKSUM_FOLDER}/{segment_name(segment.base)}")
-            self.folders[log.folder] = self.folders[CHECKSUM_FOLDER] = None
+            self.folders[log.folder] = None
         last = log.segments[-1]
         start = max(0, end - last.base)
         stop = min(last.size, max(0, self.marks.reach - last.base)) if self.marks.reach else last.size
@@ -419,9 +419,11 @@ class _Recovery(Slices):
             at = stop
 
     def _forget_checksums(self, start: int) -> None:
-        for segment in [segment for segment in self.log.segments if segment.end > start]:
-            self.disk.remove(f"{CHECKSUM_FOLDER}/{segment_name(segment.base)}")
-            self.folders[CHECKSUM_FOLDER] = None
+        """Remove those of all segments that reach behind `start`, whether these are there or not."""
+        for name in self.disk.names(CHECKSUM_FOLDER):
+            if name.isdecimal() and int(name) + self.config.segment_size > start:
+                self.disk.remove(f"{CHECKSUM_FOLDER}/{name}")
+                self.folders[CHECKSUM_FOLDER] = None
 
     def _cut_checksums(self, scan: Scan) -> int | None:
         """Shorten the last checksum file to what was found good; returns where the next group goes."""
