@@ -111,3 +111,23 @@ async def test_a_long_queue_is_opened_in_steps(who: str, autojump_clock: object,
                     await held.over()
             assert store.indexes.ends() == {("T", 0): (290_000, 290_002), ("U", 0): (0, 1)}
         assert rows.longest < 1 << 20
+
+
+@pytest.mark.parametrize("close", [True, False])
+async def test_the_key_index_is_written_back_in_pieces(close: bool, autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trmq.log.index_file.WRITE_PAGES", 2, raising=False)
+    machine, config = Machine(), attrs.evolve(WIDE, index_slots=10_000, index_entries=10_000)
+    async with serving(machine, config, close=close) as service:
+        put(service, "T", 0, b"", KEYS=" ".join(map(str, range(3000))))
+        service.store.commit()
+        assert service.store.index is not None
+        calls = machine.disk.trace = []
+        for number, step in enumerate(service.store.index.write_back(), 3000):
+            assert sum(call.size for call in calls if call.op == "write" and call.path.startswith("index/")) <= 8192
+            await machine.disk.sync_all(step.files, step.folders)
+            calls.clear()
+            put(service, "T", 0, b"", KEYS=f"{number} " * 10)
+            service.store.commit()
+    async with serving(machine, config) as service:
+        assert service.store.index is not None
+        assert all(service.store.index.query("T", str(key), 1, 0, 1 << 60) for key in range(number + 1))

@@ -23,9 +23,9 @@ from __future__ import annotations
 import struct
 import sys
 from array import array
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
-from itertools import compress
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import closing, suppress
+from itertools import compress, groupby
 
 from trmq.errors import LogError, Unreadable
 from trmq.host import File, NotInMemory
@@ -42,6 +42,8 @@ LOAD_SLOTS = 256 * PAGE_SLOTS
 """Loaded in one go."""
 NEAR_BYTES = 4 << 20
 """Entries that are read in one go where a start has to look at many."""
+WRITE_PAGES = 512
+"""Copied or written in one go: pages of slots, or as many bytes of entries."""
 REMEDY = "the index is built again from the log"
 _SECONDS_MAX = 0x7FFFFFFF
 _EMPTY_PAGE = array("i", bytes(4 * PAGE_SLOTS))
@@ -327,36 +329,37 @@ class IndexFile:
 
     # --- write back
 
-    def write_back(self) -> Iterator[File]:
-        """Write everything put before the call, in steps; each yields the file to be synced before the next step. Entries may be put
-        meanwhile: they belong to the next round. Raises `DiskFull`, `DiskFailed`; everything stays to be written then."""
+    def write_back(self) -> Iterator[File | None]:
+        """Write everything put before the call, in steps; each yields the file to be synced before the next step, or None for a pause.
+        Entries may be put meanwhile: they count from the next round. Raises `DiskFull`, `DiskFailed`; nothing is forgotten then."""
         generation = self._generation
+        with closing(self._write_back(generation)) as steps:
+            for step in steps:
+                yield step
+                if generation != self._generation:
+                    return  # truncated meanwhile
+
+    def _write_back(self, generation: int) -> Generator[File | None, None, None]:
         if self._repair is not None:
             # the header first: should only it get through, slots ahead of it are resolved again, from entries still intact
             repair_header, repair_pages = self._repair
             self._file().write_at(0, repair_header)
             yield self._file()
             yield from self._write_slots(repair_pages)
-            if generation != self._generation:
-                return
             self._repair = None
-        count, header, pages = self.count, self._header(), self._snapshot_pages()
+        count, header, numbers = self.count, self._header(), sorted(self._dirty)
+        pages: dict[int, bytes] = {}
         try:
-            if self._pending:
-                data = bytes(self._pending)
-                self._file().write_at(self._entries_at + self._written * ENTRY_SIZE, data)
-                self._written += len(data) // ENTRY_SIZE
-                del self._pending[: len(data)]
-            yield self._file()
-            if generation != self._generation:
-                return
+            for at in range(0, len(numbers), WRITE_PAGES):
+                if at:
+                    yield None
+                some = set(numbers[at : at + WRITE_PAGES])
+                pages |= self._copies(some)
+                self._dirty -= some
+            yield from self._write_entries()  # those put meanwhile, too: the copies may lead to them
             yield from self._write_slots(pages)
-            if generation != self._generation:
-                return
             self._file().write_at(0, header)
             yield self._file()
-            if generation != self._generation:
-                return
             self._saved = count
             pages = {}
             if self._left:
@@ -365,30 +368,28 @@ class IndexFile:
             if generation == self._generation:
                 self._dirty.update(pages)  # not carried through
 
-    def _snapshot_pages(self) -> dict[int, bytes]:
-        """The dirty pages as they are now; they count as clean from here on."""
-        taken = self._copies(self._dirty)
-        self._dirty.clear()
-        return taken
+    def _write_entries(self) -> Iterator[File | None]:
+        """Write those that are pending now, with pauses, then yield the file."""
+        size, piece = len(self._pending), WRITE_PAGES * PAGE_SLOTS * 4
+        for at in range(0, size, piece):
+            if at:
+                yield None
+            self._file().write_at(self._entries_at + self._written * ENTRY_SIZE + at, self._pending[at : min(size, at + piece)])
+        self._written += size // ENTRY_SIZE
+        del self._pending[:size]
+        yield self._file()
 
     def _copies(self, numbers: set[int]) -> dict[int, bytes]:
         return {number: _to_disk(self._pages[number]) for number in sorted(numbers)}
 
-    def _write_slots(self, pages: dict[int, bytes]) -> Iterator[File]:
-        """Write pages, neighbours in one go, then yield the file."""
-        file = self._file()
-        run: list[bytes] = []
-        first = 0
-        for number, data in pages.items():
-            if run and number != first + len(run):
-                file.write_at(HEADER_SIZE + first * PAGE_SLOTS * 4, b"".join(run))
-                run = []
-            if not run:
-                first = number
-            run.append(data)
-        if run:
-            file.write_at(HEADER_SIZE + first * PAGE_SLOTS * 4, b"".join(run))
-            yield file
+    def _write_slots(self, pages: dict[int, bytes]) -> Iterator[File | None]:
+        """Write pages, neighbours in one go and with pauses, then yield the file."""
+        numbers = list(pages)
+        for at in range(0, len(numbers), WRITE_PAGES):
+            for _, neighbours in groupby(enumerate(numbers[at : at + WRITE_PAGES]), lambda pair: pair[1] - pair[0]):
+                run = [number for _, number in neighbours]
+                self._file().write_at(HEADER_SIZE + run[0] * PAGE_SLOTS * 4, b"".join(pages[number] for number in run))
+            yield None if at + WRITE_PAGES < len(numbers) else self._file()
 
     def _header(self) -> bytes:
         return HEADER.pack(self.begin_ms, self.end_ms, self.begin_phy, self.end_phy, self.slots_used, self.count)

@@ -326,9 +326,9 @@ class KeyIndex:
         for file in [file for file in self._files if file.dirty]:
             self._names_changed |= not file.made  # it is made now
             for handle in file.write_back():
-                self._cache.pin((handle.path,))
-                yield from self._step([handle])
-                self._cache.unpin((handle.path,))
+                self._cache.pin((file.path,))
+                yield from self._step([] if handle is None else [handle])
+                self._cache.unpin((file.path,))
                 if file not in self._files:
                     break  # truncated or expired away meanwhile
         if self._names_changed:
