@@ -11,6 +11,9 @@ from trio.testing import MockClock
 from broker.harness import bodies
 from broker.test_replication import NO_SLAVE, OK, pair, put
 from trmq.log import limits
+from trmq.log.scan import look_torn
+from trmq.log.segment import blank
+from trmq.record import encode_record
 from trmq.wire.codes import RequestCode
 
 LOG = f"commitlog/{0:020d}"
@@ -53,3 +56,11 @@ async def test_zeros_that_an_apache_master_accepted_do_not_end_the_log(
         two.lab.world.host("broker-a1").crash(fault, kept="none")
         two.lab.crash("a")
         assert (await two.slave(flush_disk_type=flush)).store.max_phy == master.store.max_phy
+
+
+@pytest.mark.parametrize(("properties", "doubted"), [(b"k\x01v\0", True), (b"k\x01v\0\x02", False), (b"", False)])
+def test_properties_that_end_in_a_zero_look_torn_as_well(properties: bytes, doubted: bool) -> None:
+    records = b""
+    for text in (b"k\x01v\x02", properties, b""):
+        records += encode_record(b"T", 0, 0, len(records), b"body", text, 0, 0, 1, bytes(8), 1, bytes(8))
+    assert look_torn(0, memoryview(records + blank(20) + bytes(12))) == doubted

@@ -214,14 +214,13 @@ class Scan:
 
 def look_torn(phy: int, records: memoryview) -> bool:
     """Whether one of these whole records and blanks, which begin at `phy`, has zeros in its properties as a lost sector leaves them."""
-    if LOST_SECTOR not in bytes(records):
-        return False
+    many_zeros = LOST_SECTOR in bytes(records)
     at = 0
     while at < len(records):
         size, _ = BLANK.unpack_from(records, at)
-        if size > SECTOR:
+        if (many_zeros and size > SECTOR) or not records[at + size - 1]:
             found = parse_record(records, at, size + BLANK_SIZE_MIN, phy + at, check_body=False)
-            if not isinstance(found, str) and LOST_SECTOR in found.properties:
+            if not isinstance(found, str) and (LOST_SECTOR in found.properties or found.properties.endswith(b"\0")):
                 return True
         at += size
     return False
