@@ -152,6 +152,8 @@ class Slave:
             self._sooner = trio.Event()
             try:
                 await self._service.settle()
+                if self._follower.waiting:  # the last connection ended between a write and its dispatch
+                    self._work.set()
                 lead = await self._find()
                 await self._follow(lead)
             except Cut:
@@ -265,8 +267,9 @@ class Slave:
         self._unproven = EVERYTHING
 
     def _flushed(self, _end: int) -> None:
-        if self._sync_flush and self._stream is not None:
-            self._report()
+        if self._sync_flush:
+            if self._stream is not None:
+                self._report()
             self._work.set()
 
     @property

@@ -1,0 +1,27 @@
+"""A slave that looks for its master again: what the last link has left behind, and what asking costs on both sides."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from broker.harness import bodies
+from broker.test_replication import OK, pair, put
+
+
+@pytest.mark.parametrize("flush", ["SYNC_FLUSH", "ASYNC_FLUSH"])
+async def test_what_the_disk_finishes_after_the_link_has_ended_is_served(flush: str, autojump_clock: MockClock) -> None:
+    async with pair(slave={"flush_disk_type": flush}, broker_role="ASYNC_MASTER") as two:
+        client, disk = await two.client(), two.lab.world.host("broker-a1").disk
+        assert (await put(client, b"first")).code == OK
+        await trio.sleep(1)
+        if flush == "SYNC_FLUSH":
+            disk.latency = lambda op, path: 0.5 if op == "sync" else 0.0
+        else:
+            disk.hold = lambda: 25.0
+        assert (await put(client, b"last")).code == OK
+        await trio.sleep(0.1)
+        two.lab.crash("a")
+        await trio.sleep(120)
+        assert bodies(await (await two.client("a1")).pull()) == [b"first", b"last"]
