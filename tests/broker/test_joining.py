@@ -25,3 +25,22 @@ async def test_what_the_disk_finishes_after_the_link_has_ended_is_served(flush: 
         two.lab.crash("a")
         await trio.sleep(120)
         assert bodies(await (await two.client("a1")).pull()) == [b"first", b"last"]
+
+
+async def test_a_deletion_that_the_last_master_told_of_hides_nothing_of_the_next(autojump_clock: MockClock) -> None:
+    """The slave is still writing it down when it finds a master again, whose log is shorter."""
+    async with pair() as two:
+        client, slave, disk = await two.client(), two.lab.brokers["a1"], two.lab.world.host("broker-a1").disk
+        assert (await client.send("other")).code == OK
+        await trio.sleep(11)
+        master = two.lab.brokers["a"]
+        disk.latency = lambda op, path: 3.0 if op == "sync" and "consumerOffset" in path else 0.0
+        master.deleted.note("T", master.store.max_phy + 10_000)  # as seen by a slave that is so far behind
+        await trio.sleep(0.1)
+        two.lab.crash("a")
+        await two.master()
+        await trio.sleep(30)
+        assert (await put(await two.client(), b"new")).code == OK
+        await trio.sleep(10)
+        assert bodies(await (await two.client("a1")).pull()) == [b"new"]
+        assert not slave.offsets.unwritten

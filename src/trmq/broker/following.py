@@ -76,6 +76,8 @@ class Following:
         self._former: set[str] = set()
         """Deleted topics whose queues are still to go: there may be no descriptor to look at them with."""
         self._noting = trio.Lock()
+        self._taking_topics = trio.Lock()
+        """Held from a master's word on topics until its deletions are noted: the next master is not followed in between."""
         if broker.offsets.kept is None:
             broker.offsets.kept = {}
             broker.offsets.follow_resets({})  # of the time when it was the master
@@ -91,7 +93,8 @@ class Following:
 
     async def _find(self) -> Lead:
         lead = await self._joining.find()
-        await end_with_log(self._broker)  # it may be another master than the one that told of deletions
+        async with self._taking_topics:
+            await end_with_log(self._broker)  # it may be another master than the one that told of deletions
         return lead
 
     # --- tables
@@ -171,9 +174,17 @@ class Following:
 
     async def _copy_topics(self) -> int:
         """Returns an offset of the log: what lies below is of topics that the table has, or of deleted ones."""
-        broker = self._broker
-        end = broker.store.max_phy
+        end = self._broker.store.max_phy
         answer = await self._ask(RequestCode.GET_ALL_TOPIC_CONFIG, {WITH_DELETED: "true"})
+        async with self._taking_topics:
+            forgotten = await self._take_topics(answer, end)
+        if forgotten:
+            await self._broker.metadata.saved()  # the master waits for it
+        return end
+
+    async def _take_topics(self, answer: Command, end: int) -> bool:
+        """Whether a deletion was news. `end`: of this log, before the master was asked."""
+        broker = self._broker
         found = await finished(decode_table(answer.body, TopicsAndDeleted))
         known = {topic for topic in broker.topics.table if topic not in found.topic_config_table}
         if known and not self._joining.apache:  # a master that was killed may have forgotten one that has only delayed messages yet
@@ -186,9 +197,7 @@ class Following:
         forgotten = await self._forget(deleted | found.deleted_topics)
         for _ in broker.topics.replace(found):
             await trio.lowlevel.checkpoint()
-        if forgotten:
-            await broker.metadata.saved()  # the master waits for it
-        return end
+        return forgotten
 
     async def _forget(self, deleted: Mapping[str, int]) -> bool:
         """These topics and groups were deleted when the log ended there; whether that is news. A later deletion that the master knows
