@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+
 import pytest
 import trio
 from trio.testing import MockClock
@@ -44,3 +46,19 @@ async def test_a_deletion_that_the_last_master_told_of_hides_nothing_of_the_next
         await trio.sleep(10)
         assert bodies(await (await two.client("a1")).pull()) == [b"new"]
         assert not slave.offsets.unwritten
+
+
+async def test_a_role_that_waited_for_room_does_not_come_back_after_the_next(autojump_clock: MockClock) -> None:
+    """Taken for a master's, the store would give up by itself what its own master has lost."""
+    async with pair() as two:
+        assert (await put(await two.client())).code == OK
+        two.lab.crash("a")
+        two.lab.crash("a1")
+        two.lab.world.host("broker-a").next_disk.fail("write", errno.ENOSPC, path="trmq/role.json*")
+        old = await two.master(broker_role="SLAVE", broker_id=2)
+        await two.slave(broker_role="SYNC_MASTER", broker_id=0)
+        await trio.sleep(10)
+        assert old.replication.link_is_up
+        old.stop()
+        await trio.sleep(10)
+        assert b'"SLAVE"' in two.lab.world.host("broker-a").disk.peek("trmq/role.json")

@@ -17,6 +17,7 @@ that are younger than the store have read no other.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -114,11 +115,12 @@ async def save_identity(
     if anew or identity != wanted or not host.disk.exists(PATH):
         text = encode_body(wanted)
         await metadata.write_or_wait()  # before the role is: else a crash between them leaves two masters that look alike
-        try:
-            if metadata.full:
-                raise DiskFull("the tables come first")
-            await persist(host.disk, PATH, text)
-        except DiskFull:
-            metadata.register(PATH, lambda: [text], after_all=True)
-            metadata.mark(PATH)
+        if not metadata.full and PATH not in metadata.paths:  # once it is among the tables it stays there, and is written with them
+            with suppress(DiskFull):
+                await persist(host.disk, PATH, text)
+                return wanted
+        metadata.register(PATH, lambda: [text], after_all=True)
+        metadata.mark(PATH)
+        if not metadata.full:
+            await metadata.write_or_wait()
     return wanted
