@@ -10,6 +10,9 @@ from trio.testing import MockClock
 
 from broker.harness import bodies
 from broker.test_replication import OK, pair, put
+from trmq.replica.master import TOKEN_LIFE_S
+from trmq.wire.codes import RequestCode
+from trmq.wire.headers.replica import Join
 
 
 @pytest.mark.parametrize("flush", ["SYNC_FLUSH", "ASYNC_FLUSH"])
@@ -62,3 +65,22 @@ async def test_a_role_that_waited_for_room_does_not_come_back_after_the_next(aut
         old.stop()
         await trio.sleep(10)
         assert b'"SLAVE"' in two.lab.world.host("broker-a").disk.peek("trmq/role.json")
+
+
+async def test_who_asks_to_join_again_and_again_is_told_of_changes_once(autojump_clock: MockClock) -> None:
+    """And who never came to the HA port is forgotten. Else each change of a table costs one step with a write to thousands."""
+    async with pair() as two:
+        size, clients = two.lab.brokers["a"].store.log.segment_size, []
+        for broker_id in (7, 8):
+            await trio.sleep(TOKEN_LIFE_S + 1)
+            join = Join(
+                cluster_name=two.lab.brokers["a"].config.broker_cluster_name, broker_name="a", broker_id=broker_id, broker_addr="x:1",
+                store_id="s", segment_size=size, min_offset=0, max_offset=0, tail_size=0, tail_digest="",
+            )  # fmt: skip
+            for _ in range(3):
+                clients.append(await two.client())
+                assert (await clients[-1].ask(RequestCode.TRMQ_JOIN, join)).code == OK
+        assert (await put(clients[0])).code == OK
+        await trio.sleep(1)
+        assert [client for client in clients if client.told] == clients[-1:]
+        assert "T" in two.lab.brokers["a1"].topics

@@ -131,8 +131,7 @@ def longer_slave_accepted(patch: Patch) -> None:
     def join(broker: Broker, conn: Any, command: Any) -> Any:
         header, master, log = command.header(Join), broker.replication.master, broker.store.log
         assert master is not None
-        token = master.admit(SlaveIdentity(header.broker_id, header.broker_addr, header.store_id))
-        broker.replication.joined[conn] = header.broker_id
+        token = broker.replication.admit(conn, SlaveIdentity(header.broker_id, header.broker_addr, header.store_id))
         return encode_response(command, 0, JoinResponse("follow", token, log.min_phy, log.max_phy))
 
     patch.setitem(replica_handlers.HANDLERS, RequestCode.TRMQ_JOIN, join)

@@ -21,7 +21,7 @@ from trmq.errors import ConfigError, ConnectionLost, RemoteProtocolError, Reques
 from trmq.host import Address
 from trmq.remoting import Connection
 from trmq.replica.ack import ALL, held, lowered, needed
-from trmq.replica.master import Master, SlaveStatistics
+from trmq.replica.master import Master, SlaveIdentity, SlaveStatistics
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.replica import MetadataChanged
 
@@ -56,7 +56,7 @@ class Replication:
         self.sync = config.broker_role == "SYNC_MASTER"
         self.gated = self.sync and config.min_in_sync_replicas > 1
         """Whether a send has to be looked at before it is stored."""
-        self.joined: dict[Connection, int] = {}
+        self.joined: dict[Connection, SlaveIdentity] = {}
         """Connections of trmq slaves over the remoting port, to tell them what changed."""
         self.registered: Mapping[int, str] = {}
         """broker id -> address of the slaves the name servers know."""
@@ -252,6 +252,14 @@ class Replication:
         return counts
 
     # --- telling slaves of changed tables
+
+    def admit(self, conn: Connection, who: SlaveIdentity) -> int:
+        """`Master.admit`. Each slave is told over the connection that it asked on last, so there are no more of these than slaves."""
+        assert self.master is not None
+        token = self.master.admit(who)
+        others = self.master.admitted() - {who}
+        self.joined = {known: slave for known, slave in self.joined.items() if slave in others} | {conn: who}
+        return token
 
     def _marked(self, path: str) -> None:
         if self.joined:

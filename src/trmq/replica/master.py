@@ -331,6 +331,10 @@ class Master:
         """The announced slave that is connected under an id now."""
         return next((feed.who for feed in self._feeds if feed.who is not None and feed.who.broker_id == broker_id), None)
 
+    def admitted(self) -> set[SlaveIdentity]:
+        """The slaves that have a token, connected or on their way."""
+        return {who for _, who in self._tokens.values()} | {feed.who for feed in self._feeds if feed.who is not None}
+
     def admit(self, who: SlaveIdentity) -> int:
         """A token for a slave that was found to be right: the first word it says on the HA port. Raises `PeerRefused` when too many ask."""
         now = trio.current_time()

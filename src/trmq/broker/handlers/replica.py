@@ -44,8 +44,7 @@ def join(broker: Broker, conn: Connection, command: Command) -> Answer:
         token = 0
     else:
         who = SlaveIdentity(header.broker_id, header.broker_addr, header.store_id, header.sync_from_last_file)
-        token = master.admit(who)
-        broker.replication.joined[conn] = header.broker_id
+        token = broker.replication.admit(conn, who)
     guard = broker.offsets.guard
     parted_at = guard.parted_at if guard.doubtful and not guard.began_ms else None
     return encode_response(command, ResponseCode.SUCCESS, JoinResponse(verdict, token, log.min_phy, log.max_phy, parted_at))
