@@ -9,9 +9,11 @@ import trio
 from trio.testing import MockClock
 
 from broker.harness import bodies
-from broker.test_replication import OK, pair, put
+from broker.test_following import as_apaches
+from broker.test_replication import NO_SLAVE, OK, pair, put
 from trmq.replica.master import TOKEN_LIFE_S
-from trmq.wire.codes import RequestCode
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import encode_response
 from trmq.wire.headers.replica import Join
 
 
@@ -84,3 +86,18 @@ async def test_who_asks_to_join_again_and_again_is_told_of_changes_once(autojump
         await trio.sleep(1)
         assert [client for client in clients if client.told] == clients[-1:]
         assert "T" in two.lab.brokers["a1"].topics
+
+
+async def test_a_new_slave_of_a_busy_apache_master_does_not_begin_with_the_last_file(autojump_clock: MockClock) -> None:
+    small = {"mapped_file_size_commit_log": 1 << 16}
+    async with pair(slaves=0, sync_from_last_file=True, **small) as two:
+        master, client = two.lab.brokers["a"], await two.client()
+        for _ in range(5):
+            assert (await put(client, bytes(20_000))).code == NO_SLAVE
+        as_apaches(master)
+        usual = dict(master.handlers)
+        master.handlers[RequestCode.VIEW_MESSAGE_BY_ID] = lambda _, __, command: encode_response(command, ResponseCode.SYSTEM_BUSY)
+        slave = await two.slave(**small)
+        master.handlers = usual
+        await trio.sleep(5)
+        assert (slave.store.min_phy, slave.store.max_phy) == (0, master.store.max_phy)

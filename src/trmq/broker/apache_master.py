@@ -64,8 +64,10 @@ class ApacheMaster:
         return ends_of(await self._ask(RequestCode.GET_BROKER_RUNTIME_INFO), self._address)
 
     async def record(self, offset: int) -> bytes | None:
-        """The record at a log offset, None if there is none."""
+        """The record at a log offset, None if there is none. Raises `CannotFollow` if it has not looked: it is busy, say."""
         answer = await self._ask(RequestCode.VIEW_MESSAGE_BY_ID, {"offset": str(offset)})
+        if answer.code not in (ResponseCode.SUCCESS, ResponseCode.SYSTEM_ERROR):  # "not found" has no code of its own
+            raise CannotFollow(f"the master at {self._address} does not show its record at {offset}: {answer.remark} (code {answer.code})")
         return bytes(answer.body) if answer.code == ResponseCode.SUCCESS and answer.body else None
 
     async def holds(self, offset: int, record: bytes) -> bool:
