@@ -11,6 +11,7 @@ from trio.testing import MockClock
 from broker.harness import bodies
 from broker.test_following import as_apaches
 from broker.test_replication import NO_SLAVE, OK, pair, put
+from trmq.broker.same_log import Records
 from trmq.replica.master import TOKEN_LIFE_S
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import encode_response
@@ -101,3 +102,31 @@ async def test_a_new_slave_of_a_busy_apache_master_does_not_begin_with_the_last_
         master.handlers = usual
         await trio.sleep(5)
         assert (slave.store.min_phy, slave.store.max_phy) == (0, master.store.max_phy)
+
+
+@pytest.mark.parametrize("apache", [False, True])
+@pytest.mark.parametrize("common", [0, 70, 73])
+async def test_a_slave_that_may_not_follow_does_not_walk_its_log_again_and_again(
+    apache: bool, common: int, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It has the only copy, and those who read it would wait for a step of that walk in each round of the event loop."""
+    monkeypatch.setattr("trmq.broker.same_log.STEP", 8)
+    async with pair(slaves=2) as two:
+        client = await two.client()
+        for number in range(150):
+            if number == common:
+                await trio.sleep(1)
+                two.lab.crash("a2")
+            assert (await put(client)).code == OK
+        two.lab.crash("a")
+        new = await two.slave(2, broker_role="SYNC_MASTER", broker_id=0)
+        sentence = f"the same up to {new.store.max_phy} only" if common else "no record in common"
+        assert (await put(await two.client("a2"), bytes(50_000))).code == NO_SLAVE
+        if apache:
+            as_apaches(new)
+        await trio.sleep(3)
+        read, original = set(), Records._read_at
+        monkeypatch.setattr(Records, "_read_at", lambda self, start, size: read.add(start) or original(self, start, size))
+        await trio.sleep(3)
+        assert sentence in two.lab.brokers["a1"].replication.report()["haProblem"]
+        assert 0 < len(read) < 30

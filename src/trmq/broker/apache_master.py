@@ -12,7 +12,6 @@ from trmq.config import BrokerConfig
 from trmq.errors import ConnectionLost, RemoteProtocolError, RequestTimeout
 from trmq.host import Held
 from trmq.log import StoreService
-from trmq.log.commit_log import CommitLog
 from trmq.log.follower import Follower
 from trmq.remoting import RemotingClient
 from trmq.replica.slave import CannotFollow
@@ -74,9 +73,9 @@ class ApacheMaster:
         """Whether it has this very record at this offset."""
         return await self.record(offset) == record
 
-    async def continues(self, log: CommitLog) -> bool:
+    async def continues(self, records: Records) -> bool:
         """Whether its log goes on from this one, as far as that can be told."""
-        records, end = Records(log), log.max_phy
+        end = records.log.max_phy
         low, high = await self.ends()
         last = await records.last()
         return end <= high and (last is None or last < low or await self.holds(last, await records.read(last)))

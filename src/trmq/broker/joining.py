@@ -44,6 +44,7 @@ class Joining:
 
     def __init__(self, broker: Broker, follower: Follower, was_master: bool) -> None:
         self._broker = broker
+        self._records = Records(broker.store.log)
         self.follower = follower
         self.was_master = was_master
         """This store was a master's when it was last used."""
@@ -68,7 +69,7 @@ class Joining:
 
     async def _is_copy(self) -> bool:
         if self.apache:
-            return await ApacheMaster(self.client, self.master).continues(self._broker.store.log)
+            return await ApacheMaster(self.client, self.master).continues(self._records)
         answer = await self._ask_to_join(0)
         return answer.code == ResponseCode.SUCCESS and answer.header(JoinResponse).verdict == "follow"
 
@@ -178,7 +179,7 @@ class Joining:
             if not self._broker.config.sync_from_last_file:
                 start = await apache.start(self._broker.store_service, self.follower, low, high)
             return Lead(parse_address(ha), self.master, start=start)
-        if not await apache.continues(log):
+        if not await apache.continues(self._records):
             await self._differs(high, low)
         if log.max_phy < low:
             raise CannotFollow(expired(log.max_phy, low))
@@ -188,7 +189,7 @@ class Joining:
         """This log is longer than the master's, or has another end. Raises what has to be done about it."""
         log = self._broker.store.log
         master = ApacheMaster(self.client, self.master)  # every broker answers these requests
-        at = await Records(log).consistent_point(master.holds, low)
+        at = await self._records.consistent_point(master.holds, low)
         ends = f"this slave's log ends at {log.max_phy}, that of its master at {self.master} at {high}"
         if at == log.max_phy <= high:
             raise CannotFollow(
