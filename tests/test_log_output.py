@@ -147,3 +147,12 @@ def test_a_line_of_any_length_takes_little_room(tmp_path: Path, log_format: Lite
     assert len(line) < 2_000
     if log_format == "json":
         assert json.loads(line)
+
+
+def test_a_full_pipe_that_does_not_block_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Trying it again and again takes a core, and the interpreter from the event loop."""
+    pipe = Mock(**{"write.side_effect": [2, None, 3]})
+    monkeypatch.setattr(log_output, "FileIO", Mock(return_value=pipe))
+    monkeypatch.setattr("select.select", pipe.wait)
+    log_output.standard_error()(b"line\n")
+    assert [call[0] for call in pipe.method_calls] == ["write", "write", "wait", "write"]

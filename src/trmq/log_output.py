@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import logging
 import queue
+import select
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -122,7 +123,10 @@ def standard_error() -> Write:
     def write(data: bytes) -> None:
         rest = memoryview(data)
         while rest:
-            rest = rest[file.write(rest) or 0 :]
+            if written := file.write(rest):
+                rest = rest[written:]
+            else:  # it is full, and whoever shares it has made it non-blocking
+                select.select([], [file], [])
 
     return write
 
