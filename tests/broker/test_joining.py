@@ -130,3 +130,19 @@ async def test_a_slave_that_may_not_follow_does_not_walk_its_log_again_and_again
         await trio.sleep(3)
         assert sentence in two.lab.brokers["a1"].replication.report()["haProblem"]
         assert 0 < len(read) < 30
+
+
+async def test_a_new_slave_that_reached_only_the_ha_port_joins_when_its_master_answers(autojump_clock: MockClock) -> None:
+    """The master came up between the two attempts. Without its tables a slave serves nobody, and as the next master it knows no group."""
+    async with pair(slaves=0, namesrv_addr="") as two:
+        master, client = two.lab.brokers["a"], await two.client()
+        usual = dict(master.handlers)
+        master.handlers = dict.fromkeys(usual, lambda *_: None)
+        slave = await two.slave(namesrv_addr="", ha_master_address=f"{two.lab.world.host('broker-a').ip}:{master.address[1] + 1}")
+        await trio.sleep(5)
+        master.handlers = usual
+        await client.heartbeat()
+        assert (await put(client)).code == OK
+        await client.commit("g", "T", 0, 1)
+        await trio.sleep(65)
+        assert ("T" in slave.topics, slave.offsets.query("g", "T", 0)) == (True, 1)

@@ -138,11 +138,15 @@ class Following:
 
     async def _copy_tables(self) -> None:
         while True:
-            period = APACHE_PERIOD_S if self._joining.apache else PERIOD_S
+            period = APACHE_PERIOD_S if self._joining.apache or not self._joining.master else PERIOD_S
             with trio.move_on_after(period) as waited:
                 await self._bell.wait()
             self._bell = trio.Event()
-            if self.slave.lead is None or not self._joining.master:
+            if self.slave.lead is None:
+                continue
+            if not self._joining.master:  # only its HA port answered, which may have been a matter of a moment
+                if await self._joining.can_be_asked():
+                    self.slave.begin_anew()
                 continue
             if waited.cancelled_caught:
                 self._due.update(dict.fromkeys(TABLES))

@@ -28,7 +28,7 @@ from trmq.wire.command import Command
 from trmq.wire.headers.replica import Join, JoinResponse
 
 from .apache_master import ApacheMaster
-from .neighbours import cluster_info
+from .neighbours import cluster_info, is_master
 from .same_log import Records
 
 if TYPE_CHECKING:
@@ -138,6 +138,11 @@ class Joining:
             )
         self.master = ""
         return Lead(parse_address(ha), ha)
+
+    async def can_be_asked(self) -> bool:
+        """Of such a master: it answers by now, where `find` would ask it."""
+        known, config = self._broker.registration.master, self._broker.config
+        return await is_master(self.client, config, beside(config.ha_master_address) if known is None else known[0])
 
     def _request(self, since: int) -> Join:
         broker, config, log = self._broker, self._broker.config, self._broker.store.log

@@ -116,6 +116,7 @@ class Slave:
         self._total = 0
         self._rate = Rate(trio.current_time())
         self._sooner = trio.Event()
+        self._link = trio.CancelScope()
         service.flushed.watch(self._flushed)
 
     # --- life
@@ -170,6 +171,10 @@ class Slave:
         """Something changed that may help: do not wait any longer."""
         self._sooner.set()
 
+    def begin_anew(self) -> None:
+        """End the connection, and find the master again."""
+        self._link.cancel()
+
     def _trouble(self, sentence: str) -> None:
         if sentence != self.problem:
             logger.warning("not following a master: %s", sentence)
@@ -198,6 +203,7 @@ class Slave:
         try:
             self._hello(stream, lead)
             async with trio.open_nursery() as nursery:
+                self._link = nursery.cancel_scope
                 nursery.start_soon(self._write, stream)
                 await self._read(stream)
                 nursery.cancel_scope.cancel()
