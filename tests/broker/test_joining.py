@@ -146,3 +146,22 @@ async def test_a_new_slave_that_reached_only_the_ha_port_joins_when_its_master_a
         await client.commit("g", "T", 0, 1)
         await trio.sleep(65)
         assert ("T" in slave.topics, slave.offsets.query("g", "T", 0)) == (True, 1)
+
+
+async def test_a_cleaning_that_was_given_up_keeps_no_offsets_from_the_disk(autojump_clock: MockClock) -> None:
+    async with pair() as two:
+        client, slave, disk = await two.client(), two.lab.brokers["a1"], two.lab.world.host("broker-a1").disk
+        assert (await client.send("other")).code == OK
+        await trio.sleep(1)
+        slave.store.open_queue("T", 0)
+        disk.latency = 0.5
+        admin = await two.client("a1")
+        admin.conn.oneway(RequestCode.CLEAN_UNUSED_TOPIC, None)
+        await trio.sleep(0.2)
+        two.lab.world.net.reset("client", "broker-a1")
+        disk.latency = 0.0
+        await client.heartbeat()
+        assert (await put(client)).code == OK
+        await client.commit("g", "T", 0, 1)
+        await trio.sleep(20)
+        assert b"T@g" in disk.peek("config/consumerOffset.json")

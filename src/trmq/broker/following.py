@@ -214,19 +214,21 @@ class Following:
         late = {name: end for name, end in deleted.items() if end > max(table.get(name, 0), store.min_phy)}
         if late:
             broker.offsets.unwritten.update(late)
-            broker.metadata.mark(offsets.PATH)
-            await broker.metadata.saved()
-            with suppress(DiskFull):  # by turns, as there may be thousands; what is left or comes meanwhile goes below
-                for name in store.indexes.of_topics(late):
-                    remove_former_lives(store, {name: late[name]})
-                    await trio.lowlevel.checkpoint()
-            remove_offsets = await finished(broker.offsets.removal(of_any(late)))
+            try:
+                broker.metadata.mark(offsets.PATH)
+                await broker.metadata.saved()
+                with suppress(DiskFull):  # by turns, as there may be thousands; what is left or comes meanwhile goes below
+                    for name in store.indexes.of_topics(late):
+                        remove_former_lives(store, {name: late[name]})
+                        await trio.lowlevel.checkpoint()
+                remove_offsets = await finished(broker.offsets.removal(of_any(late)))
+            finally:  # who asked for a cleaning may be gone: else those of their next life would never be written
+                broker.offsets.unwritten.difference_update(late)
             for name, end in late.items():
                 broker.deleted.heard(name, end, broker.now_ms())
                 for queue_id in range(broker.topics.table[name].read_queue_nums if name in broker.topics else 0):
                     broker.holds.arrived(name, queue_id, 0)
             remove_offsets()
-            broker.offsets.unwritten.difference_update(late)
             self._former |= late.keys()
             self._due[offsets.PATH] = None  # of their next life
             self._bell.set()
