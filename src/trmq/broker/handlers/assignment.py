@@ -30,6 +30,8 @@ from trmq.wire.bodies import (
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 
+from .client import NAME_CHARS_MAX
+
 if TYPE_CHECKING:
     from trmq.broker.service import Broker
 
@@ -42,6 +44,9 @@ SHARE_MAX = 4_096
 
 def query_assignment(broker: Broker, conn: Connection, command: Command) -> Steps:
     asked = yield from decode_in_steps(command.body, QueryAssignmentRequestBody)
+    if max(map(len, (asked.topic, asked.consumer_group, asked.client_id, asked.strategy_name, asked.message_model))) > NAME_CHARS_MAX:
+        # they wait for a name server, which ends the connection for a header that is too long, and forgets this broker with it
+        raise RemoteProtocolError(f"the names in this request may have {NAME_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
 
     async def answer() -> bytes:
         queues = await broker.routes.queues(broker.remoting, broker.config.namesrv_addresses, asked.topic)

@@ -122,13 +122,17 @@ def _size(fields: Mapping[str, str]) -> int:
     return sum(map(len, (*fields, *fields.values())))
 
 
+def _check_size(fields: Mapping[str, str]) -> None:
+    if _size(fields) > FIELDS_CHARS_MAX:
+        raise RemoteProtocolError(f"what is passed on to a consumer may have {FIELDS_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
+
+
 def _relay(broker: Broker, command: Command, group: str, client_id: str, fields: Mapping[str, str], body: bytes) -> Job:
     member = broker.clients.find_consumer(group, client_id)
     if member is None:
         raise RemoteProtocolError(f"The Consumer <{group}> <{client_id}> not online", ResponseCode.SYSTEM_ERROR)
     target = member.conn
-    if _size(fields) > FIELDS_CHARS_MAX:
-        raise RemoteProtocolError(f"what is passed on to a consumer may have {FIELDS_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
+    _check_size(fields)
 
     async def ask() -> bytes:
         try:
@@ -153,6 +157,7 @@ def consumer_status(broker: Broker, conn: Connection, command: Command) -> Answe
         raise RemoteProtocolError(f"No Any Consumer online in the consumer group: [{header.group}]", ResponseCode.SYSTEM_ERROR)
     asked = [member for member in known.members.values() if header.client_addr in (None, "", member.client_id)]
     fields = {"topic": header.topic, "group": header.group}
+    _check_size(fields)
 
     async def ask() -> bytes:
         found: dict[str, dict[MessageQueue, int]] = {}

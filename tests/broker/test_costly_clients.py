@@ -1,0 +1,34 @@
+"""What one client asks for must not cost the others their broker: its time, its memory, its routes, their groups."""
+
+from __future__ import annotations
+
+import json
+
+import trio
+from trio.testing import MockClock
+
+from broker.harness import running
+from broker.test_large_requests import name_server
+from trmq.sim.world import World
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import ROCKETMQ, encode_request
+
+
+async def test_a_long_topic_does_not_take_the_broker_out_of_all_routes(autojump_clock: MockClock) -> None:
+    world = World(1)
+    async with name_server(world) as (server, _), running(world, namesrv_addr=f"{world.host('ns').ip}:9876") as lab:
+        await lab.broker.registration.answered.wait()
+        body = json.dumps({"topic": "x" * 300_000, "consumerGroup": "g", "clientId": "c"}).encode()
+        answer = await (await lab.client()).ask(RequestCode.QUERY_ASSIGNMENT, None, body)
+        assert server.registry.topics
+        assert answer.code == ResponseCode.INVALID_PARAMETER
+
+
+async def test_a_long_question_does_not_end_the_connections_of_a_group(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        member, asker = await lab.client("member"), await lab.client()
+        await member.heartbeat("g")
+        fields = {"group": "g", "topic": "\x03" * 200_000}  # six times as long in JSON
+        asker.conn.post(encode_request(RequestCode.INVOKE_BROKER_TO_GET_CONSUMER_STATUS, 1, fields, serialize=ROCKETMQ))
+        await trio.sleep(1)
+        assert not member.conn.closed
