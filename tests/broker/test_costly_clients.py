@@ -8,8 +8,9 @@ import trio
 from trio.testing import MockClock
 
 from broker.harness import running
-from broker.test_large_requests import name_server
+from broker.test_large_requests import name_server, short_steps
 from trmq.sim.world import World
+from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import ROCKETMQ, encode_request
 
@@ -32,3 +33,11 @@ async def test_a_long_question_does_not_end_the_connections_of_a_group(autojump_
         asker.conn.post(encode_request(RequestCode.INVOKE_BROKER_TO_GET_CONSUMER_STATUS, 1, fields, serialize=ROCKETMQ))
         await trio.sleep(1)
         assert not member.conn.closed
+
+
+async def test_a_batch_with_long_properties_is_prepared_in_steps(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        with short_steps():
+            assert (await client.send(body=encode_batch([(0, b"x", b"a\x01b\x02" * 2_000)] * 50), batch=True)).code == 0
+        assert lab.broker.stats.topic_puts["T"] == 50

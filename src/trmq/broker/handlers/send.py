@@ -67,8 +67,8 @@ RARE = frozenset({POP_CK, DELAY, TRAN_MSG, CLUSTER, MSG_REGION, TRACE_ON, TIMER_
 NOT_COMMON = RARE | {UNIQ_KEY, KEYS, TAGS}
 """Properties of a batch that its messages do not get. They would hide their own: Java's client gives the batch a UNIQ_KEY, too."""
 SEND_BATCH_MESSAGE = int(RequestCode.SEND_BATCH_MESSAGE)
-PARTS_A_STEP = 1_000
-"""Messages of a batch that are prepared before others get their turn."""
+PARTS_A_STEP, PROPERTY_BYTES_A_STEP = 1_000, 64 << 10
+"""Messages of a batch, and bytes of their properties, that are prepared before others get their turn."""
 KEYS_MAX, BATCH_KEYS_MAX = 1_000, 40_000
 """Keys of a message, and of all messages of a batch. Each takes a microsecond or two when the message is indexed; without a limit a
 batch of 4 MB could have two million."""
@@ -301,7 +301,7 @@ def _batch_in_steps(
     batch = Batch(broker.store.config, topic, queue_id, sys_flag, header.born_timestamp, born_host, header.reconsume_times or 0)
     parts: list[BatchPart] = []
     parts_max = broker.store.config.batch_bytes_max // (FIXED_SIZE + len(common))
-    keys = 0
+    keys = read = 0
     for flag, body, properties in batch_parts(command.body, parts_max):
         unique, own = _own(properties.decode("utf-8", "replace"))
         if own.alone:
@@ -316,14 +316,17 @@ def _batch_in_steps(
             raise RemoteProtocolError(
                 f"the messages of a batch may have {BATCH_KEYS_MAX} keys together; send it in parts", ResponseCode.MESSAGE_ILLEGAL
             )
-        if len(parts) == PARTS_A_STEP:
+        read += len(properties)
+        if len(parts) == PARTS_A_STEP or read > PROPERTY_BYTES_A_STEP:
             batch.add(parts)
             parts.clear()
+            read = 0
             yield
+    large = len(batch) > 0 or keys + len(parts) >= PARTS_A_STEP  # too costly to begin again, as after `Held`
     batch.add(parts)
-    if FEW_KEYS < keys < PARTS_A_STEP:
+    if not large and keys > FEW_KEYS:
         _add_keys(broker)
-    while keys + len(batch) >= PARTS_A_STEP and broker.store.put_keys():
+    while large and broker.store.put_keys():
         yield  # those of another batch; else they could become more and more
     if topic not in broker.topics:
         raise RemoteProtocolError(f"topic[{topic}] was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
