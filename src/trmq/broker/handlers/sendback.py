@@ -17,7 +17,7 @@ Source: reference "client_behaviour" section 6; `AbstractSendMessageProcessor#co
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 from trmq.broker.stored import Stored
 from trmq.errors import RemoteProtocolError
@@ -37,7 +37,7 @@ from trmq.message import (
     message_id,
 )
 from trmq.record import decode_record
-from trmq.remoting import Answer, Connection
+from trmq.remoting import Answer, Connection, Steps
 from trmq.wire.codes import VERSION_MAX_RECONSUME_TIMES, RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import ConsumerSendMsgBack
@@ -47,9 +47,24 @@ if TYPE_CHECKING:
     from trmq.broker.service import Broker
 
 DEAD_LETTER_QUEUES = 1
+AT_ONCE_BYTES_MAX = 8 << 10
+"""Before a larger record is copied others get their turn: the request is small, and one read brings hundreds."""
 
 
 def send_back(broker: Broker, conn: Connection, command: Command) -> Answer:
+    answer = _take_back(broker, command, at_once=True)
+    return _in_turn(broker, command) if answer is False else answer
+
+
+def _in_turn(broker: Broker, command: Command) -> Steps:
+    yield
+    answer = _take_back(broker, command, at_once=False)
+    assert answer is not False
+    return answer
+
+
+def _take_back(broker: Broker, command: Command, *, at_once: bool) -> bytes | TakenBack | Literal[False] | None:
+    """The answer; False, and nothing is stored, if the message is too large to be copied `at_once`."""
     header = command.header(ConsumerSendMsgBack)
     group = broker.groups.find(header.group)
     if group is None:
@@ -68,6 +83,8 @@ def send_back(broker: Broker, conn: Connection, command: Command) -> Answer:
     view = at_hand(broker.host.disk, lambda: broker.store.record(header.offset))
     if view is None:
         raise RemoteProtocolError(f"look message by offset failed, {header.offset}", ResponseCode.SYSTEM_ERROR)
+    if at_once and len(view) > AT_ONCE_BYTES_MAX:
+        return False
     message = decode_record(view)
     if not is_meant(message, header.origin_msg_id, header.origin_topic):
         raise RemoteProtocolError(f"the message at log offset {header.offset} is not {header.origin_msg_id}", ResponseCode.SYSTEM_ERROR)
