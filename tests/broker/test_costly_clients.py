@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import json
 
+import pytest
 import trio
 from trio.testing import MockClock
 
-from broker.harness import running
+from broker.harness import Client, running
 from broker.test_large_requests import name_server, short_steps
 from trmq.sim.world import World
 from trmq.wire.batch import encode_batch
@@ -56,3 +57,30 @@ async def test_large_messages_are_given_back_one_in_a_step(autojump_clock: MockC
                 client.conn.oneway(RequestCode.CONSUMER_SEND_MSG_BACK, fields)
             assert (await client.ask(RequestCode.CONSUMER_SEND_MSG_BACK, fields)).code == 0
         assert lab.broker.delay.statistics().behind == 12
+
+
+@pytest.mark.parametrize("how", ["KEYS", "UNIQ_KEY", "batch", "back"])
+async def test_keys_do_not_pile_up_before_the_index(how: str, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"key_index.KEYS_A_STEP": 1, "key_index.WAITING_MAX": 100, "store.WAITING_MAX": 100}.items():
+        monkeypatch.setattr(f"trmq.log.{name}", value)
+    async with running(mapped_file_size_commit_log=8 << 20) as lab:
+        clients, index, waiting = [await lab.client(f"c{number}") for number in range(20)], lab.broker.store.index, []
+        text = f"{how if how.isupper() else 'KEYS'}\x01{'k' * 2_000}\x02"
+        fields = giving_back(await clients[0].send(properties=text))
+
+        async def flood(client: Client) -> None:
+            assert index is not None
+            for _ in range(20):
+                if how == "back":
+                    answer = await client.ask(RequestCode.CONSUMER_SEND_MSG_BACK, fields)
+                elif how == "batch":
+                    answer = await client.send(body=encode_batch([(0, b"x", text.encode())]), batch=True)
+                else:
+                    answer = await client.send(properties=text)
+                assert answer.code == 0
+                waiting.append(len(index.waiting))
+
+        async with trio.open_nursery() as nursery:
+            for client in clients:
+                nursery.start_soon(flood, client)
+        assert max(waiting) < 50

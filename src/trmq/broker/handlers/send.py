@@ -14,6 +14,7 @@ Source: reference "protocol" sections 7, 8, 11.2, "client_behaviour" section 6; 
 from __future__ import annotations
 
 import struct
+from collections.abc import Sequence
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
@@ -73,8 +74,8 @@ KEYS_MAX, BATCH_KEYS_MAX = 1_000, 40_000
 """Keys of a message, and of all messages of a batch. Each takes a microsecond or two when the message is indexed; without a limit a
 batch of 4 MB could have two million."""
 
-FEW_KEYS = 8
-"""So many of each message are indexed as fast as messages come."""
+FEW_KEYS, FEW_KEY_CHARS = 8, 512
+"""So many of each message, with so many characters together, are indexed as fast as messages come."""
 
 
 def send_message(broker: Broker, conn: Connection, command: Command) -> Answer:
@@ -91,7 +92,11 @@ def send_message_v2(broker: Broker, conn: Connection, command: Command) -> Answe
     return _send(broker, conn, command, header)
 
 
-def _add_keys(broker: Broker) -> None:
+def slow_to_index(keys: Sequence[str], unique: str = "") -> bool:
+    return len(keys) > FEW_KEYS or len(unique) + sum(map(len, keys)) > FEW_KEY_CHARS
+
+
+def wait_for_index(broker: Broker) -> None:
     """Before something with more than a few is stored: its connection waits while too many are not indexed."""
     if broker.store.keys_behind:
         raise Held(broker.store_service.keys_indexed)
@@ -105,6 +110,7 @@ class Own(msgspec.Struct, frozen=True, gc=False):
     unique: str
     tags_code: int
     keys: tuple[str, ...]  # it is found by these, beside the unique one
+    slow: bool  # to index
     waits: bool  # for the flush
 
 
@@ -125,9 +131,10 @@ def _read(text: str) -> Own:
     unique, tags = pairs.pop(UNIQ_KEY, ""), pairs.get(TAGS)
     if pairs.get(KEYS, "").count(KEY_SEPARATOR) >= KEYS_MAX:
         raise RemoteProtocolError(f"a message may have {KEYS_MAX} keys at most", ResponseCode.MESSAGE_ILLEGAL)
+    keys = tuple(index_keys(pairs))
     return Own(
         rare=not RARE.isdisjoint(pairs) or "" in pairs, alone=DELAY in pairs or TRAN_MSG in pairs, unique=unique,
-        tags_code=tags_code(tags) if tags else 0, keys=tuple(index_keys(pairs)), waits=pairs.get(WAIT) != "false",
+        tags_code=tags_code(tags) if tags else 0, keys=keys, slow=slow_to_index(keys, unique), waits=pairs.get(WAIT) != "false",
     )  # fmt: skip
 
 
@@ -164,8 +171,8 @@ def _send(broker: Broker, conn: Connection, command: Command, header: SendMessag
 
     text = header.properties or ""
     unique, own = _own(text)
-    if len(own.keys) > FEW_KEYS:
-        _add_keys(broker)
+    if own.slow:
+        wait_for_index(broker)
     if topic[0] == "%" or own.rare:
         return _send_rare(broker, conn, command, header, config, queue_id, _pairs(text))
     if broker.replication.gated and own.waits:
@@ -324,8 +331,8 @@ def _batch_in_steps(
             yield
     large = len(batch) > 0 or keys + len(parts) >= PARTS_A_STEP  # too costly to begin again, as after `Held`
     batch.add(parts)
-    if not large and keys > FEW_KEYS:
-        _add_keys(broker)
+    if not large and (keys > FEW_KEYS or read > len(parts) * FEW_KEY_CHARS):
+        wait_for_index(broker)
     while large and broker.store.put_keys():
         yield  # those of another batch; else they could become more and more
     if topic not in broker.topics:

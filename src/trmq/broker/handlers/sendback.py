@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Literal
 
 from trmq.broker.stored import Stored
 from trmq.errors import RemoteProtocolError
+from trmq.log.dispatch import index_keys
 from trmq.log.patience import at_hand
 from trmq.message import (
     DELAY,
@@ -42,6 +43,8 @@ from trmq.wire.codes import VERSION_MAX_RECONSUME_TIMES, RequestCode, ResponseCo
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import ConsumerSendMsgBack
 from trmq.wire.names import dlq_topic, retry_topic
+
+from .send import slow_to_index, wait_for_index
 
 if TYPE_CHECKING:
     from trmq.broker.service import Broker
@@ -83,9 +86,12 @@ def _take_back(broker: Broker, command: Command, *, at_once: bool) -> bytes | Ta
     view = at_hand(broker.host.disk, lambda: broker.store.record(header.offset))
     if view is None:
         raise RemoteProtocolError(f"look message by offset failed, {header.offset}", ResponseCode.SYSTEM_ERROR)
-    if at_once and len(view) > AT_ONCE_BYTES_MAX:
-        return False
     message = decode_record(view)
+    if at_once:
+        if slow_to_index(index_keys(message.properties)):
+            wait_for_index(broker)
+        if len(view) > AT_ONCE_BYTES_MAX:
+            return False
     if not is_meant(message, header.origin_msg_id, header.origin_topic):
         raise RemoteProtocolError(f"the message at log offset {header.offset} is not {header.origin_msg_id}", ResponseCode.SYSTEM_ERROR)
     properties = retried_properties(message)
