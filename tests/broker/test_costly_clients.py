@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
+from typing import Any
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from broker.harness import Client, running
+from broker.harness import Client, bodies, running
 from broker.test_large_requests import name_server, short_steps
 from trmq.sim.world import World
 from trmq.wire.batch import encode_batch
@@ -84,3 +85,22 @@ async def test_keys_do_not_pile_up_before_the_index(how: str, autojump_clock: Mo
             for client in clients:
                 nursery.start_soon(flood, client)
         assert max(waiting) < 50
+
+
+async def test_delay_levels_that_are_due_together_take_turns(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trmq.broker.delay.BATCH_MAX", 1)
+    async with running(message_delay_level="1s 1s 1s") as lab:
+        put, ends = lab.broker.put, set()
+
+        def costly(*args: Any, **named: Any) -> object:
+            autojump_clock.jump(0.02)
+            ends.add(lab.broker.store.max_phy)
+            return put(*args, **named)
+
+        for level in "112233":
+            put("T", 0, level.encode(), {"DELAY": level})
+        await lab.broker.commit()
+        monkeypatch.setattr(lab.broker, "put", costly)
+        await trio.sleep(2)
+        assert b"".join(bodies(await (await lab.client()).pull())) == b"123123"
+        assert len(ends) == 6, "each in a round of its own"

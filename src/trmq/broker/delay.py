@@ -63,6 +63,8 @@ BATCH_MAX = 64
 """Records delivered per level before the batch is committed and everybody else gets a turn (about a millisecond)."""
 BATCH_BYTES = 256 << 10
 """Fewer, once they have so many bytes: the log refuses a write that is too large, however often it is tried."""
+ROUND_S = 0.005
+"""Once a round has taken so long, the other levels are left to the next."""
 FULL_DISK_PAUSE_S = 1.0
 HELD_UP_PAUSE_S = 60.0
 READ_AGAIN_S, UNREAD_S = 1.0, 3.0
@@ -102,6 +104,7 @@ class DelayService:
         self._dirty = trio.Event()
         self._scope = trio.CancelScope()
         self._ended: trio.Event | None = None
+        self._first = 0  # of `levels`, in the next round
         self._trouble = ""
         self._held: Held | None = None  # what a message that is due waits for: the disk, or room behind a held write
 
@@ -298,12 +301,15 @@ class DelayService:
 
         Raises `DiskFull`; then nothing was delivered and no offset moved.
         """
-        wake_at = inf
+        wake_at, until = inf, trio.current_time() + ROUND_S
         moved: list[tuple[Level, int]] = []
         delivered = lost = 0
-        for level in self.levels:
+        for level in self.levels[self._first :] + self.levels[: self._first]:
             if level.queue_id in self._idle:
                 continue
+            if moved and trio.current_time() > until:
+                wake_at, self._first = until, self.levels.index(level)
+                break
             good, bad, next_at = self._level(level)
             wake_at = min(wake_at, next_at)
             delivered += good
