@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import tracemalloc
 from typing import Any
 
 import pytest
@@ -104,3 +105,24 @@ async def test_delay_levels_that_are_due_together_take_turns(autojump_clock: Moc
         await trio.sleep(2)
         assert b"".join(bodies(await (await lab.client()).pull())) == b"123123"
         assert len(ends) == 6, "each in a round of its own"
+
+
+async def test_nothing_is_kept_of_held_pulls_that_were_answered(autojump_clock: MockClock) -> None:
+    async with running() as lab, trio.open_nursery() as nursery:
+        client = await lab.client()
+        lab.broker.topics.create("T", 2)
+        await client.heartbeat()
+
+        async def pull(queue_id: int, offset: int, size: int) -> None:
+            await client.pull("T", offset, queue_id=queue_id, sys_flag=2, subscription="x" * size)
+
+        for _ in range(100):
+            nursery.start_soon(pull, 1, 0, 1)
+        tracemalloc.start()
+        for offset in range(40):
+            nursery.start_soon(pull, 0, offset, 200_000)
+            await trio.sleep(0.1)
+            await client.send()
+        kept, _ = tracemalloc.get_traced_memory()
+        tracemalloc.stop()
+        assert kept < 4_000_000

@@ -68,7 +68,7 @@ class Holds(Generic[C, R]):
         heapq.heappush(self._heap, (hold.deadline, next(self._order), hold))
         self._size += 1
         self._weight += hold.weight
-        if len(self._heap) > 64 and len(self._heap) > 4 * self._size:
+        if len(self._heap) > 64 and len(self._heap) > 2 * self._size:
             self._heap = [entry for entry in self._heap if entry[2].alive]
             heapq.heapify(self._heap)
         return True
@@ -85,6 +85,11 @@ class Holds(Generic[C, R]):
             if not group:
                 del table[key]  # type: ignore[arg-type]  # as above
 
+    def forget(self, hold: Hold[C, R]) -> None:
+        """Remove a living one for good. The heap has it until its deadline and nothing counts it there, so it lets go of its request."""
+        self.remove(hold)
+        del hold.request
+
     def mark(self, topic: str, queue_id: int) -> bool:
         """Note that messages arrived; True if somebody waits for them."""
         key = (topic, queue_id)
@@ -94,7 +99,7 @@ class Holds(Generic[C, R]):
         return True
 
     def take_arrived(self) -> list[Hold[C, R]]:
-        """The holds of the queues marked since the last call. They stay held; `remove` the ones that get an answer."""
+        """The holds of the queues marked since the last call. They stay held; `forget` the ones that get an answer."""
         marked, self.arrived = self.arrived, {}
         return [hold for key in marked for hold in self._by_queue.get(key, ())]
 
@@ -117,7 +122,7 @@ class Holds(Generic[C, R]):
         """Forget what a connection that ended was waiting for, or the first of it; how many that were."""
         gone = list(islice(self._by_conn.get(conn, ()), count_max))
         for hold in gone:
-            self.remove(hold)
+            self.forget(hold)
         return len(gone)
 
     @property
@@ -189,8 +194,8 @@ class HoldDriver(Generic[C, R]):
                 break
             done += 1
             if hold.alive and self._look(hold):
-                self.holds.remove(hold)
                 answered[hold.conn] = None
+                self.holds.forget(hold)
         for conn in answered:
             self._write(conn)
         return done
