@@ -126,3 +126,18 @@ async def test_nothing_is_kept_of_held_pulls_that_were_answered(autojump_clock: 
         kept, _ = tracemalloc.get_traced_memory()
         tracemalloc.stop()
         assert kept < 4_000_000
+
+
+async def test_what_is_remembered_of_pulls_is_limited_for_all_together(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trmq.broker.departures.LEARNED_ALL_MAX", 25, raising=False)
+    monkeypatch.setattr("trmq.broker.offsets.QUEUES_MAX", 25)
+    async with running() as lab:
+        lab.broker.topics.create("T", 20)
+        clients = {count: await lab.client(f"c{count}") for count in (2, 20, 15, 19)}
+        for count, client in clients.items():
+            for queue_id in range(count):
+                await client.send(queue_id=queue_id)
+                await client.pull(consumer_group=client.name, queue_id=queue_id)
+        await trio.sleep(11)
+        assert [count for count, client in clients.items() if not client.conn.closed] == [2, 15]
+        assert sum(map(len, lab.broker.offsets.pulled.values())) <= 25

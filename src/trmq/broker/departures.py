@@ -2,6 +2,8 @@
 
 Mostly that is little, and forgotten at once. But a connection may be in thousands of groups and hold a hundred thousand pulls, and many may
 end at one moment: then some of it is forgotten in each round of the event loop.
+
+The broker ends connections, too: of clients that have fallen silent, and those of which it has to remember too much.
 """
 
 from __future__ import annotations
@@ -10,13 +12,18 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from trmq.remoting import Connection
+from trmq.remoting import Connection, close_by_turns
+
+from .offset_guard import Learned
 
 if TYPE_CHECKING:
     from .service import Broker
 
 AT_ONCE = 100
 """Groups, and held pulls."""
+CLIENT_SCAN_S = 10.0
+LEARNED_ALL_MAX = 2_000_000
+"""What all connections together are remembered to know (`Learned.size`); each takes some hundred bytes."""
 
 
 class Departures:
@@ -24,11 +31,14 @@ class Departures:
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
+        self.learned: dict[Connection, Learned] = {}
+        """Of each connection that is open."""
         self._unfinished: list[Connection] = []
         self._bell = trio.Event()
 
     def ended(self, conn: Connection) -> None:
         """Forget `conn`, as far as that is quickly done."""
+        self.learned.pop(conn, None)
         if not self._forget_some(conn):
             self._unfinished.append(conn)
             self._bell.set()
@@ -52,3 +62,20 @@ class Departures:
                 await trio.lowlevel.checkpoint()
                 if self._forget_some(self._unfinished[-1]):
                     self._unfinished.pop()
+
+    async def watch(self) -> None:
+        """Never returns. What pulls leave behind is counted here, now and then, so that no pull has to."""
+        while True:
+            await trio.sleep(CLIENT_SCAN_S)
+            await close_by_turns(self._broker.clients.silent(trio.current_time()), "no heartbeat")
+            await close_by_turns(self._hoarding(), "too much has to be remembered of the queues that it has asked for")
+            self._broker.offsets.limit_pulled()
+
+    def _hoarding(self) -> list[Connection]:
+        """Those that know the most, without which the rest is within the limit."""
+        over, found = sum(one.size for one in self.learned.values()) - LEARNED_ALL_MAX, []
+        rest = sorted(self.learned, key=lambda conn: self.learned[conn].size) if over > 0 else []
+        while over > 0:
+            found.append(rest.pop())
+            over -= self.learned[found[-1]].size
+        return found

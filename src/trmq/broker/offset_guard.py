@@ -87,6 +87,10 @@ class Learned:
         """Queue -> the offsets that it was told last, as the queue's end or for a time: a consumer may begin at one of them. What lies
         below them says nothing: programs ask for a queue's end to know how far behind they are."""
 
+    @property
+    def size(self) -> int:
+        return len(self.shows) + len(self.served) + len(self.told)
+
     def shown(self, group: str) -> None:
         """Any name is a group for the asking. Of those beyond the limit it is guessed what they have read, as of official clients."""
         if len(self.shows) < LEARNED_MAX:

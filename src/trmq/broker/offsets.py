@@ -235,6 +235,11 @@ class OffsetTable:
             queues = self.pulled[key] = {}
         queues[queue_id] = offset
 
+    def limit_pulled(self) -> None:
+        """Begin anew when more queues were pulled than can have offsets: who still pulls is back at once."""
+        if sum(map(len, self.pulled.values())) > QUEUES_MAX + self._at_start:
+            self.pulled.clear()
+
     def query_pull(self, group: str, topic: str, queue_id: int) -> int | None:
         return self.pulled.get(f"{topic}@{group}", {}).get(queue_id)
 

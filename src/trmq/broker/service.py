@@ -45,7 +45,7 @@ from trmq.message import (
     tags_code,
 )
 from trmq.nursery import first_cause, unless
-from trmq.remoting import Answer, Budget, Connection, Deferred, RemotingClient, close_by_turns, serve_remoting, server_budget
+from trmq.remoting import Answer, Budget, Connection, Deferred, RemotingClient, serve_remoting, server_budget
 from trmq.replica.slave import Cut
 from trmq.watermark import Watermark
 from trmq.wire.bodies import DataVersion
@@ -86,7 +86,6 @@ from .waiting import Waiting
 
 logger = logging.getLogger("trmq.broker")
 
-CLIENT_SCAN_S = 10.0
 OFFSETS_PAUSE_S, OFFSETS_PAUSE_PER_KEY_S = 0.01, 0.00002
 """How long first offsets wait for others to be written with."""
 STOP_GRACE_S = 10.0
@@ -272,7 +271,7 @@ class Broker:
 
     def opened(self, conn: Connection) -> None:
         conn.state["born_host"] = encode_host(conn.peer)
-        conn.state["learned"] = Learned()
+        conn.state["learned"] = self.departures.learned[conn] = Learned()
 
     def closed(self, conn: Connection) -> None:
         self.replication.joined.pop(conn, None)
@@ -374,7 +373,7 @@ class Broker:
             nursery.start_soon(self.stats.run)
             nursery.start_soon(self.metadata.run)
             nursery.start_soon(self._write_offsets)
-            nursery.start_soon(self._drop_silent_clients)
+            nursery.start_soon(self.departures.watch)
             async with trio.open_nursery() as outward:
                 names = self.registration
                 self.remoting = RemotingClient(self.host, outward, on_request=names.notified, on_closed=names.connection_lost)
@@ -443,8 +442,3 @@ class Broker:
             self._offsets_due = trio.Event()
             if self.offsets.dirty:
                 self.metadata.mark(offsets.PATH)
-
-    async def _drop_silent_clients(self) -> None:
-        while True:
-            await trio.sleep(CLIENT_SCAN_S)
-            await close_by_turns(self.clients.silent(trio.current_time()), "no heartbeat")
