@@ -141,3 +141,21 @@ async def test_what_is_remembered_of_pulls_is_limited_for_all_together(autojump_
         await trio.sleep(11)
         assert [count for count, client in clients.items() if not client.conn.closed] == [2, 15]
         assert sum(map(len, lab.broker.offsets.pulled.values())) <= 25
+
+
+async def test_few_queries_by_key_keep_large_messages_at_a_time(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trmq.log.search.STEP_BYTES", 1)
+    async with running(mapped_file_size_commit_log=32 << 20) as lab:
+        for _ in range(8):
+            lab.broker.put("T", 0, b"x" * 100_000, {"KEYS": "k"})
+            await lab.broker.commit()
+        clients = [await lab.client(f"c{number}") for number in range(24)]
+        asked = {"topic": "T", "key": "k", "maxNum": "64", "beginTimestamp": "0", "endTimestamp": str(1 << 60)}
+        tracemalloc.start()
+        for client in clients:
+            client.conn.oneway(RequestCode.QUERY_MESSAGE, asked)
+        await trio.sleep(1)
+        _, most = tracemalloc.get_traced_memory()
+        tracemalloc.stop()
+        assert most < 8_000_000
+        assert len(bodies(await clients[0].ask(RequestCode.QUERY_MESSAGE, asked))) == 8

@@ -130,6 +130,7 @@ class Broker:
         self.notices = Notices(self.clients, lambda: self.config.notify_consumer_ids_changed_enable)
         self.departures = Departures(self)
         self.long_work = trio.Lock()  # of jobs that read or write something large in steps
+        self.searches = trio.CapacityLimiter(4)  # of queries by key that take more than a step
         self.locks = QueueLocks()
         self.routes = Routes()
         self.stats = BrokerStats(self.now_ms)

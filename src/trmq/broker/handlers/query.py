@@ -41,17 +41,19 @@ def view_message(broker: Broker, conn: Connection, command: Command) -> Answer:
 
 
 def query_message(broker: Broker, conn: Connection, command: Command) -> Answer:
-    """Records with a key, newest first, in a time range. A query by UNIQ_KEY gets the configured number whatever it asks for."""
+    """Records with a key, newest first, in a time range. A query by UNIQ_KEY gets the configured number whatever it asks for.
+
+    One that takes more than a step waits for its turn with nothing in hand, and begins again: what each finds may fill a frame."""
     header = command.header(QueryMessage)
     count = broker.config.default_query_max_num if header.unique_key_query else header.max_num
     key = header.key
     if header.index_type == "T" and not key.startswith("T#"):
         key = f"T#{key}"  # 5.4 asks for a tag by an index type of its own
-    search = broker.store.search(
-        header.topic, key, min(count, broker.config.max_msgs_num_batch), header.begin_timestamp, header.end_timestamp
+    begin = partial(
+        broker.store.search, header.topic, key, min(count, broker.config.max_msgs_num_batch), header.begin_timestamp, header.end_timestamp
     )
 
-    def answer() -> bytes:
+    def answer(search: KeySearch) -> bytes:
         fields = QueryMessageResponse(*broker.store.indexed())
         if not search.found:
             return encode_response(
@@ -59,16 +61,15 @@ def query_message(broker: Broker, conn: Connection, command: Command) -> Answer:
             )
         return encode_response(command, ResponseCode.SUCCESS, fields, body=b"".join(search.found))
 
-    work = _waits(broker, search)
+    async def in_turn() -> bytes:
+        async with broker.searches:
+            search = begin()
+            for wait in _waits(broker, search):
+                await wait()
+            return answer(search)
 
-    async def go_on(wait: Wait | None) -> bytes:
-        while wait is not None:
-            await wait()
-            wait = next(work, None)
-        return answer()
-
-    first = next(work, None)
-    return answer() if first is None else Job(partial(go_on, first))
+    quick = begin()
+    return answer(quick) if next(_waits(broker, quick), None) is None else Job(in_turn)
 
 
 def _waits(broker: Broker, search: KeySearch) -> Iterator[Wait]:
