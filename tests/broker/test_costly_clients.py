@@ -12,8 +12,10 @@ from trio.testing import MockClock
 
 from broker.harness import Client, bodies, running
 from broker.test_large_requests import name_server, short_steps
+from trmq.broker.groups import GroupTable
 from trmq.sim.world import World
 from trmq.wire.batch import encode_batch
+from trmq.wire.bodies import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import ROCKETMQ, Command, encode_request
 
@@ -159,3 +161,12 @@ async def test_few_queries_by_key_keep_large_messages_at_a_time(autojump_clock: 
         tracemalloc.stop()
         assert most < 8_000_000
         assert len(bodies(await clients[0].ask(RequestCode.QUERY_MESSAGE, asked))) == 8
+
+
+def test_a_group_that_would_not_come_back_makes_no_room() -> None:
+    before, table = (GroupTable(False, lambda: 0, lambda: None, made_max=3) for _ in range(2))
+    before.update(SubscriptionGroupConfig(group_name="billing"))
+    table.load(b"".join(before.encode()))
+    for number in range(10):
+        assert table.find(f"CID_RMQ_SYS_{number}") is not None
+    assert table.find("billing") is not None

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 
 from trmq.wire.bodies import DataVersion, SubscriptionGroupConfig, SubscriptionGroupWrapper, body_pieces, decode_body
-from trmq.wire.names import check_group
+from trmq.wire.names import SYSTEM_GROUP_PREFIX, check_group
 
 from .version import next_version
 
@@ -53,14 +53,15 @@ class GroupTable:
         found = self.table.get(group)
         if found is not None:
             return found
-        if not self.auto_create and not group.startswith("CID_RMQ_SYS_"):
-            return None
-        if check_group(group) is not None or not self._has_room():
+        if not self._comes_by_asking(group) or check_group(group) is not None or not self._has_room():
             return None
         config = SubscriptionGroupConfig(group_name=group)
         self.update(config)
         self._made[group] = None
         return config
+
+    def _comes_by_asking(self, group: str) -> bool:
+        return self.auto_create or group.startswith(SYSTEM_GROUP_PREFIX)
 
     def _has_room(self) -> bool:
         """Whether one more group may be made by asking; an old one that nobody consumes with leaves for it."""
@@ -68,7 +69,7 @@ class GroupTable:
             return True
         for oldest in list(islice(self._made, LOOKS_MAX)):
             del self._made[oldest]
-            if self._in_use(oldest) or oldest in self.forbidden:
+            if self._in_use(oldest) or oldest in self.forbidden or not self._comes_by_asking(oldest):
                 self._made[oldest] = None  # it is the youngest now
             else:
                 self.table.pop(oldest, None)
