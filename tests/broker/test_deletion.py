@@ -386,3 +386,21 @@ async def test_a_deleted_topic_takes_no_retries_of_a_group_that_is_named_after_i
         await delete(client)
         assert bodies(await client.pull("%RETRY%g_T", consumer_group="g_T")) == [b"again"]
         assert "%RETRY%g+T" not in lab.broker.topics
+
+
+@pytest.mark.parametrize(("sync_s", "deleted"), [(1.5, True), (100, False)])
+async def test_a_slow_disk_takes_no_offset_into_the_next_life(sync_s: float, deleted: bool, autojump_clock: MockClock) -> None:
+    world = World(7)
+    async with running(world) as lab:
+        client = await lab.client()
+        await consumed(client, 5)
+        await sleep(30)
+        await client.send("U")
+        lab.disk.latency = sync_s
+        answer = await client.ask(Code.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
+        assert (await client.send("T", b"new")).code == 0
+        lab.disk.latency = 0.0
+        world.host("broker").crash("kill")
+    async with running(world) as lab:
+        assert b"new" in bodies(await (await lab.client()).pull("T", lab.broker.offsets.query("g", "T", 0) or 0))
+        assert (answer.code == 0) == deleted

@@ -39,6 +39,8 @@ if TYPE_CHECKING:
     from .service import Broker
 
 __all__ = ["PATH", "WITH_DELETED", "DeletedTopics", "delete_topics", "end_with_log", "remove_former_lives"]
+FORGET_S = 15.0
+"""How long a deletion waits for a table of offsets without those of its topics."""
 GROUP = "@"
 """Stands before the name of a group whose offsets were deleted. No topic has it in its name."""
 TOPIC_DELETED, GROUP_DELETED = "topicDeleted", "groupDeleted"
@@ -127,7 +129,7 @@ def without_deleted(pull: Pull, deleted: DeletedTopics) -> Pull:
 
 async def delete_topics(broker: Broker, names: Iterable[str], *, unused: bool = False) -> None:
     """Delete topics with their queues and offsets; durable when it returns, here and at the slaves. With `unused` those stay that are made
-    again meanwhile. Raises `RemoteProtocolError` if the disk has no room for a table without them: nothing is deleted then."""
+    again meanwhile. Raises `RemoteProtocolError` if the disk does not take a table without them: nothing is deleted then."""
     names = list(names)
     with trio.CancelScope(shield=True):  # the client may be gone; half a deletion is none. Each wait has its own end
         broker.offsets.unwritten.update(names)
@@ -167,16 +169,19 @@ async def _delete(broker: Broker, name: str, unused: bool) -> None:
 async def _forget_offsets(broker: Broker, names: list[str]) -> None:
     """Have no offset of these topics on the disk: they are in `unwritten`."""
     broker.metadata.mark(offsets.PATH)
-    await broker.metadata.saved()
+    if await broker.metadata.saved_within(FORGET_S):
+        return None
+    reason = f"that took more than {FORGET_S:g} s; try again"
     if broker.metadata.full:
         try:
-            await broker.metadata.write()
+            return await broker.metadata.write()
         except DiskFull as error:
-            broker.metadata.mark(offsets.PATH)
-            raise RemoteProtocolError(
-                f"{', '.join(names[:3])} cannot be deleted now: what groups consumed of it has to go from the disk first, and {error}; "
-                "free some space there", ResponseCode.SYSTEM_ERROR,
-            ) from None  # fmt: skip
+            reason = f"{error}; free some space there"
+    broker.metadata.mark(offsets.PATH)
+    raise RemoteProtocolError(
+        f"{', '.join(names[:3])} cannot be deleted now: what groups consumed of it has to go from the disk first, and {reason}",
+        ResponseCode.SYSTEM_ERROR,
+    )
 
 
 async def end_with_log(broker: Broker) -> None:

@@ -78,6 +78,16 @@ class Metadata:
         with trio.move_on_after(SAVED_S):
             await self._saved.reach(self._marks)
 
+    async def saved_within(self, seconds: float) -> bool:
+        """Whether all that was marked becomes durable in that time. A full disk is waited for no longer than by `saved`."""
+        marks = self._marks
+        with trio.move_on_after(seconds):
+            await self.saved()
+            if not self.full:
+                await self._saved.reach(marks)
+                return True
+        return False
+
     async def run(self) -> None:
         """Write what is marked, for ever. Raises `DiskFailed`; a full disk is waited out."""
         while True:
