@@ -87,9 +87,10 @@ PROPERTY_SEPARATOR = "\x02"
 
 
 def encode_properties(properties: Mapping[str, str]) -> bytes:
-    """`name 0x01 value 0x02` repeated, UTF-8. Raises `MessageIllegal` if a name or value holds a separator."""
+    """`name 0x01 value 0x02` repeated, UTF-8. Raises `MessageIllegal` for a separator that would be read as one. A value may hold
+    0x01: whatever `decode_properties` gives can be written again."""
     for name, value in properties.items():
-        if NAME_SEPARATOR in name or PROPERTY_SEPARATOR in name or NAME_SEPARATOR in value or PROPERTY_SEPARATOR in value:
+        if NAME_SEPARATOR in name or PROPERTY_SEPARATOR in name or PROPERTY_SEPARATOR in value:
             raise MessageIllegal(f"property {name!r} contains a reserved control character (0x01 or 0x02)")
     return "".join(f"{name}\x01{value}\x02" for name, value in properties.items()).encode()
 

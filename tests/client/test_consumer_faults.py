@@ -907,3 +907,15 @@ async def test_a_group_goes_back_when_the_broker_returns_that_knows_since_when_i
             assert [message.offset for message in await take(consumer, 7) if message.queue == at_b] == [0, 1, 2, 3]
             await trio.sleep(100)
             assert consumer.take_nowait() is None
+
+
+async def test_a_message_with_a_separator_in_a_value_comes_again(autojump_clock: Clock) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer(group="p") as producer:
+        await mq.admin.create_topic("T", queues=1)
+        message = producer.prepare("T", "odd")  # which refuses such a value; other producers do not
+        await producer.send(attrs.evolve(message, properties=f"{message.properties}row\x01a\x01b\x02"))
+        async with mq.consumer("T", group="g", from_where="first") as consumer:
+            await (await anext(consumer)).nack()
+            with trio.fail_after(60):
+                again = await anext(consumer)
+            assert (again.queue.topic, again.properties["row"]) == ("%RETRY%g", "a\x01b")
