@@ -170,3 +170,18 @@ def test_a_group_that_would_not_come_back_makes_no_room() -> None:
     for number in range(10):
         assert table.find(f"CID_RMQ_SYS_{number}") is not None
     assert table.find("billing") is not None
+
+
+async def test_a_timer_in_a_batch_is_refused(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        answer = await (await lab.client()).send(body=encode_batch([(0, b"x", b"TIMER_DELAY_SEC\x0160")]), batch=True)
+        assert answer.code == ResponseCode.MESSAGE_ILLEGAL
+
+
+async def test_a_clone_of_offsets_without_room_is_refused(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trmq.broker.offsets.QUEUES_MAX", 1)
+    async with running() as lab:
+        lab.broker.topics.create("T", 1)
+        lab.broker.offsets.commit("g", "T", 0, 0)
+        answer = await (await lab.client()).ask(RequestCode.CLONE_GROUP_OFFSET, {"srcGroup": "g", "destGroup": "h", "offline": "true"})
+        assert answer.code == ResponseCode.SYSTEM_BUSY

@@ -345,12 +345,14 @@ class OffsetTable:
     def queues_of(self, group: str, topic: str) -> dict[int, int]:
         return self.table.get(f"{topic}@{group}", {})
 
-    def clone(self, source: str, target: str, topic: str) -> None:
-        """Give `target` the offsets `source` has committed of `topic`."""
+    def clone(self, source: str, target: str, topic: str) -> bool:
+        """Give `target` the offsets `source` has committed of `topic`; False if there is no room for them."""
         queues = self.table.get(f"{topic}@{source}")
         if queues and self.takes(target, topic, queues):
             self.table[f"{topic}@{target}"] = dict(queues)
             self.dirty = True
+            return True
+        return not queues
 
     def removal(self, choice: Choice) -> Steps[Callable[[], None]]:
         """Search in steps, and change nothing. What is returned removes all that is chosen at once, also what has come meanwhile."""

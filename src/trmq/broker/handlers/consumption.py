@@ -196,7 +196,8 @@ def clone_offsets(broker: Broker, conn: Connection, command: Command) -> Steps:
         topics = list(_consumed(broker, header.src_group, topics))
     for topic in topics:
         if topic in broker.topics:
-            broker.offsets.clone(header.src_group, header.dest_group, topic)
+            if not broker.offsets.clone(header.src_group, header.dest_group, topic):
+                raise RemoteProtocolError(f"there is no room for more consumer offsets, from topic {topic} on", ResponseCode.SYSTEM_BUSY)
             yield
     return encode_response(command, ResponseCode.SUCCESS)
 

@@ -63,7 +63,9 @@ from trmq.wire.names import NOT_SENDABLE_TOPICS, check_topic
 if TYPE_CHECKING:
     from trmq.broker.service import Broker
 
-RARE = frozenset({POP_CK, DELAY, TRAN_MSG, CLUSTER, MSG_REGION, TRACE_ON, TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS})
+ALONE = frozenset({DELAY, TRAN_MSG, TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS})
+"""Properties that no message of a batch may have."""
+RARE = ALONE | {POP_CK, CLUSTER, MSG_REGION, TRACE_ON}
 """Properties that take a message off the straight path."""
 NOT_COMMON = RARE | {UNIQ_KEY, KEYS, TAGS}
 """Properties of a batch that its messages do not get. They would hide their own: Java's client gives the batch a UNIQ_KEY, too."""
@@ -133,7 +135,7 @@ def _read(text: str) -> Own:
         raise RemoteProtocolError(f"a message may have {KEYS_MAX} keys at most", ResponseCode.MESSAGE_ILLEGAL)
     keys = tuple(index_keys(pairs))
     return Own(
-        rare=not RARE.isdisjoint(pairs) or "" in pairs, alone=DELAY in pairs or TRAN_MSG in pairs, unique=unique,
+        rare=not RARE.isdisjoint(pairs) or "" in pairs, alone=not ALONE.isdisjoint(pairs), unique=unique,
         tags_code=tags_code(tags) if tags else 0, keys=keys, slow=slow_to_index(keys, unique), waits=pairs.get(WAIT) != "false",
     )  # fmt: skip
 
