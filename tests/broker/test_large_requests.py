@@ -29,8 +29,6 @@ from trmq.wire.codes import VERSION, RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.fastjson import run
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 
 class Calls(trio.abc.Instrument):
     def __init__(self) -> None:
@@ -151,7 +149,7 @@ async def test_many_groups_that_have_no_members_any_more_are_looked_at_in_steps(
             await wait_all_tasks_blocked()
 
 
-async def test_what_waits_for_consumers_that_do_not_answer_has_a_size() -> None:
+async def test_what_waits_for_consumers_that_do_not_answer_has_a_size(autojump_clock: MockClock) -> None:
     async with running(mapped_file_size_commit_log=1 << 24) as lab:
         member, asker = await lab.client("member"), await lab.client()
         await member.heartbeat("g")

@@ -21,8 +21,6 @@ from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.fastjson import run
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 
 @pytest.mark.parametrize("zone", [{}, {"__ZONE_MODE": "true", "__ZONE_NAME": "z"}])
 async def test_a_route_costs_few_calls_for_each_broker(zone: dict[str, str]) -> None:
