@@ -404,3 +404,22 @@ async def test_a_slow_disk_takes_no_offset_into_the_next_life(sync_s: float, del
     async with running(world) as lab:
         assert b"new" in bodies(await (await lab.client()).pull("T", lab.broker.offsets.query("g", "T", 0) or 0))
         assert (answer.code == 0) == deleted
+
+
+@pytest.mark.parametrize(("queues", "sync_s"), [(2, 0.0), (8, 3.0)])
+async def test_after_a_crash_added_queues_are_there_and_removed_ones_are_not(queues: int, sync_s: float, autojump_clock: MockClock) -> None:
+    world = World(7)
+    async with running(world) as lab:
+        client = await lab.client()
+        await client.send("T", queue_id=3)
+        await sleep(30)
+        lab.disk.latency = sync_s
+        fields = {"topic": "T", "defaultTopic": "TBW102", "perm": "6", "topicFilterType": "SINGLE_TAG", "order": "false"}
+        fields |= dict.fromkeys(("readQueueNums", "writeQueueNums"), str(queues))
+        assert (await client.ask(Code.UPDATE_AND_CREATE_TOPIC, fields)).code == 0
+        assert (await client.send("T", b"new", queue_id=queues - 1)).code == 0
+        lab.disk.latency = 0.0
+        world.host("broker").crash("kill")
+    async with running(world) as lab:
+        assert bodies(await (await lab.client()).pull("T", queue_id=queues - 1)) == [b"new"]
+        assert lab.broker.topics.table["T"].read_queue_nums == queues

@@ -14,7 +14,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING
+
+import msgspec
 
 from trmq.errors import RemoteProtocolError, StoreMismatch
 from trmq.log import Store
@@ -54,6 +57,8 @@ async def load_tables(broker: Broker) -> None:
     await end_with_log(broker)
     if broker.deleted.table:
         remove_former_lives(broker.store, broker.deleted.table)
+    if not broker.is_slave:
+        _adopt_queues(broker)
     if known is None or not broker.is_slave or broker.store_service.report.how not in ("clean", "new"):
         _adopt_topics(broker)
     await _lower_offsets(broker, only_missing=broker.store_service.report.how == "trmq" and broker.identity.offsets_follow_log)
@@ -124,6 +129,20 @@ def _end_of(store: Store, topic: str, queue_id: int) -> int | None:
     except UNUSABLE:
         return None  # its offsets are no worse for that
     return 0 if queue is None else queue.max_offset
+
+
+def _adopt_queues(broker: Broker) -> None:
+    """Have queues read that a topic got after the table's last change: they have younger messages. One that was taken away has not."""
+    changed_ms = broker.topics.version.timestamp
+    for topic, queue_id in broker.store.queues():
+        config = broker.topics.get(topic)
+        if config is None or topic in broker.topics.system or queue_id < max(config.read_queue_nums, config.write_queue_nums):
+            continue
+        with suppress(*UNUSABLE):
+            end = _end_of(broker.store, topic, queue_id)
+            if end and (broker.store.store_time(topic, queue_id, end - 1) or 0) > changed_ms:
+                logger.warning("queue %d of topic %s has messages but was not in the table yet: it can be read now", queue_id, topic)
+                broker.topics.update(msgspec.structs.replace(config, read_queue_nums=queue_id + 1))
 
 
 def _adopt_topics(broker: Broker) -> None:
