@@ -185,3 +185,16 @@ async def test_a_clone_of_offsets_without_room_is_refused(autojump_clock: MockCl
         lab.broker.offsets.commit("g", "T", 0, 0)
         answer = await (await lab.client()).ask(RequestCode.CLONE_GROUP_OFFSET, {"srcGroup": "g", "destGroup": "h", "offline": "true"})
         assert answer.code == ResponseCode.SYSTEM_BUSY
+
+
+async def test_requests_wait_in_line_without_a_copy_of_a_large_table(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        lab.broker.offsets.table.update({f"T@g{number}": {} for number in range(20_000)})
+        clients = [await lab.client(f"c{number}") for number in range(30)]
+        tracemalloc.start()
+        async with trio.open_nursery() as nursery:
+            for client in clients:
+                nursery.start_soon(client.ask, RequestCode.QUERY_TOPICS_BY_CONSUMER, {"group": "x"})
+        _, most = tracemalloc.get_traced_memory()
+        tracemalloc.stop()
+        assert most < 2_000_000

@@ -29,6 +29,20 @@ AT_ONCE = frozenset({
     RequestCode.PULL_MESSAGE, RequestCode.LITE_PULL_MESSAGE, RequestCode.QUERY_CONSUMER_OFFSET, RequestCode.UPDATE_CONSUMER_OFFSET,
     RequestCode.GET_MAX_OFFSET, RequestCode.GET_MIN_OFFSET,
 })  # fmt: skip
+COPY_A_TABLE = frozenset({
+    RequestCode.GET_ALL_TOPIC_CONFIG, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG, RequestCode.GET_ALL_CONSUMER_OFFSET,
+    RequestCode.GET_ALL_PRODUCER_INFO, RequestCode.GET_CONSUME_STATS, RequestCode.GET_BROKER_CONSUME_STATS, RequestCode.CLONE_GROUP_OFFSET,
+    RequestCode.QUERY_TOPIC_CONSUME_BY_WHO, RequestCode.QUERY_TOPICS_BY_CONSUMER, RequestCode.QUERY_CORRECTION_OFFSET,
+    RequestCode.DELETE_TOPIC_IN_BROKER, RequestCode.DELETE_SUBSCRIPTIONGROUP,
+})  # fmt: skip
+"""These begin with a list of a table's keys. If that may be long they wait for their turn first: else every connection could keep one."""
+SMALL_TABLE_MAX = 1_000
+
+
+def _has_large_tables(broker: Broker) -> bool:
+    offsets = broker.offsets
+    tables = broker.topics.table, broker.groups.table, broker.clients.producers, offsets.table, offsets.began, offsets.pulled
+    return any(len(table) > SMALL_TABLE_MAX for table in tables)
 
 
 def in_steps(handler: Handler) -> Handler:
@@ -39,6 +53,8 @@ def in_steps(handler: Handler) -> Handler:
         if len(command.body) > size_max:
             remark = f"the body has {len(command.body)} bytes, requests of type {command.code} may have {size_max} (requestBodyBytesMax)"
             raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
+        if command.code in COPY_A_TABLE and _has_large_tables(broker):
+            yield
         answer = handler(broker, conn, command)
         while isinstance(answer, Generator):
             answer = yield from answer
