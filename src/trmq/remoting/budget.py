@@ -5,8 +5,8 @@ have begun and are not complete, and answers that a peer has not taken yet.
 
 A hundred clients that each send 4 MB at one moment are no enemies, so large frames are held back before memory is short. From three
 quarters of it on (less with very many connections) they go on by turns, and the server does not read from the others. What those with a
-turn still lack fits into an eighth, so they can finish. A turn is lost when nothing comes for a moment: a frame that is never completed
-delays the next one by no more than that.
+turn still lack fits into an eighth, so they can finish. A turn is lost when next to nothing comes for a moment, and so is the room that
+is kept for the next read of a frame without one: a frame that is never completed delays the next one by no more than that.
 
 When all is used up nevertheless, the connection that has held some for the longest time is closed, unless it was the server that did not
 read from it. A client that sends and reads holds memory for moments; whoever hoards it is the oldest.
@@ -26,7 +26,8 @@ LARGE_FRAME_BYTES = 64 * 1024
 READ_BYTES = 256 * 1024
 """What the next read of a frame may bring before its connection can be held back."""
 TURN_S = 1.0
-"""For so long nothing may come before a turn is lost."""
+TURN_BYTES = 64 * 1024
+"""So much must come in that time, or a turn is lost. At this pace the largest message takes the minute that a frame may take."""
 
 
 class Budget(Generic[C]):
@@ -39,8 +40,9 @@ class Budget(Generic[C]):
         self._places: set[C] = set()
         self._held: dict[C, int] = {}  # in the order in which they began to hold something
         self._held_back: dict[C, int] = {}  # the same of those that wait for a turn
-        self._reading: set[C] = set()  # large frames that go on without a turn
-        self._turns: dict[C, tuple[int, float]] = {}  # bytes that are still to come, and when some came last: in that order
+        self._reading: dict[C, float] = {}  # large frames that go on without a turn, and when they moved last: in that order
+        self._lacked: dict[C, int] = {}  # of all that go on: bytes that were still to come when they moved last
+        self._turns: dict[C, tuple[int, float]] = {}  # bytes that are still to come, and when they moved last: in that order
         self._to_come = 0  # of all turns together
         self._waiting: list[Callable[[], None]] = []
         self._silent: dict[C, None] = {}  # connections that have said nothing yet, in the order in which they came
@@ -62,7 +64,8 @@ class Budget(Generic[C]):
     def release(self, conn: C) -> None:
         """`conn` holds nothing any more; what it holds next is new."""
         self.bytes_held -= self._held.pop(conn, 0) + self._held_back.pop(conn, 0)
-        self._reading.discard(conn)
+        self._reading.pop(conn, None)
+        self._lacked.pop(conn, None)
         self._end_turn(conn)
         waiting, self._waiting = self._waiting, []
         for tell in waiting:
@@ -70,16 +73,26 @@ class Budget(Generic[C]):
 
     def go_on(self, conn: C, to_come: int, now: float) -> bool:
         """Whether to read more from `conn`, whose large frame lacks `to_come` bytes; else ask again, `when_released` or after `TURN_S`."""
+        moved = conn not in self._lacked or self._lacked[conn] - to_come >= TURN_BYTES
+        if moved:
+            self._lacked[conn] = to_come
+        elif conn in self._turns:
+            return True
         if conn not in self._turns:
-            self._reading.add(conn)
+            if moved:
+                self._reading.pop(conn, None)
+                self._reading[conn] = now
+            while self._reading and now - next(iter(self._reading.values())) >= TURN_S:
+                del self._reading[next(iter(self._reading))]
             if self.bytes_held + len(self._reading) * READ_BYTES < self._free_bytes:
                 self._read_on(conn)
                 return True
-            self._reading.discard(conn)
+            self._reading.pop(conn, None)
             while self._turns and now - next(iter(self._turns.values()))[1] >= TURN_S:
                 self._end_turn(next(iter(self._turns)))
             to_come_then = self._to_come + to_come
             if self._turns and (to_come_then > self.bytes_max // 8 or self.bytes_held + to_come_then > self.bytes_max):
+                del self._lacked[conn]
                 self.hold_back(conn)
                 return False
         self._end_turn(conn)

@@ -1,0 +1,35 @@
+"""Who waits for a turn, or keeps others waiting: what it holds is counted, and it cannot stand in their way for long."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from trio.testing import MockClock, wait_all_tasks_blocked
+
+from remoting.helpers import Echo, request, serving
+from trmq.remoting import Budget, Connection
+
+MIB = 1 << 20
+
+
+@pytest.mark.parametrize(("count", "first", "drip"), [(100, 8, b""), (100, 8, b"x"), (4, 3 * MIB + MIB // 4, b"x")])
+async def test_frames_that_hardly_move_keep_no_large_one_waiting(autojump_clock: MockClock, count: int, first: int, drip: bytes) -> None:
+    budget: Budget[Connection] = Budget(bytes_max=16 * MIB)
+    beginning = request(1, bytes(8 * MIB))[:first]
+    async with serving(Echo(), budget=budget) as bench:
+        strangers = [await bench.dial("stranger") for _ in range(count)]
+        for stranger in strangers:
+            await stranger.send(beginning)
+            await wait_all_tasks_blocked()
+
+        async def go_on() -> None:
+            while True:
+                await trio.sleep(0.7)
+                for stranger in strangers:
+                    await stranger.send(drip)
+
+        bench.nursery.start_soon(go_on)
+        client = await bench.dial()
+        with trio.fail_after(15):
+            await client.send(request(1, bytes(MIB)))
+            await client.answers(1)
