@@ -8,6 +8,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from remoting.helpers import Echo, request, serving
 from trmq.remoting import Budget, Connection
+from trmq.wire.command import encode_response
 
 MIB = 1 << 20
 
@@ -33,3 +34,13 @@ async def test_frames_that_hardly_move_keep_no_large_one_waiting(autojump_clock:
         with trio.fail_after(15):
             await client.send(request(1, bytes(MIB)))
             await client.answers(1)
+
+
+async def test_a_large_request_does_not_protect_a_deaf_peer(autojump_clock: MockClock) -> None:
+    async with serving(Echo(code11=lambda conn, command: encode_response(command, 0)), budget=Budget(bytes_max=8 * MIB)) as bench:
+        deaf, client = await bench.dial("deaf"), await bench.dial()
+        await deaf.send(request(1, bytes(3 * MIB)))
+        await wait_all_tasks_blocked()
+        await client.send(request(1, bytes(4 * MIB), code=11))
+        await client.answers(1)
+        assert [conn.closed for conn in bench.service.conns] == [True, False]

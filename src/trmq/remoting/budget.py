@@ -85,7 +85,7 @@ class Budget(Generic[C]):
             while self._reading and now - next(iter(self._reading.values())) >= TURN_S:
                 del self._reading[next(iter(self._reading))]
             if self.bytes_held + len(self._reading) * READ_BYTES < self._free_bytes:
-                self._read_on(conn)
+                self.waits_for_peer(conn)
                 return True
             self._reading.pop(conn, None)
             while self._turns and now - next(iter(self._turns.values()))[1] >= TURN_S:
@@ -98,7 +98,7 @@ class Budget(Generic[C]):
         self._end_turn(conn)
         self._turns[conn] = (to_come, now)
         self._to_come += to_come
-        self._read_on(conn)
+        self.waits_for_peer(conn)
         return True
 
     def hold_back(self, conn: C) -> None:
@@ -111,7 +111,8 @@ class Budget(Generic[C]):
         beginnings = len(self._places) * READ_BYTES
         return max(self.bytes_max // 4, min(self.bytes_max * 3 // 4, self.bytes_max * 7 // 8 - beginnings))
 
-    def _read_on(self, conn: C) -> None:
+    def waits_for_peer(self, conn: C) -> None:
+        """The end of `hold_back`."""
         if conn in self._held_back:
             self._held[conn] = self._held_back.pop(conn)
 

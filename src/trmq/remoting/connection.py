@@ -189,13 +189,15 @@ class Connection:
             if ready:
                 self._outbox.extend(ready)
                 self._outbox_bytes += sum(map(len, ready))
-                self._account()
+            self._hub.budget.waits_for_peer(self)
+            self._account()
             self._drained = self._drained or trio.Event()
             await self._drained.wait()
         elif ready:
             rest = self._send_now([*self._take(), *ready] if self._outbox else ready)
             if rest:
                 self._sending = True
+                self._hub.budget.waits_for_peer(self)
                 await self.write_rest(rest)
         return [], []
 
