@@ -7,8 +7,9 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from remoting.helpers import Echo, request, serving
-from trmq.remoting import Budget, Connection
-from trmq.wire.command import encode_response
+from trmq.host import Held
+from trmq.remoting import Answer, Budget, Connection, Job, Steps
+from trmq.wire.command import Command, encode_request, encode_response
 
 MIB = 1 << 20
 
@@ -44,3 +45,26 @@ async def test_a_large_request_does_not_protect_a_deaf_peer(autojump_clock: Mock
         await client.send(request(1, bytes(4 * MIB), code=11))
         await client.answers(1)
         assert [conn.closed for conn in bench.service.conns] == [True, False]
+
+
+@pytest.mark.parametrize("how", ["steps", "held", "job"])
+async def test_a_request_counts_while_it_waits(autojump_clock: MockClock, how: str) -> None:
+    budget: Budget[Connection] = Budget()
+    over = trio.Event()
+
+    def steps() -> Steps:
+        yield over.wait
+        return None
+
+    def handle(conn: Connection, command: Command) -> Answer:
+        if how == "held" and not over.is_set():
+            raise Held(over.wait)
+        return steps() if how == "steps" else Job(over.wait)
+
+    async with serving(Echo(code10=handle), budget=budget) as bench:
+        await (await bench.dial()).send(encode_request(10, 1, {"x": "x" * 20_000}, bytes(20_000)))
+        await trio.sleep(1)
+        assert budget.bytes_held > 30_000
+        over.set()
+        await trio.sleep(1)
+        assert budget.bytes_held == 0

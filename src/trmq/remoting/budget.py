@@ -1,7 +1,7 @@
 """What all peers of a server may cost together: connections, and the memory of what is on its way.
 
 A limit for each peer says nothing about ten thousand of them. So memory is counted in one place, for every port of a server: frames that
-have begun and are not complete, and answers that a peer has not taken yet.
+have begun and are not complete, requests that wait, and answers that a peer has not taken yet.
 
 A hundred clients that each send 4 MB at one moment are no enemies, so large frames are held back before memory is short. From three
 quarters of it on (less with very many connections) they go on by turns, and the server does not read from the others. What those with a

@@ -127,12 +127,12 @@ class Connection:
                 if whole or not self.partial_since:
                     self.partial_since = trio.current_time()
                     hub.budget.release(self)  # another frame: what is held is young again
-                self._account()
+                self.account()
                 if decoder.size > LARGE_FRAME_BYTES:
                     await hub.turn_to_read(self, decoder.size - decoder.pending)
             elif self._counted:
                 self.partial_since = 0.0
-                self._account()
+                self.account()
 
     async def _handle(self, commands: list[Command]) -> None:
         """Answer what came with one read. Apart from `_read`, which waits for the next one and must not keep large bodies and answers
@@ -190,7 +190,7 @@ class Connection:
                 self._outbox.extend(ready)
                 self._outbox_bytes += sum(map(len, ready))
             self._hub.budget.waits_for_peer(self)
-            self._account()
+            self.account()
             self._drained = self._drained or trio.Event()
             await self._drained.wait()
         elif ready:
@@ -204,6 +204,7 @@ class Connection:
     async def _take_steps(self, steps: Steps, command: Command) -> None:
         """Do the work of a handler in its steps, and write its answer."""
         answer: Answer
+        self.account()
         try:
             answer = await self._hub.take_steps(steps, command.code)
         except AssertionError:
@@ -250,17 +251,17 @@ class Connection:
             self.close_soon(f"the peer does not read: more than {self._hub.limits.outbox_bytes_max} bytes wait for it")
             return
         if self._sending:
-            self._account()
+            self.account()
         elif soon and not self.marked:
             self._hub.mark(self)
         if self._line:
             self._admit()
 
-    def _account(self) -> None:
+    def account(self) -> None:
         """Tell the budget of all connections what this one holds: requests, also an incomplete one, and what its peer has not taken."""
         if self.closed:  # a writer began after the end, and nobody would ever give back what it counts
             return
-        self._counted = self._in_hand + self._decoder.pending + self._outbox_bytes + self._unsent
+        self._counted = self._in_hand + self._decoder.pending + self._outbox_bytes + self._unsent + self.jobs.size
         self._hub.account(self, self._counted)
 
     def give_up(self, reason: str) -> None:
@@ -333,7 +334,7 @@ class Connection:
             while rest:
                 self._unsent = sum(map(len, rest))
                 for piece in pieces(rest):
-                    self._account()
+                    self.account()
                     await self._stream.send_all(piece)
                     self.used = True
                     self.heard += 1  # the transport was full: it takes more because the peer's machine took something
@@ -344,7 +345,7 @@ class Connection:
         finally:
             self._unsent = 0
             if not self.closed:
-                self._account()
+                self.account()
             if self._drained is not None:
                 self._drained.set()
                 self._drained = None

@@ -14,17 +14,22 @@ from trmq.wire.command import Command, encode_response
 if TYPE_CHECKING:
     from trmq.remoting.connection import Connection
 
+FREE_BYTES = 8 * 1024
+"""So much of a request is not counted: a consumer that always has some pull waiting for the disk would be taken for one that hoards."""
+
 
 class Jobs:
     """`len` says how many are waiting. The connection is named with each: were it kept here, no connection would be freed at its end, but
     only when the collector comes."""
 
-    __slots__ = ("_bell", "_hub", "_scopes")
+    __slots__ = ("_bell", "_hub", "_scopes", "size")
 
     def __init__(self, hub: Hub) -> None:
         self._hub = hub
         self._bell: trio.Event | None = None
         self._scopes: set[trio.CancelScope] = set()
+        self.size = 0
+        """Bytes of their requests, for the budget."""
 
     def __len__(self) -> int:
         return len(self._scopes)
@@ -38,9 +43,16 @@ class Jobs:
             return
         scope = trio.CancelScope()
         self._scopes.add(scope)
-        self._hub.nursery.start_soon(self._run, conn, job, command, scope)
+        size = max(0, command.keep() - FREE_BYTES)
+        self._count(conn, size)
+        self._hub.nursery.start_soon(self._run, conn, job, command, scope, size)
 
-    async def _run(self, conn: Connection, job: Job, command: Command, scope: trio.CancelScope) -> None:
+    def _count(self, conn: Connection, size: int) -> None:
+        if size:
+            self.size += size
+            conn.account()
+
+    async def _run(self, conn: Connection, job: Job, command: Command, scope: trio.CancelScope, size: int) -> None:
         answer: bytes | None = None
         with scope:
             try:
@@ -50,6 +62,7 @@ class Jobs:
             except Exception as error:
                 answer = conn.failed(command, error)
         self._scopes.discard(scope)
+        self._count(conn, -size)
         if self._bell is not None:
             self._bell.set()
             self._bell = None

@@ -38,6 +38,8 @@ _VALUE = struct.Struct(">i")
 
 FIELDS_MAX = 1000
 """Of a binary header. The longest that anybody sends has about thirty."""
+TEXT_BYTES = 64
+"""What a text takes in memory besides its characters."""
 
 _quote = msgspec.json.Encoder().encode
 
@@ -72,6 +74,12 @@ class Command(msgspec.Struct, gc=False, rename={"raw": "extFields", "fields": " 
         if self.fields is None:
             self.fields = _tolerant_fields(self.raw)
         return self.fields
+
+    def keep(self) -> int:
+        """Let go of the header's text around the fields, since this command stays for a while. About how many bytes it takes then."""
+        self.raw = self.raw.copy()
+        texts = [self.remark or "", *self.fields, *self.fields.values()] if self.fields else [self.remark or ""]
+        return len(self.body) + len(self.raw) + sum(map(len, texts)) + TEXT_BYTES * len(texts)
 
     def header(self, kind: type[H]) -> H:
         """The extFields as `kind`. Raises `RemoteProtocolError` (INVALID_PARAMETER) naming the field that is missing or bad."""
