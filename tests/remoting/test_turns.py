@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
@@ -9,6 +11,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from remoting.helpers import Echo, request, serving
 from trmq.host import Held
 from trmq.remoting import Answer, Budget, Connection, Job, Steps
+from trmq.remoting.delay_histogram import LoopDelay
 from trmq.wire.command import Command, encode_request, encode_response
 
 MIB = 1 << 20
@@ -68,3 +71,29 @@ async def test_a_request_counts_while_it_waits(autojump_clock: MockClock, how: s
         over.set()
         await trio.sleep(1)
         assert budget.bytes_held == 0
+
+
+async def test_first_steps_of_many_connections_do_not_add_up_in_one_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Here each takes 4 ms."""
+    taken: Counter[int] = Counter()
+
+    class Rounds(trio.abc.Instrument):
+        number = 0
+
+        def before_io_wait(self, timeout: float) -> None:
+            self.number += 1
+
+    def one_step(conn: Connection, command: Command) -> Steps:
+        yield from ()
+        taken[rounds.number] += 1
+        return encode_response(command, 0)
+
+    trio.lowlevel.add_instrument(rounds := Rounds())
+    monkeypatch.setattr(LoopDelay, "so_far", lambda self: taken[rounds.number] * 0.004)
+    async with serving(Echo(code10=one_step)) as bench:
+        clients = [await bench.dial() for _ in range(100)]
+        for client in clients:
+            bench.nursery.start_soon(client.send, *map(request, range(5)))
+        for client in clients:
+            assert [answer.opaque for answer in await client.answers(5)] == list(range(5))
+    assert max(taken.values()) <= 10

@@ -37,6 +37,8 @@ UNFINISHED_MAX = 1000
 """Reads of which something is left at the same time. Each takes some memory, and a little of every round: more are finished at once."""
 ROUNDS_MAX = 100
 """What came with a read waits for no more rounds than these."""
+BEGINNERS_MAX = 32
+"""Works that look for a round with time left for their first step. The others wait in line, which costs the rounds nothing."""
 FLUSHES_AT_ONCE = 256
 """Outboxes that are emptied in one round."""
 
@@ -54,6 +56,7 @@ class Hub:
         self._marked: list[Connection] = []
         self._bell = trio.Event()
         self._ends = trio.CapacityLimiter(ENDS_AT_ONCE)
+        self._beginners = trio.CapacityLimiter(BEGINNERS_MAX)
         self._works: defaultdict[int, trio.Lock] = defaultdict(trio.Lock)  # by request code
         self._steps = trio.Lock()
         self._large = trio.Lock()  # of large frames that are complete
@@ -65,6 +68,9 @@ class Hub:
 
         Nobody gets one between the last step and a `Deferred`'s `finish`: what another connection commits, or fails to, would decide over
         what this one has gathered."""
+        if self.is_late:
+            async with self._beginners:
+                await self.turn_to_decode()
         try:
             wait = next(steps)
         except StopIteration as end:
