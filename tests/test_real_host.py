@@ -865,3 +865,14 @@ async def test_the_end_of_a_held_write_is_seen_while_names_are_looked_up_in_vain
         disk_goes_on.set()
         writer.end()
         assert not shared.statistics().tasks_waiting
+
+
+@pytest.mark.parametrize("reads", [True, False])
+async def test_a_connection_that_the_system_cannot_watch_breaks_alone(monkeypatch: pytest.MonkeyPatch, reads: bool) -> None:
+    """An `OSError` would end the server that it belongs to."""
+    refuse = MagicMock(side_effect=OSError(errno.ENOSPC, "max_user_watches"))
+    monkeypatch.setattr(select, "epoll", refuse)
+    monkeypatch.setattr(trio.lowlevel, "wait_writable", refuse)
+    ours, theirs = trio.socket.socketpair()
+    with ours, theirs, pytest.raises(trio.BrokenResourceError, match="max_user_watches"):
+        await (RealStream(ours).receive_some() if reads else RealStream(ours).send_all(bytes(8 << 20)))

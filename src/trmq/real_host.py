@@ -773,8 +773,8 @@ class RealStream(trio.abc.HalfCloseableStream):
             now = time.monotonic()
             busy = now - self._waits_since < BUSY_S and (self._room == ROOM_MIN or self._crowd.is_small)
             self._waits_since = now
-            await self._crowd.readable(self._fd, now if busy else 0.0)
             try:
+                await self._crowd.readable(self._fd, now if busy else 0.0)
                 room = self._room
                 data = os.read(self._fd, room if room < size_max else size_max)
                 if len(data) == room and room < ROOM_MAX:
@@ -845,6 +845,8 @@ class RealStream(trio.abc.HalfCloseableStream):
         self._sending = True
         try:
             yield
+        except OSError as error:  # the system can watch no more sockets, for one
+            raise trio.BrokenResourceError(f"socket connection broken: {error}") from error
         finally:
             self._sending = False
 
