@@ -93,3 +93,11 @@ def test_key_value_configuration_has_a_size(monkeypatch: pytest.MonkeyPatch) -> 
 def test_a_namespace_has_a_length() -> None:
     with pytest.raises(RemoteProtocolError, match="characters"):
         KeyValues().put("n" * 250_000, "key", "value")
+
+
+def test_answers_are_few_enough_to_be_forgotten_in_one_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trmq.route.answers.encode_route", lambda found, quoted_keys: b"{}")
+    answers, found = Answers(), route("b")
+    for number in range(40_000):
+        answers.put(str(number), found, True)
+    assert len(answers) <= 20_000

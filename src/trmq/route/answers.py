@@ -5,6 +5,7 @@ With a thousand brokers an answer has 200 KB, and each of two thousand topics ha
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Collection
 
 import msgspec
@@ -12,6 +13,8 @@ import msgspec
 from trmq.wire.bodies import Body, TopicRouteData, encode_body
 
 BYTES_MAX = 128 * 1024 * 1024
+COUNT_MAX = 20_000
+"""All may have to be forgotten in one step, which takes a microsecond for each."""
 _encode, _encode_sorted = msgspec.json.Encoder().encode, msgspec.json.Encoder(order="sorted").encode
 
 
@@ -21,7 +24,7 @@ class Answers:
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
         self._bytes_max = bytes_max
         self._bytes = 0
-        self._texts: dict[tuple[str, bool], bytes] = {}
+        self._texts: OrderedDict[tuple[str, bool], bytes] = OrderedDict()  # a dict would search for its oldest
 
     def __len__(self) -> int:
         return len(self._texts)
@@ -33,7 +36,7 @@ class Answers:
         """Encode a route that is not there, and keep it."""
         text = self._texts[topic, quoted] = encode_route(found, quoted_keys=quoted)
         self._bytes += len(text)
-        while self._bytes > self._bytes_max:
+        while self._bytes > self._bytes_max or len(self._texts) > COUNT_MAX:
             self._drop(next(iter(self._texts)))
         return text
 
