@@ -101,3 +101,9 @@ def test_answers_are_few_enough_to_be_forgotten_in_one_step(monkeypatch: pytest.
     for number in range(40_000):
         answers.put(str(number), found, True)
     assert len(answers) <= 20_000
+
+
+def test_key_values_count_as_they_are_written(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trmq.route.kv.CHARS_MAX", 1000)
+    with pytest.raises(RemoteProtocolError, match="no room"):
+        KeyValues().put("n", "key", "\x01" * 200)

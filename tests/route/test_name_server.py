@@ -14,7 +14,7 @@ import trio
 import trio.testing
 
 from trmq.config import NamesrvConfig
-from trmq.errors import ConfigError, ConnectionLost, DiskFailed
+from trmq.errors import ConfigError, ConnectionLost, DiskFailed, RequestTimeout
 from trmq.host import Address
 from trmq.remoting import Answer, Connection, Limits, RemotingClient, serve_remoting
 from trmq.route import NameServer
@@ -318,3 +318,13 @@ async def test_many_brokers_that_leave_at_once_leave_in_steps(
             await at.client.close(at.address)
             await trio.sleep(1)
         assert sorted(set(left)) == [0, 2, 5, 8, 11, 14, 17]
+
+
+async def test_a_disk_that_does_not_answer_is_not_touched(autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The call would hold up the event loop, and nobody would get a route."""
+    async with lab() as at:
+        disk = at.world.host("names").disk
+        monkeypatch.setattr(disk, "ready", trio.sleep_forever)
+        with pytest.raises(RequestTimeout):
+            await at.ask(RequestCode.PUT_KV_CONFIG, {"namespace": "n", "key": "k", "value": "v"})
+        assert disk.paths() == []

@@ -17,7 +17,7 @@ from trmq.wire.codes import ResponseCode
 
 ORDER_TOPICS = "ORDER_TOPIC_CONFIG"
 CHARS_MAX, NAMESPACES_MAX = 4 * 1024 * 1024, 1_000
-"""Of keys and values, which are written whole after each change, and how many namespaces there may be."""
+"""Of keys and values as they stand in the file, which is written whole after each change, and how many namespaces there may be."""
 NAMESPACE_CHARS_MAX = 1_000
 ENTRY_CHARS = 64
 """What an entry counts besides."""
@@ -78,7 +78,7 @@ class KeyValues:
 
 
 def _size(key: str, value: str) -> int:
-    return ENTRY_CHARS + len(key) + len(value)
+    return ENTRY_CHARS + len(msgspec.json.encode(key + value)) - len('""')
 
 
 class _File(msgspec.Struct):

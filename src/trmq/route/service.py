@@ -178,6 +178,7 @@ class NameServer:
         """Replace a file so that a crash leaves the old or the new content; the newest content wins."""
         disk = self._host.disk
         async with self._writing:
+            await disk.ready()
             disk.remove(path + ".tmp")
             data = content()
             file = disk.open(path + ".tmp")
