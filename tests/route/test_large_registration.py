@@ -15,6 +15,7 @@ from trmq.route import NameServer
 from trmq.route.parts import registration_parts
 from trmq.route.registry import Registry
 from trmq.route.values import Member
+from trmq.route.views import keep_zone
 from trmq.sim.world import World
 from trmq.wire.bodies import DataVersion, RegisterBrokerBody, TopicConfig, TopicConfigSerializeWrapper, encode_body
 from trmq.wire.codes import RequestCode
@@ -179,3 +180,16 @@ async def test_many_key_values_are_encoded_in_steps(code: int) -> None:
 def test_a_long_body_becomes_no_objects_before_it_has_its_turn() -> None:
     data = b'{"topicConfigSerializeWrapper":{"topicQueueMappingInfoMap":{"T":[%b{}]}}}' % (b"{}," * 20_000)
     assert kept_by_the_first(registration_in_steps(data, compressed=False)) < 10_000
+
+
+async def test_the_route_of_a_zone_is_a_step_of_its_own_and_reads_the_name_once() -> None:
+    """It looks at every broker, however short the answer is, and is not kept."""
+    server = NameServer(World(1).host("ns"))
+    for number in range(5):
+        server.registry.register(Member("C", f"b{number}", 0, f"b{number}:1"), topics(1, count=2), 0, zone=f"z{number}")
+    zone = Mock()
+    keep_zone(server.registry.route("T0") or pytest.fail("no route"), zone)
+    assert zone.lower.call_count == 1
+    fields = {"topic": "T0", "__ZONE_MODE": "true", "__ZONE_NAME": "Z3"}
+    steps: Any = server.handle(Mock(), Command(RequestCode.GET_ROUTEINFO_BY_TOPIC, 0, fields=fields))
+    assert b"b3:1" in run(steps)

@@ -1,4 +1,4 @@
-"""A registration with many topics as several with some each, so that clients are answered in between."""
+"""A registration with many topics is read in steps and taken as several with some each, so that clients are answered in between."""
 
 from __future__ import annotations
 
@@ -6,12 +6,28 @@ from collections.abc import Iterator
 
 import msgspec
 
-from trmq.wire.bodies import TopicConfigSerializeWrapper
+from trmq.wire.bodies import RegisterBrokerBody, TopicConfigSerializeWrapper
+from trmq.wire.codes import VERSION_REGISTER_BODY
+from trmq.wire.command import Command
+from trmq.wire.fastjson import Steps
+from trmq.wire.registration import registration_in_steps
 
 from .registry import PART, Registry
 from .values import Member
 
 TOPICS_A_PART = 1_000
+ZLIB_MARK = b"\x78"
+
+
+def read_topics(command: Command, compressed: bool) -> Steps[TopicConfigSerializeWrapper]:
+    """The topics of a registration. Some brokers deflate the body without saying so; its first byte tells."""
+    if not command.body:
+        return RegisterBrokerBody().topic_config_serialize_wrapper
+    data, deflated = command.body, compressed or command.body[:1] == ZLIB_MARK
+    if command.version < VERSION_REGISTER_BODY:
+        data, deflated = b'{"topicConfigSerializeWrapper":%b}' % data, False
+    body = yield from registration_in_steps(data, compressed=deflated, version=command.version)
+    return body.topic_config_serialize_wrapper
 
 
 def registration_parts(

@@ -27,8 +27,6 @@ from trmq.remoting import Answer, Budget, Connection, Deferred, Job, Limits, Rem
 from trmq.wire import fastjson
 from trmq.wire.bodies import (
     DataVersion,
-    RegisterBrokerBody,
-    TopicConfigSerializeWrapper,
     TopicList,
     TopicQueues,
     decode_in_steps,
@@ -39,12 +37,11 @@ from trmq.wire.bodies import (
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import route as headers
-from trmq.wire.registration import registration_in_steps
 
 from .answers import encode_route
 from .kv import ORDER_TOPICS, KeyValues
 from .lists import encode_list
-from .parts import registration_parts
+from .parts import read_topics, registration_parts
 from .registry import Registry
 from .room import refusal, topic_refusal
 from .settings import Settings
@@ -56,11 +53,8 @@ log = logging.getLogger(__name__)
 
 STANDARD_JSON_VERSION = 401
 """V4_9_4: from here on clients read standard JSON; the form before has bare integer keys."""
-REGISTER_BODY_VERSION = 37
-"""V3_0_11: from here on a registration's body also lists filter servers."""
 NOTICE_TIMEOUT_S = 0.3
 FAQ = "https://rocketmq.apache.org/docs/bestPractice/06FAQ"
-ZLIB_MARK = b"\x78"
 AT_ONCE = frozenset({RequestCode.GET_ROUTEINFO_BY_TOPIC, RequestCode.BROKER_HEARTBEAT})
 """What clients and brokers ask for all the time, and what costs little whatever the tables hold."""
 
@@ -205,7 +199,7 @@ class NameServer:
         member = Member(header.cluster_name, header.broker_name, header.broker_id, header.broker_addr)
         timeout = header.heartbeat_timeout_millis
         new = self.registry.known_version(member.cluster, member.address) is None
-        topics = yield from _topics(command, bool(header.compressed))
+        topics = yield from read_topics(command, bool(header.compressed))
         for name, mapping in topics.topic_queue_mapping_info_map.items():
             topics.topic_queue_mapping_info_map[name] = fastjson.Written(in_order(mapping))
             yield
@@ -279,21 +273,21 @@ class NameServer:
         return _ok(command)
 
     # --------------------------------------------------------------------------------------------------- routes
-    def _route(self, conn: Connection, command: Command) -> bytes:
+    def _route(self, conn: Connection, command: Command) -> Answer:
         header = command.header(headers.GetRouteInfo)
         if self.config.need_wait_for_service and trio.current_time() < self._ready_at:
             return encode_response(command, ResponseCode.SYSTEM_ERROR, remark="name server not ready")
         if header.zone_mode and header.zone_name:
-            # Java's hook writes the old form here even for new clients, and every client reads it.
-            route = self.registry.route(header.topic)
-            body = encode_route(keep_zone(route, header.zone_name), quoted_keys=False) if route is not None else None
-        else:
-            standard = bool(header.accept_standard_json_only) or command.version >= STANDARD_JSON_VERSION
-            body = self.registry.answer(header.topic, quoted_keys=standard)
-        if body is None:
-            remark = f"No topic route info in name server for the topic: {header.topic}\nSee {FAQ} for further details."
-            return encode_response(command, ResponseCode.TOPIC_NOT_EXIST, remark=remark)
-        return _ok(command, body)
+            return self._in_steps(self._zone_route, conn, command)
+        standard = bool(header.accept_standard_json_only) or command.version >= STANDARD_JSON_VERSION
+        return _route_answer(command, header.topic, self.registry.answer(header.topic, quoted_keys=standard))
+
+    def _zone_route(self, conn: Connection, command: Command) -> bytes:
+        """Java's hook writes the old form here even for new clients, and every client reads it."""
+        header = command.header(headers.GetRouteInfo)
+        route = self.registry.route(header.topic)
+        body = encode_route(keep_zone(route, header.zone_name or ""), quoted_keys=False) if route is not None else None
+        return _route_answer(command, header.topic, body)
 
     def _cluster_info(self, conn: Connection, command: Command) -> Steps:
         yield  # thousands may wait for their turn here: not each with a copy of the table
@@ -413,15 +407,11 @@ def _ok(command: Command, body: bytes = b"") -> bytes:
     return encode_response(command, ResponseCode.SUCCESS, body=body)
 
 
-def _topics(command: Command, compressed: bool) -> Generator[None, None, TopicConfigSerializeWrapper]:
-    """The topics of a registration. Some brokers deflate the body without saying so; its first byte tells."""
-    if not command.body:
-        return RegisterBrokerBody().topic_config_serialize_wrapper
-    data, deflated = command.body, compressed or command.body[:1] == ZLIB_MARK
-    if command.version < REGISTER_BODY_VERSION:
-        data, deflated = b'{"topicConfigSerializeWrapper":%b}' % data, False
-    body = yield from registration_in_steps(data, compressed=deflated, version=command.version)
-    return body.topic_config_serialize_wrapper
+def _route_answer(command: Command, topic: str, body: bytes | None) -> bytes:
+    if body is None:
+        remark = f"No topic route info in name server for the topic: {topic}\nSee {FAQ} for further details."
+        return encode_response(command, ResponseCode.TOPIC_NOT_EXIST, remark=remark)
+    return _ok(command, body)
 
 
 async def _notify(client: RemotingClient, address: str, fields: headers.NotifyMinBrokerIdChange) -> None:

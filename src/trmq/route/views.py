@@ -24,7 +24,8 @@ def keep_zone(found: TopicRouteData, zone: str) -> TopicRouteData:
 
     Source: `ZoneRouteRPCHook`: a group that lost its master stays visible everywhere, so that it can be drained.
     """
-    kept = [g for g in found.broker_datas if MASTER_ID not in g.broker_addrs or (g.zone_name or "").lower() == zone.lower()]
+    wanted = zone.lower()
+    kept = [g for g in found.broker_datas if MASTER_ID not in g.broker_addrs or (g.zone_name or "").lower() == wanted]
     gone = {group.broker_name for group in found.broker_datas} - {group.broker_name for group in kept}
     queues = [queue for queue in found.queue_datas if queue.broker_name not in gone]
     return msgspec.structs.replace(found, broker_datas=kept, queue_datas=queues)
