@@ -193,3 +193,19 @@ async def test_the_route_of_a_zone_is_a_step_of_its_own_and_reads_the_name_once(
     fields = {"topic": "T0", "__ZONE_MODE": "true", "__ZONE_NAME": "Z3"}
     steps: Any = server.handle(Mock(), Command(RequestCode.GET_ROUTEINFO_BY_TOPIC, 0, fields=fields))
     assert b"b3:1" in run(steps)
+
+
+@pytest.mark.parametrize(
+    ("form", "piece", "count"),
+    [
+        (b'{"x":[%b0]}', b"0,", 3_000_000), (b'{"x":[%b0]}', b"[],", 300_000), (b'{x:"%b"}', b"\\n", 600_000),
+        (b"{x:'%b'}", b'"', 1_200_000), (b'{"topicConfigSerializeWrapper":{"dataVersion":{%b"x":1}}}', b'"counter":1,', 10_000),
+    ],
+)  # fmt: skip
+def test_padding_that_would_be_one_long_step_is_refused(form: bytes, piece: bytes, count: int) -> None:
+    with pytest.raises(RemoteProtocolError, match=r"at most|malformed"):
+        decode_registration(form % (piece * count), compressed=False)
+
+
+def test_padding_of_few_long_words_is_read_in_steps() -> None:
+    assert len(list(registration_in_steps(b"{x:[%b]}" % (b'"%b",' % (b"\\n" * 4000) * 200), compressed=False))) > 20

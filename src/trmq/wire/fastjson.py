@@ -72,17 +72,19 @@ def step(steps: Steps[Any]) -> bool:
     return next(steps, True) is None
 
 
-STEP_TOKENS = 1000
-"""Tokens between two `yield`s: about a millisecond."""
+STEP_TOKENS, STEP_CHARS = 1000, 64 * 1024
+"""Tokens between two `yield`s, and characters if these are long: about a millisecond."""
+ESCAPES_MAX = 500_000
+"""Of one text, which is read in one step. Between single quotes a double one counts, too."""
 INTEGERS = range(-(1 << 63), 1 << 64)
 """What Java's numbers reach. Larger ones could be chosen to have one hash, and a table of them would take hours to fill."""
 
 _TOKEN = re.compile(
     r"""[ \t\r\n]*+(?:
-        ( "[^"\\\x00-\x1f]*+(?:\\.[^"\\\x00-\x1f]*+)*+" | '[^'\\\x00-\x1f]*+(?:\\.[^'\\\x00-\x1f]*+)*+'
+        ( "[^"\\\x00-\x1f]*+(?:\\.[^"\\\x00-\x1f]*+){0,ESCAPES}+" | '[^'"\\\x00-\x1f]*+(?:(?:\\.|")[^'"\\\x00-\x1f]*+){0,ESCAPES}+'
         | -?[0-9]++(?:\.[0-9]++)?+(?:[eE][+-]?[0-9]++)?+ | [A-Za-z_$][\w$.-]*+ | [][{}]
         ) [ \t\r\n]*+ ([:,]?+)
-        | (?s:.) | \Z)""",
+        | (?s:.) | \Z)""".replace("ESCAPES", str(ESCAPES_MAX)),
     re.VERBOSE,
 )
 """A word and the colon or comma behind it; no word: the end, or what does not belong there. Each repetition is possessive, so that a text
@@ -108,11 +110,13 @@ def read_in_steps(data: bytes | bytearray | memoryview | str, enums: Mapping[str
     key = _NO_KEY
     key_began = 0  # the token that opened the object which is being read as a key
     ready = True  # for a key or a value; else only the end of a container may come
+    step_end = STEP_CHARS
     for number, token in enumerate(_TOKEN.finditer(text), 1):
         word, mark = token.groups()
         if word is None:
             break
-        if not number % STEP_TOKENS:
+        if not number % STEP_TOKENS or token.end() > step_end:
+            step_end = token.end() + STEP_CHARS
             yield
         wants_key = type(here) is dict and key is _NO_KEY
         if word in _CLOSERS:

@@ -29,7 +29,7 @@ from .bodies import (
     decode_in_steps,
     encode_body,
 )
-from .bodies.base import map_in_steps
+from .bodies.base import dialect_in_steps, map_in_steps
 from .codes import VERSION, VERSION_TOPIC_QUEUE_MAPPING, ResponseCode
 from .fastjson import Steps, dumps, run
 
@@ -51,6 +51,8 @@ DIALECT_BYTES_MAX = 4 * 1024 * 1024
 """The same for a whole body in the dialect."""
 TOPICS_MAX = 100_000
 """Topics of one broker. Each is an object with another in it."""
+MARKS_MAX = {b"[": TOPICS_MAX // 2, b",": 20 * TOPICS_MAX}
+"""Lists and values of the JSON form, which is looked through in one step. A topic has no list, and eight values besides its attributes."""
 
 _LENGTH = struct.Struct(">i")
 
@@ -112,7 +114,7 @@ def registration_in_steps(data: bytes, *, compressed: bool, version: int = VERSI
 class _RawTopics(Body):
     """A `TopicConfigSerializeWrapper` whose topics are not read yet."""
 
-    data_version: DataVersion = DataVersion()
+    data_version: msgspec.Raw = msgspec.Raw(b"{}")
     topic_config_table: msgspec.Raw = msgspec.Raw(b"{}")
     topic_queue_mapping_info_map: msgspec.Raw = msgspec.Raw(b"{}")
 
@@ -126,11 +128,14 @@ _raw = msgspec.json.Decoder(_RawBody, strict=False)
 
 def _plain_in_steps(data: bytes) -> Steps[RegisterBrokerBody]:
     """The JSON form: cut at its topics first, then some of them at a time. Its filter servers are of no use any more."""
-    if len(data) > AT_ONCE_BYTES:
-        if data.count(b"{") > 2 * TOPICS_MAX + 1000:
-            raise _too_many()
+    long = len(data) > AT_ONCE_BYTES
+    if long:
+        yield from _check_counts(data)
         try:
             raw = _raw.decode(data).topic_config_serialize_wrapper
+            if len(raw.data_version) > TEXT_BYTES_MAX:
+                raise _bad(f"its version takes {len(raw.data_version)} bytes, at most {TEXT_BYTES_MAX} are read")
+            version = msgspec.json.decode(raw.data_version, type=DataVersion, strict=False)
             table = yield from map_in_steps(raw.topic_config_table, TopicConfig, PART_BYTES_MAX)
             mappings = {}
             if len(raw.topic_queue_mapping_info_map) > MAPPINGS_BYTES_MAX:
@@ -140,13 +145,14 @@ def _plain_in_steps(data: bytes) -> Steps[RegisterBrokerBody]:
                 mappings[topic] = msgspec.json.decode(info)
                 yield
             return RegisterBrokerBody([], TopicConfigSerializeWrapper(
-                data_version=raw.data_version, topic_config_table=table, topic_queue_mapping_info_map=mappings
+                data_version=version, topic_config_table=table, topic_queue_mapping_info_map=mappings
             ))  # fmt: skip
         except ValueError:
             pass  # the dialect (a static topic's numbers are bare keys), nulls, or really wrong
         if len(data) > DIALECT_BYTES_MAX:
             raise _bad(f"it is no standard JSON, and of other JSON at most {DIALECT_BYTES_MAX} bytes are read")
-    body = yield from decode_in_steps(data, RegisterBrokerBody)
+        yield
+    body = yield from (dialect_in_steps if long else decode_in_steps)(data, RegisterBrokerBody)
     for mapping in body.topic_config_serialize_wrapper.topic_queue_mapping_info_map.values():
         yield
         try:
@@ -154,6 +160,18 @@ def _plain_in_steps(data: bytes) -> Steps[RegisterBrokerBody]:
         except TypeError:
             raise _bad("a static topic has an object as a key") from None
     return body
+
+
+def _check_counts(data: bytes) -> Steps[None]:
+    """Each pass over the text is a step of its own, and so is what follows."""
+    yield
+    if data.count(b"{") > 2 * TOPICS_MAX + 1000:
+        raise _too_many()
+    for mark, most in MARKS_MAX.items():
+        yield
+        if data.count(mark) > most:
+            raise _bad(f"it may have at most {most} times {mark.decode()!r}")
+    yield
 
 
 def _check_mapping(size: int) -> None:

@@ -66,6 +66,11 @@ def decode_in_steps(data: bytes | bytearray | memoryview | str, kind: type[T]) -
         return found
     except (ValueError, TypeError, RecursionError):
         pass  # the dialect, nulls, or really wrong: the slow way knows
+    return (yield from dialect_in_steps(data, kind))
+
+
+def dialect_in_steps(data: bytes | bytearray | memoryview | str, kind: type[T]) -> Steps[T]:
+    """The same without the attempt to read it all at once."""
     if not data:
         raise RemoteProtocolError(f"{_name(kind)} body is missing", ResponseCode.INVALID_PARAMETER)
     plain = yield from fastjson.read_in_steps(data, ENUMS)
