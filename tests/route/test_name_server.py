@@ -6,6 +6,7 @@ import json
 import zlib
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
+from unittest.mock import MagicMock
 
 import attrs
 import msgspec
@@ -13,8 +14,9 @@ import pytest
 import trio
 import trio.testing
 
+from trmq.broker.handlers.topic import check_config
 from trmq.config import NamesrvConfig
-from trmq.errors import ConfigError, ConnectionLost, DiskFailed, RequestTimeout
+from trmq.errors import ConfigError, ConnectionLost, DiskFailed, RemoteProtocolError, RequestTimeout
 from trmq.host import Address
 from trmq.remoting import Answer, Connection, Limits, RemotingClient, serve_remoting
 from trmq.route import NameServer
@@ -328,3 +330,18 @@ async def test_a_disk_that_does_not_answer_is_not_touched(autojump_clock: trio.t
         with pytest.raises(RequestTimeout):
             await at.ask(RequestCode.PUT_KV_CONFIG, {"namespace": "n", "key": "k", "value": "v"})
         assert disk.paths() == []
+
+
+async def test_the_numbers_of_a_topic_have_32_bits(autojump_clock: trio.testing.MockClock) -> None:
+    """One of 4,000 digits takes 2 KB, and a quarter of a millisecond whenever its route is encoded."""
+    async with lab() as at:
+        body = registration("T", "U")
+        body.topic_config_serialize_wrapper.topic_config_table["T"].perm = 1 << 31
+        assert "32 bits" in str((await at.ask(RequestCode.REGISTER_BROKER, FULL, encode_body(body))).remark)
+        queues = b'{"queueDatas":[{"brokerName":"b","readQueueNums":1,"writeQueueNums":1,"perm":%d}]}' % (1 << 31)
+        assert (await at.ask(RequestCode.REGISTER_TOPIC_IN_NAMESRV, {"topic": "T"}, queues)).code == ResponseCode.INVALID_PARAMETER
+
+
+def test_a_broker_takes_no_topic_beyond_32_bits_for_which_name_servers_would_refuse_it() -> None:
+    with pytest.raises(RemoteProtocolError, match="topicSysFlag"):
+        check_config(MagicMock(), TopicConfig("T", topic_sys_flag=1 << 31))

@@ -42,6 +42,10 @@ def refusal(registry: Registry, member: Member, texts: Iterable[str | None], bod
     longest = max((member.cluster, member.broker_name, member.address, *filter(None, texts), *topics, *mappings), key=len)
     if len(longest) > NAME_CHARS_MAX:
         return f"a name or address may have {NAME_CHARS_MAX} characters, {longest[:40]}... has {len(longest)}"
+    for name, one in topics.items():
+        numbers = one.read_queue_nums, one.write_queue_nums, one.perm, one.topic_sys_flag
+        if min(numbers) < -(1 << 31) or max(numbers) >= 1 << 31:
+            return f"a number of topic {name} does not fit 32 bits"
     known = registry.statistics()
     if known.brokers >= BROKERS_MAX and registry.known_version(member.cluster, member.address) is None:
         return f"this name server knows {known.brokers} brokers, the limit"

@@ -108,6 +108,8 @@ def check_config(broker: Broker, config: TopicConfig) -> None:
             complaint = f"{name} of topic {topic} is {count}, it must lie between 0 and {QUEUES_MAX}"
     if complaint is None and not 0 <= config.perm <= PERM_MAX:
         complaint = f"perm of topic {topic} is {config.perm}, it must be a sum of 4 (read), 2 (write), 1 (inherit) and 8 (priority)"
+    if complaint is None and not -(1 << 31) <= config.topic_sys_flag < 1 << 31:
+        complaint = f"topicSysFlag of topic {topic} does not fit 32 bits"
     if complaint is None and config.topic_filter_type not in FILTER_TYPES:
         complaint = f"topicFilterType of topic {topic} is {config.topic_filter_type}, it must be one of {', '.join(FILTER_TYPES)}"
     if complaint is not None:

@@ -10,6 +10,8 @@ from typing import Any
 import msgspec
 from msgspec import field
 
+from trmq.wire.headers.base import Int32
+
 from .base import Body
 
 
@@ -25,10 +27,10 @@ class QueueData(Body, gc=False):
     """A topic's queues on one broker name."""
 
     broker_name: str
-    read_queue_nums: int
-    write_queue_nums: int
-    perm: int
-    topic_sys_flag: int = 0
+    read_queue_nums: Int32
+    write_queue_nums: Int32
+    perm: Int32
+    topic_sys_flag: Int32 = 0
 
 
 class BrokerData(Body):
