@@ -6,6 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from trmq.client.routes import read_route
+from trmq.errors import RemoteProtocolError
 from trmq.message import MessageQueue
 from trmq.route.latency import LatencyFaults, unavailable_ms
 from trmq.route.selection import PublishInfo, RoundRobin, publish_info, subscribe_queues
@@ -108,3 +110,12 @@ def test_a_pause_is_extended_and_never_cut_short() -> None:
     assert faults.to_probe(11_000) == ["b"]
     faults.forget("b")
     assert faults.available("b", 0)
+
+
+@pytest.mark.parametrize(("read", "write", "order"), [(300_000, 1, ""), (1, 300_000, ""), (1, 1, "300000"), (1, 1, "9" * 5000)], ids="rwol")
+def test_a_route_with_more_queues_than_anybody_has_is_not_believed(read: int, write: int, order: str) -> None:
+    """Two thousand million would fill the memory of each program that uses the topic."""
+    groups = [BrokerData(name, {0: f"{name}:1"}) for name in "ab"]
+    queues = [QueueData("a", read, write, 6), QueueData("b", -read, -write, 6)]
+    with pytest.raises(RemoteProtocolError, match="queues"):
+        read_route("T", TopicRouteData(groups, queues, order_topic_conf=order and f"a:{order}"))

@@ -18,10 +18,15 @@ from typing import TypeAlias
 
 import attrs
 
+from trmq.errors import RemoteProtocolError
 from trmq.message import READ, WRITE, MessageQueue
 from trmq.wire.bodies import TopicRouteData
+from trmq.wire.codes import ResponseCode
 
 from .views import MASTER_ID
+
+QUEUES_MAX = 1 << 18
+"""Of one topic on all brokers: each becomes an object, and a route may say any number."""
 
 BrokerTest: TypeAlias = Callable[[str], bool]
 """Says of a broker name whether it may be chosen."""
@@ -42,21 +47,28 @@ def publish_info(topic: str, route: TopicRouteData) -> PublishInfo:
     masters = {group.broker_name for group in route.broker_datas if MASTER_ID in group.broker_addrs}
     writable = [data for data in route.queue_datas if data.perm & WRITE and data.broker_name in masters]
     writable.sort(key=lambda data: data.broker_name)
-    return PublishInfo(tuple(MessageQueue(topic, data.broker_name, i) for data in writable for i in range(data.write_queue_nums)))
+    return PublishInfo(_queues(topic, [(data.broker_name, data.write_queue_nums) for data in writable]))
+
+
+def _queues(topic: str, counts: list[tuple[str, int]]) -> tuple[MessageQueue, ...]:
+    """So many of each broker. Raises `RemoteProtocolError` for too many."""
+    if sum(max(0, count) for _, count in counts) > QUEUES_MAX:
+        raise RemoteProtocolError(f"the route of topic {topic} has more than {QUEUES_MAX} queues", ResponseCode.SYSTEM_ERROR)
+    return tuple(MessageQueue(topic, name, i) for name, count in counts for i in range(count))
 
 
 def _order_queues(topic: str, conf: str) -> tuple[MessageQueue, ...]:
-    found = []
+    counts = []
     for part in conf.split(";"):
         name, _, count = part.partition(":")
         if name and count.strip().isdecimal():
-            found += [MessageQueue(topic, name, i) for i in range(int(count))]
-    return tuple(found)
+            counts.append((name, int(count.strip()[:100])))  # `int` refuses thousands of digits
+    return _queues(topic, counts)
 
 
 def subscribe_queues(topic: str, route: TopicRouteData) -> tuple[MessageQueue, ...]:
     """Queues to read from, sorted: of brokers with READ permission, master or not, ids below `read_queue_nums`."""
-    found = [MessageQueue(topic, d.broker_name, i) for d in route.queue_datas if d.perm & READ for i in range(d.read_queue_nums)]
+    found = _queues(topic, [(data.broker_name, data.read_queue_nums) for data in route.queue_datas if data.perm & READ])
     return tuple(sorted(found))
 
 
