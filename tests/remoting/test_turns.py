@@ -97,3 +97,16 @@ async def test_first_steps_of_many_connections_do_not_add_up_in_one_round(monkey
         for client in clients:
             assert [answer.opaque for answer in await client.answers(5)] == list(range(5))
     assert max(taken.values()) <= 10
+
+
+@pytest.mark.parametrize("size", [10, 30_000])
+async def test_whom_the_server_keeps_waiting_is_not_closed_for_those_who_pile_up_jobs(autojump_clock: MockClock, size: int) -> None:
+    def steps(conn: Connection, command: Command) -> Steps:
+        yield trio.sleep_forever
+        return None
+
+    async with serving(Echo(code11=steps, code12=lambda conn, command: Job(trio.sleep_forever)), budget=Budget(bytes_max=MIB)) as bench:
+        for frame in (request(1, bytes(size), code=11), request(1, bytes(800_000), code=12), request(1, bytes(800_000), oneway=True)):
+            await (await bench.dial()).send(frame)
+            await trio.sleep(2)
+        assert [conn.closed for conn in bench.service.conns] == [False, True, False]

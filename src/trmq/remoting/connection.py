@@ -132,6 +132,7 @@ class Connection:
                     await hub.turn_to_read(self, decoder.size - decoder.pending)
             elif self._counted:
                 self.partial_since = 0.0
+                hub.budget.waits_for_peer(self)
                 self.account()
 
     async def _handle(self, commands: list[Command]) -> None:
@@ -158,6 +159,7 @@ class Connection:
                 raise
             except Held as held:
                 ready, deferred = await self._deliver(ready, deferred)
+                hub.keep_waiting(self, self._in_hand)
                 answer = await handle_after(self, self._service, held, command)
             except Exception as error:
                 answer = self.failed(command, error)
@@ -204,7 +206,7 @@ class Connection:
     async def _take_steps(self, steps: Steps, command: Command) -> None:
         """Do the work of a handler in its steps, and write its answer."""
         answer: Answer
-        self.account()
+        self._hub.keep_waiting(self, self._in_hand)
         try:
             answer = await self._hub.take_steps(steps, command.code)
         except AssertionError:

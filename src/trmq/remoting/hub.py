@@ -135,6 +135,12 @@ class Hub:
         conn.partial_since = trio.current_time()
         conn.used = True
 
+    def keep_waiting(self, conn: Connection, size: int) -> None:
+        """Requests of `size` bytes may have to wait for a turn or for the disk. Unless they are small, they count meanwhile."""
+        if size > SMALL_READ_BYTES:
+            self.budget.hold_back(conn)
+            conn.account()
+
     def account(self, conn: Connection, size: int) -> None:
         """`conn` holds `size` bytes of memory. If that is too much for all together, those who have held some for longest are closed."""
         if not size:

@@ -84,7 +84,6 @@ class Service(Protocol):
 
 async def handle_after(conn: Connection, service: Service, held: Held, command: Command) -> Answer:
     """Do a request again that has to wait for an earlier write. Its connection waits with it: what a peer sends is bounded so."""
-    conn.account()
     while True:
         await held.over()
         await trio.lowlevel.checkpoint()
