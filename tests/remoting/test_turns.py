@@ -110,3 +110,21 @@ async def test_whom_the_server_keeps_waiting_is_not_closed_for_those_who_pile_up
             await (await bench.dial()).send(frame)
             await trio.sleep(2)
         assert [conn.closed for conn in bench.service.conns] == [False, True, False]
+
+
+async def test_senders_wait_when_a_disk_that_stalls_has_filled_the_memory(autojump_clock: MockClock) -> None:
+    over = trio.Event()
+
+    def handle(conn: Connection, command: Command) -> bytes:
+        if not over.is_set():
+            raise Held(over.wait)
+        return encode_response(command, 0)
+
+    async with serving(Echo(code10=handle), budget=Budget(bytes_max=16 * MIB)) as bench:
+        clients = [await bench.dial() for _ in range(32)]
+        for client in clients:
+            bench.nursery.start_soon(client.send, request(1, bytes(MIB)))
+        await trio.sleep(10)
+        over.set()
+        for client in clients:
+            await client.answers(1)

@@ -40,6 +40,7 @@ class Budget(Generic[C]):
         self._places: set[C] = set()
         self._held: dict[C, int] = {}  # in the order in which they began to hold something
         self._held_back: dict[C, int] = {}  # the same of those that wait for a turn
+        self._in_hand: set[C] = set()  # of these, whose requests are complete: their memory comes back by itself
         self._reading: dict[C, float] = {}  # large frames that go on without a turn, and when they moved last: in that order
         self._lacked: dict[C, int] = {}  # of all that go on: bytes that were still to come when they moved last
         self._turns: dict[C, tuple[int, float]] = {}  # bytes that are still to come, and when they moved last: in that order
@@ -66,6 +67,7 @@ class Budget(Generic[C]):
         self.bytes_held -= self._held.pop(conn, 0) + self._held_back.pop(conn, 0)
         self._reading.pop(conn, None)
         self._lacked.pop(conn, None)
+        self._in_hand.discard(conn)
         self._end_turn(conn)
         waiting, self._waiting = self._waiting, []
         for tell in waiting:
@@ -90,8 +92,7 @@ class Budget(Generic[C]):
             self._reading.pop(conn, None)
             while self._turns and now - next(iter(self._turns.values()))[1] >= TURN_S:
                 self._end_turn(next(iter(self._turns)))
-            to_come_then = self._to_come + to_come
-            if self._turns and (to_come_then > self.bytes_max // 8 or self.bytes_held + to_come_then > self.bytes_max):
+            if not self._has_room(conn, to_come):
                 del self._lacked[conn]
                 self.hold_back(conn)
                 return False
@@ -100,6 +101,17 @@ class Budget(Generic[C]):
         self._to_come += to_come
         self.waits_for_peer(conn)
         return True
+
+    def _has_room(self, conn: C, to_come: int) -> bool:
+        """For one more turn. The only one may take it from those who hoard; if that is not enough, requests in hand are waited for."""
+        if self._turns:
+            return self._to_come + to_come <= min(self.bytes_max // 8, self.bytes_max - self.bytes_held)
+        return not self._in_hand or sum(self._held_back.values()) + self._held.get(conn, 0) + to_come <= self.bytes_max
+
+    def take_in_hand(self, conn: C) -> None:
+        """As `hold_back`, for requests that are complete."""
+        self.hold_back(conn)
+        self._in_hand.add(conn)
 
     def hold_back(self, conn: C) -> None:
         """What `conn` holds waits for the server, and not for its peer: no reason to close it."""
@@ -115,6 +127,7 @@ class Budget(Generic[C]):
         """The end of `hold_back`."""
         if conn in self._held_back:
             self._held[conn] = self._held_back.pop(conn)
+            self._in_hand.discard(conn)
 
     def _end_turn(self, conn: C) -> None:
         self._to_come -= self._turns.pop(conn, (0, 0.0))[0]

@@ -138,7 +138,7 @@ class Hub:
     def keep_waiting(self, conn: Connection, size: int) -> None:
         """Requests of `size` bytes may have to wait for a turn or for the disk. Unless they are small, they count meanwhile."""
         if size > SMALL_READ_BYTES:
-            self.budget.hold_back(conn)
+            self.budget.take_in_hand(conn)
             conn.account()
 
     def account(self, conn: Connection, size: int) -> None:
