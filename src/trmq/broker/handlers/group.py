@@ -45,20 +45,28 @@ GROUPS_A_STEP = 200
 """Groups that a long list changes before others get their turn."""
 REPEATED_BYTES_MAX = 16 * 1024
 """What a group says that is only kept and repeated. Some hundred groups are written in one step."""
+VALUES_A_STEP = 2_000
+"""Of that so many are checked before others get their turn."""
+CONTAINERS_MAX = 100_000
+"""Lists and objects of one request, which are made in one step. A group has three."""
 
 
 def update_group(broker: Broker, conn: Connection, command: Command) -> Steps:
+    _check_containers(command.body)
     broker.groups.update(_checked(broker, (yield from decode_in_steps(command.body, SubscriptionGroupConfig))))
     return encode_response(command, ResponseCode.SUCCESS)
 
 
 def update_groups(broker: Broker, conn: Connection, command: Command) -> Steps:
     """Several at once: all of them are checked before the first is changed."""
+    _check_containers(command.body)
     asked = yield from decode_in_steps(command.body, SubscriptionGroupList)
-    wanted = []
+    wanted, values = [], 0
     for config in asked.group_config_list:
         wanted.append(_checked(broker, config))
-        if not len(wanted) % GROUPS_A_STEP:
+        values += _repeated_values(config)
+        if values > VALUES_A_STEP or not len(wanted) % GROUPS_A_STEP:
+            values = 0
             yield
     for number, config in enumerate(wanted, 1):
         broker.groups.update(config)
@@ -67,14 +75,33 @@ def update_groups(broker: Broker, conn: Connection, command: Command) -> Steps:
     return encode_response(command, ResponseCode.SUCCESS)
 
 
+def _check_containers(body: bytes) -> None:
+    if body.count(b"[") + body.count(b"{") > CONTAINERS_MAX:
+        raise RemoteProtocolError(f"the body may have {CONTAINERS_MAX} lists and objects", ResponseCode.INVALID_PARAMETER)
+
+
+def _repeated_values(config: SubscriptionGroupConfig) -> int:
+    """How many values are only kept and repeated. Counting ends when they cannot fit any more."""
+    found: list[object] = [config.group_retry_policy, config.subscription_data_set, config.attributes]
+    for value in found:
+        if isinstance(value, dict | list):
+            found += value.values() if isinstance(value, dict) else value
+            if 2 * len(found) > REPEATED_BYTES_MAX:
+                break
+    return len(found)
+
+
 def _checked(broker: Broker, config: SubscriptionGroupConfig) -> SubscriptionGroupConfig:
     complaint = check_group(config.group_name)
     if complaint is None and not 0 <= config.retry_queue_nums <= QUEUES_MAX:  # its retry topic gets so many
         complaint = f"retryQueueNums of group {config.group_name} is {config.retry_queue_nums}, it must lie between 0 and {QUEUES_MAX}"
+    too_much = f"retry policy, subscriptions and attributes of group {config.group_name} may have {REPEATED_BYTES_MAX} bytes together"
+    if 2 * _repeated_values(config) > REPEATED_BYTES_MAX:  # each takes a character and a comma
+        raise RemoteProtocolError(complaint or too_much, ResponseCode.INVALID_PARAMETER)
     policy, subscriptions = in_order(config.group_retry_policy), in_order(config.subscription_data_set)
     repeated = encode_body([policy, subscriptions or [], config.attributes])
     if complaint is None and len(repeated) > REPEATED_BYTES_MAX:
-        complaint = f"retry policy, subscriptions and attributes of group {config.group_name} may have {REPEATED_BYTES_MAX} bytes together"
+        complaint = too_much
     if complaint is None and not _is_standard_json(repeated):
         complaint = f"retry policy and subscriptions of group {config.group_name} may have only texts as keys"
     if complaint is not None:
