@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 import trio
 import trio.testing
@@ -59,3 +61,22 @@ async def test_a_copy_that_the_slave_has_not_confirmed_finishes_no_message(order
             await trio.sleep(2)
             lab.crash()
             assert (await take(consumer, 1, within=20))[0].body == b"safe"
+
+
+async def test_copies_that_are_confirmed_too_late_do_not_multiply(autojump_clock: trio.testing.MockClock) -> None:
+    async with pair(broker_role="SYNC_MASTER", slave_timeout=500) as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        async with mq.consumer("T", group="g") as consumer:
+            await trio.sleep(5)
+            await producer.send("T", b"bad")
+            for delay, seconds, offset in (0.4, 100, 0), (0.0, 45, 1):
+                lab.world.net.delay = partial(between_brokers, delay)
+                with trio.move_on_after(seconds):
+                    async for message in consumer:
+                        await message.nack()
+                assert (await mq.admin.topic_stats("%RETRY%g"))[0].max_offset < 20
+                assert (await mq.admin.progress("g", "T"))[0].consumer_offset == offset
+
+
+def between_brokers(delay: float, source: str, target: str, dice: object) -> float:
+    return delay if {source, target} == {"broker-a", "broker-a1"} else 0.0

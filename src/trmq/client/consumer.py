@@ -40,7 +40,7 @@ from .offsets import Offsets
 from .options import ConsumerOptions
 from .process_queue import cells_by_broker
 from .puller import Puller
-from .retry import fit_properties, retry_level, retry_properties
+from .retry import Unconfirmed, fit_properties, retry_level, retry_properties
 from .sender import Sender
 from .side_by_side import ask_each
 from .standstill import Standstill
@@ -76,6 +76,7 @@ class Consumer:
         self.standstill = Standstill(options.group)
         self.assignment = Assignment(instance, options, wanted, offsets, strategy, self)
         self._sender = sender
+        self._unconfirmed = Unconfirmed()
         self._ready: deque[Cell] = deque()
         """Queues with a message to hand out, each once, and some that were lost."""
         self._readers = trio.lowlevel.ParkingLot()
@@ -326,9 +327,12 @@ class Consumer:
 
     async def _give_back(self, message: Delivery, delay_level: int) -> None:
         """Concurrent nack: to the broker, else to the retry topic ourselves, else again from here after a while."""
-        if await self._send_back(message, delay_level) or await self._republish(message, delay_level):
-            message.cell.finish(message)
-            return
+        if self._unconfirmed.take_turn(message.message_id, trio.current_time()):
+            if await self._send_back(message, delay_level) or await self._republish(message, delay_level):
+                self._unconfirmed.discard(message.message_id)
+                message.cell.finish(message)
+                return
+            self._unconfirmed.add(message.message_id, trio.current_time())
         logger.warning("%r could not be given back; it is handed out again in %s s", message, LOCAL_RETRY)
         self._offer_later(message, LOCAL_RETRY)
 

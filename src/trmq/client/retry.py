@@ -1,10 +1,11 @@
-"""What to do with a broker's answer, as pure functions: which sends are tried again, which consumed messages come back and when.
+"""What to do with a broker's answer, without clock or I/O: which sends are tried again, which consumed messages come back and when.
 
 Source: `DefaultMQProducerImpl#sendDefaultImpl`, `DefaultMQPushConsumerImpl#sendMessageBack`; reference "client behaviour" sections 3, 6.
 """
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from enum import Enum
 
@@ -78,6 +79,34 @@ def retry_properties(message: Received, times: int, limit: int | None) -> dict[s
     if limit is not None:
         properties[MAX_RECONSUME_TIMES] = str(limit)
     return properties
+
+
+COPY_PAUSE = 30.0
+UNCONFIRMED_MAX = 100_000
+
+
+class Unconfirmed:
+    """Messages that could not be given back. A try that was not confirmed may have stored a copy all the same, which comes, fails and is
+    copied in its turn: while a disk or a slave is slow they would multiply. So all with one id share one try in `COPY_PAUSE` seconds."""
+
+    def __init__(self) -> None:
+        self._tried: OrderedDict[str, float] = OrderedDict()
+
+    def take_turn(self, message_id: str, now: float) -> bool:
+        """Whether a copy may be made now."""
+        if message_id in self._tried:
+            if now - self._tried[message_id] < COPY_PAUSE:
+                return False
+            self._tried[message_id] = now
+        return True
+
+    def add(self, message_id: str, now: float) -> None:
+        self._tried.setdefault(message_id, now)
+        if len(self._tried) > UNCONFIRMED_MAX:
+            self._tried.popitem(last=False)
+
+    def discard(self, message_id: str) -> None:
+        self._tried.pop(message_id, None)
 
 
 def shard(queues: Sequence[MessageQueue], key_hash: int) -> MessageQueue:
