@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 import trmq
-from trmq.client.reader import Batch
+from trmq.client.batch import Batch
 
 from .lab import Lab, running
 from .test_process_queue import QUEUE, message
@@ -175,3 +175,26 @@ async def test_who_waits_hears_the_healthy_broker_beside_a_silent_one(autojump_c
             nursery.start_soon(send)
             assert [m.body for m in await two.reader.getmany(timeout=60)] == [b"x"]
         assert trio.current_time() - began < 10.5
+
+
+@pytest.mark.parametrize("how", ["made again", "power"])
+async def test_messages_that_take_the_places_of_those_read_are_not_passed_over(how: str, autojump_clock: Clock) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        async with mq.reader("T") as one, mq.reader("T") as other:
+            for body in "old", "lost":
+                await trio.sleep(30)
+                await producer.send_batch("T", [body] * 10)
+                assert len(await one.getmany()) == len(await other.getmany()) == 10
+            if how == "power":
+                lab.world.host("broker-a").crash("power")
+                await trio.sleep(1)
+                await lab.start_broker()
+            else:
+                await mq.admin.delete_topic("T")
+                await mq.admin.create_topic("T", queues=1)
+            await trio.sleep(15)
+            assert (await producer.send_batch("T", ["new"] * 25)).offset < 20
+            for reader in one, other:
+                bodies = [message.body for _ in range(10) for message in await reader.getmany(4)]
+                assert [body for body in bodies if body != b"lost"] == [b"new"] * 25

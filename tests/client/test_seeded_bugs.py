@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.testing
 
-from trmq.client import assignment, beginnings, group_members, local_offsets, process_queue, puller, queue_locks, reader
+from trmq.client import assignment, batch, beginnings, group_members, local_offsets, process_queue, puller, queue_locks, reader
 from trmq.client.assignment import Assignment
 from trmq.client.broker_groups import BrokerGroups
 from trmq.client.consumer import Consumer
@@ -51,13 +51,13 @@ async def ask_in_turn(keys: Iterable[Any], ask: Callable[[Any], Awaitable[Any]],
 
 @caught_by(reading.test_what_a_time_limit_cut_off_is_read_again)
 def positions_move_before_messages_are_returned(patch: Patch) -> None:
-    init = reader.Batch.__init__
+    init = batch.Batch.__init__
 
-    def write_through(self: reader.Batch, positions: Any, count: int) -> None:
+    def write_through(self: batch.Batch, positions: Any, count: int) -> None:
         init(self, positions, count)
         self.moved = positions
 
-    patch.setattr(reader.Batch, "__init__", write_through)
+    patch.setattr(batch.Batch, "__init__", write_through)
 
 
 @caught_by(reading.test_what_a_time_limit_cut_off_is_read_again)

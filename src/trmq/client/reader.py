@@ -10,6 +10,7 @@ Names follow aiokafka: `getmany`, `seek`, `position`, `committed`. Offsets are q
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 
@@ -19,9 +20,10 @@ from trmq.errors import ConfigError, ConnectionLost, CorruptRecord, RemoteRefuse
 from trmq.message import MessageQueue
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.headers.pull import OFFSET_CHOSEN, PullMessageResponse
+from trmq.wire.headers.pull import LAST_READ, OFFSET_CHOSEN, PullMessageResponse
 from trmq.wire.trail import Trail
 
+from .batch import Batch
 from .filters import Subscription
 from .instance import Instance
 from .members import Choice
@@ -61,8 +63,8 @@ class Reader:
         self._sources: dict[MessageQueue, Source] = {}
         self._chosen: dict[MessageQueue, int] = {}
         """Offsets that the program named."""
-        self._last: dict[MessageQueue, Trail] = {}
-        """The message that was returned last: by it a new master sees whether a position that is committed is of its log."""
+        self._trails: defaultdict[MessageQueue, Trail] = defaultdict(Trail)
+        """What was returned on the way to each position: by it a broker sees whether the position is of its log."""
         self._route: TopicRoute | None = None
         self._new: list[MessageQueue] = []
         self._gone: set[MessageQueue] = set()
@@ -138,26 +140,31 @@ class Reader:
         """Go to `offset`. Outside what is stored, reading goes on from the nearest end."""
         if offset < 0:
             raise ConfigError(f"offset {offset} is negative; use seek_to_beginning or seek_to_end")
-        self._positions[self._check(queue)] = self._chosen[queue] = offset
+        self._go(self._check(queue), offset)
+        self._chosen[queue] = offset
+
+    def _go(self, queue: MessageQueue, offset: int) -> None:
+        self._positions[queue] = offset
+        self._trails.pop(queue, None)
 
     async def seek_to_beginning(self, *queues: MessageQueue) -> None:
         for queue in queues or self.queues():
-            self._positions[self._check(queue)] = await self.min_offset(queue)
+            self._go(self._check(queue), await self.min_offset(queue))
 
     async def seek_to_end(self, *queues: MessageQueue) -> None:
         for queue in queues or self.queues():
-            self._positions[self._check(queue)] = await self.max_offset(queue)
+            self._go(self._check(queue), await self.max_offset(queue))
 
     async def seek_to_time(self, ms: float, *queues: MessageQueue) -> None:
         """Go to the first message stored at or after `ms` (since the epoch) in each queue."""
         for queue in queues or self.queues():
-            self._positions[self._check(queue)] = await self.offset_at(queue, ms)
+            self._go(self._check(queue), await self.offset_at(queue, ms))
 
     async def seek_to_committed(self) -> None:
         """Go where the group is; queues without a committed offset keep their position."""
         for queue in self.queues():
             if (offset := await self.committed(queue)) is not None:
-                self._positions[queue] = offset
+                self._go(queue, offset)
 
     async def min_offset(self, queue: MessageQueue) -> int:
         return await self._offset(RequestCode.GET_MIN_OFFSET, queue)
@@ -183,7 +190,7 @@ class Reader:
 
         async def store(queue: MessageQueue) -> None:
             chosen = offsets is not None or self._chosen.get(queue) == told[queue]
-            await kept.store(queue, told[queue], None if chosen else self._last.get(queue, Trail()))
+            await kept.store(queue, told[queue], None if chosen else self._trails[queue])
 
         _, failures = await ask_each(some, lambda name: ask_together(some[name], store))
         for error in failures.values():
@@ -220,7 +227,9 @@ class Reader:
             batch = Batch(self._positions, max_records)
             await _Search(self, self._rotated(chosen or self.queues()), batch, deadline, all=not chosen).run()
             self._positions |= batch.moved
-            self._last |= batch.last
+            self._trails |= batch.trails
+            for queue, last in batch.last.items():
+                self._trails[queue].add(last.offset, last.phy_offset, last.store_ms)
             if batch.messages or trio.current_time() >= deadline or not (self._positions and self.added()):
                 return batch.messages
 
@@ -241,7 +250,10 @@ class Reader:
         damaged = False
         while batch.room:
             started, position = trio.current_time(), batch.position(queue)
-            found = await self._ask(source, self._fields(queue, position, 1 if damaged else batch.room, hold_ms), hold_ms)
+            source.trail = batch.trails.get(queue) or self._trails[queue]
+            fields = self._fields(queue, position, 1 if damaged else batch.room, hold_ms)
+            fields[LAST_READ] = source.trail.text(1)  # at least: readers share a group and a connection, and look alike to a broker
+            found = await self._ask(source, fields, hold_ms)
             if found is None:
                 return False
             choice, answer = found
@@ -272,6 +284,8 @@ class Reader:
                 batch.moved[queue] = source.next_offset(choice, position, told, filtered=filtered)
             else:
                 batch.moved[queue] = told
+                if code == ResponseCode.PULL_OFFSET_MOVED:
+                    batch.trails[queue] = Trail()
             moved = batch.position(queue) != position
             if hold_ms:
                 await source.breathe(choice, started, moved=moved)
@@ -334,36 +348,6 @@ class Reader:
         address = self._instance.master(self.topic, broker_name)
         if address is not None:
             self._instance.members.suspect(address)
-
-
-class Batch:
-    """What one `getmany` is going to return, and where each queue goes on then. Plain data, unknown to others until then."""
-
-    def __init__(self, positions: Mapping[MessageQueue, int], count: int) -> None:
-        self.messages: list[Received] = []
-        self.moved: dict[MessageQueue, int] = {}
-        self.last: dict[MessageQueue, Trail] = {}
-        self._positions = positions
-        self._count = count
-
-    @property
-    def room(self) -> int:
-        return self._count - len(self.messages)
-
-    def position(self, queue: MessageQueue) -> int:
-        return self.moved.get(queue, self._positions[queue])
-
-    def add(self, queue: MessageQueue, messages: Sequence[Received], next_offset: int) -> bool:
-        """Take as many `messages` as there is room for; the rest stays unread. Whether there were any."""
-        if len(messages) > self.room:
-            next_offset = messages[self.room].offset
-            messages = messages[: self.room]
-        if messages:
-            self.last[queue] = trail = Trail()
-            trail.add(messages[-1].offset, messages[-1].phy_offset, messages[-1].store_ms)
-        self.messages += messages
-        self.moved[queue] = next_offset
-        return bool(messages) or not self.room
 
 
 class _Search:

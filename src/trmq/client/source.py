@@ -48,7 +48,7 @@ class Source:
         self.wanted = MASTER
         """The member that was suggested last."""
         self._group = group
-        self._trail = trail or Trail()
+        self.trail = trail or Trail()
         self._refused: dict[str, float] = {}
         self._idle = 0
 
@@ -87,7 +87,7 @@ class Source:
                 conn = await self.instance.remoting.connection(choice.address, timeout=timeout)
                 if self._group is not None and not members.knows(conn, self._group):
                     await members.introduce(choice.address)
-                trail = self._trail
+                trail = self.trail
                 if shown := trail.fields(conn):
                     fields = {**fields, **shown}
                 answer = await conn.request(RequestCode.PULL_MESSAGE, fields, timeout=max(0.0, deadline - trio.current_time()))

@@ -50,8 +50,8 @@ class Trail:
         """What is said of it on a connection."""
         return {} if conn is not None and conn is self.shown_to else {LAST_READ: self.text()}
 
-    def text(self) -> str:
-        marks = sorted(self._marks.values(), reverse=True)
+    def text(self, most: int = MARKS_MAX) -> str:
+        marks = sorted(self._marks.values(), reverse=True)[:most]
         return ",".join(f"{mark.offset}:{mark.phy}:{mark.store_ms}" for mark in marks) or self._former
 
 

@@ -99,7 +99,7 @@ def _pull(broker: Broker, conn: Connection, command: Command, header: PullMessag
             return _moved_answer(broker, command, header, offset, UNSHOWN, RETRY)
     else:
         conn.state["learned"].shown(header.consumer_group)
-    if (trail or in_doubt(broker, header.topic)) and _goes_on(broker, header):
+    if trail or (in_doubt(broker, header.topic) and _goes_on(broker, header)):
         lite = bool(header.sys_flag & PULL_LITE)
         found = sound_offset(broker, conn, header.consumer_group, header.topic, header.queue_id, offset, early=lite, trail=trail)
         if found != offset and broker.is_slave:

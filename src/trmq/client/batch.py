@@ -1,0 +1,41 @@
+"""What a reader gathers for one `getmany`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from trmq.message import MessageQueue
+from trmq.wire.trail import Trail
+
+from .messages import Received
+
+
+class Batch:
+    """What one `getmany` is going to return, and where each queue goes on then. Plain data, unknown to others until then."""
+
+    def __init__(self, positions: Mapping[MessageQueue, int], count: int) -> None:
+        self.messages: list[Received] = []
+        self.moved: dict[MessageQueue, int] = {}
+        self.last: dict[MessageQueue, Received] = {}
+        self.trails: dict[MessageQueue, Trail] = {}
+        """New ones, of queues in which the master has corrected the position."""
+        self._positions = positions
+        self._count = count
+
+    @property
+    def room(self) -> int:
+        return self._count - len(self.messages)
+
+    def position(self, queue: MessageQueue) -> int:
+        return self.moved.get(queue, self._positions[queue])
+
+    def add(self, queue: MessageQueue, messages: Sequence[Received], next_offset: int) -> bool:
+        """Take as many `messages` as there is room for; the rest stays unread. Whether there were any."""
+        if len(messages) > self.room:
+            next_offset = messages[self.room].offset
+            messages = messages[: self.room]
+        if messages:
+            self.last[queue] = messages[-1]
+        self.messages += messages
+        self.moved[queue] = next_offset
+        return bool(messages) or not self.room
