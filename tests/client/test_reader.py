@@ -198,3 +198,19 @@ async def test_messages_that_take_the_places_of_those_read_are_not_passed_over(h
             for reader in one, other:
                 bodies = [message.body for _ in range(10) for message in await reader.getmany(4)]
                 assert [body for body in bodies if body != b"lost"] == [b"new"] * 25
+
+
+async def test_a_backlog_at_a_near_broker_does_not_keep_a_far_one_from_its_turn(autojump_clock: Clock) -> None:
+    async with two_brokers(at_a=60, at_b=60) as two:
+        two.lab.world.net.delay = lambda source, target, dice: 0.02 if source == "broker-b" else 0.001
+        for _ in range(30):
+            await two.reader.getmany(2)
+        assert min(two.reader.position(two.a), two.reader.position(two.b)) >= 10
+
+
+async def test_a_backlog_is_not_read_at_the_pace_of_a_far_broker_that_has_nothing(autojump_clock: Clock) -> None:
+    async with two_brokers(at_a=60) as two:
+        two.lab.world.net.delay = lambda source, target, dice: 0.5 if source == "broker-b" else 0.001
+        with trio.fail_after(2):
+            for _ in range(30):
+                assert len(await two.reader.getmany(2)) == 2

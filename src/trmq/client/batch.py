@@ -1,4 +1,4 @@
-"""What a reader gathers for one `getmany`."""
+"""What a reader gathers for one `getmany`, and from whom first."""
 
 from __future__ import annotations
 
@@ -8,6 +8,9 @@ from trmq.message import MessageQueue
 from trmq.wire.trail import Trail
 
 from .messages import Received
+
+REST = 10.0
+"""Seconds for which nobody waits for a broker that did not fill a batch when it was its turn."""
 
 
 class Batch:
@@ -39,3 +42,24 @@ class Batch:
         self.messages += messages
         self.moved[queue] = next_offset
         return bool(messages) or not self.room
+
+
+class Turns:
+    """Of brokers that are asked side by side the quickest would fill every batch. So while batches are full, one is asked first."""
+
+    def __init__(self) -> None:
+        self._full = False
+        self._rests_until: dict[str, float] = {}
+
+    def begin(self, broker_name: str, now: float) -> bool:
+        """Whether the others wait for this one."""
+        if not self._full or now < self._rests_until.get(broker_name, now):
+            return False
+        self._rests_until[broker_name] = now + REST
+        return True
+
+    def end(self, batch: Batch) -> None:
+        self._full = not batch.room
+        names = {queue.broker_name for queue in batch.last}
+        if self._full and len(names) == 1:
+            self._rests_until.pop(names.pop(), None)

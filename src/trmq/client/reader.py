@@ -1,6 +1,6 @@
 """`Reader`: a topic's queues by offset, as a file of records: seek, read, remember where you are. No group coordination.
 
-Brokers are read side by side, so a silent one delays nobody else's messages. **Positions move in the same step in which `getmany`
+Brokers are read side by side, so a silent one costs the others just a moment. **Positions move in the same step in which `getmany`
 returns the messages below them**, and at no other time: what was fetched and is not returned (a time limit of the caller, an error,
 too many at once) is read again. While a master does not answer, its slaves are read.
 
@@ -23,7 +23,7 @@ from trmq.wire.command import Command
 from trmq.wire.headers.pull import LAST_READ, OFFSET_CHOSEN, PullMessageResponse
 from trmq.wire.trail import Trail
 
-from .batch import Batch
+from .batch import Batch, Turns
 from .filters import Subscription
 from .instance import Instance
 from .members import Choice
@@ -65,6 +65,7 @@ class Reader:
         """Offsets that the program named."""
         self._trails: defaultdict[MessageQueue, Trail] = defaultdict(Trail)
         """What was returned on the way to each position: by it a broker sees whether the position is of its log."""
+        self._turns = Turns()
         self._route: TopicRoute | None = None
         self._new: list[MessageQueue] = []
         self._gone: set[MessageQueue] = set()
@@ -225,7 +226,7 @@ class Reader:
                 except TrmqError as error:
                     logger.info("new queues of %s are not read yet: %s", self.topic, error)
             batch = Batch(self._positions, max_records)
-            await _Search(self, self._rotated(chosen or self.queues()), batch, deadline, all=not chosen).run()
+            await _Search(self, self._rotated(chosen or self.queues()), batch, deadline, all=not chosen).run(self._turns)
             self._positions |= batch.moved
             self._trails |= batch.trails
             for queue, last in batch.last.items():
@@ -367,13 +368,20 @@ class _Search:
         """Brokers that have not said yet what they have. One that did not answer before is asked, but nobody waits for it."""
         self._silent: dict[str, TrmqError] = {}
         self._refusal: TrmqError | None = None
+        self._first: str | None = None
+        """The others are asked when this broker has said what it has, or is late."""
+        self._looked = trio.Event()
 
-    async def run(self) -> None:
+    async def run(self, turns: Turns) -> None:
         """Fill the batch. Raises what a broker refused, and that one did not answer if there is nothing to return."""
+        first = next(iter(self._queues), "")
+        if first in self._looking and turns.begin(first, trio.current_time()):
+            self._first = first
         try:
             with self._scope:
                 await ask_each(self._queues, self._read)
         finally:
+            turns.end(self._batch)
             if self._batch.room:
                 for name in self._looking:
                     self._reader.suspect(name)
@@ -385,6 +393,9 @@ class _Search:
 
     async def _read(self, broker_name: str) -> None:
         queues = self._queues[broker_name]
+        if self._first not in (None, broker_name):
+            with trio.move_on_after(LATE):
+                await self._looked.wait()
         try:
             for queue in queues:
                 await self._reader.pull(self._batch, queue, 0)
@@ -393,6 +404,7 @@ class _Search:
         except TrmqError as error:
             self._refused(error)
         self._looking.discard(broker_name)
+        self._looked.set()
         self._found()
         if not self._batch.messages and self._deadline > trio.current_time():
             with trio.move_on_at(self._deadline):
