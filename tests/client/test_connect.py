@@ -247,3 +247,18 @@ async def test_who_had_no_time_to_leave_in_order_does_not_stay_a_member(autojump
         async with other.consumer("T", group="g") as consumer:
             await producer.send_many("T", [b"a", b"b"])
             await take(consumer, 2, within=600)
+
+
+async def test_a_broker_that_no_route_names_is_told_who_leaves(autojump_clock: Clock) -> None:
+    async with running("a", "b") as lab, lab.connect() as mq, lab.connect("other") as other, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        async with mq.consumer("T", group="g"):
+            lab.world.net.cut("broker-b", "names")
+            lab.world.net.reset("broker-b", "names")
+            await trio.sleep(115)
+            assert "b" not in (await mq.admin.route("T")).brokers
+        lab.world.net.heal()
+        async with other.consumer("T", group="g") as consumer:
+            await trio.sleep(35)
+            await producer.send_many("T", [b"a", b"b"])
+            await take(consumer, 2, within=400)

@@ -298,7 +298,7 @@ class Instance:
         that a group consumes here, it leaves queues to us that nobody reads. The group is gone from `consumers` or `producers` by now, or a
         heartbeat would bring it back."""
         groups = [(field, group) for field, group in (("producerGroup", producer), ("consumerGroup", consumer)) if group]
-        addresses = {address for route in self._routes.values() for address in route.addresses()}
+        addresses = {address for route in self._routes.values() for address in route.addresses()} | self.members.acquainted()
         left = [(address, field, group) for address in sorted(addresses) for field, group in groups]
         self._left |= dict.fromkeys(left)
         await self._tell(left)
@@ -318,7 +318,8 @@ class Instance:
     async def _tell_again(self) -> None:
         """Brokers that are back; not of groups that joined again."""
         here = {("consumerGroup", group) for group in self.consumers} | {("producerGroup", group) for group in self.producers}
-        self._left = {left: None for left in self._left if self._is_known(left[0]) and left[1:] not in here}
+        acquainted = self.members.acquainted()
+        self._left = {left: None for left in self._left if (left[0] in acquainted or self._is_known(left[0])) and left[1:] not in here}
         await self._tell(list(self._left))
 
     async def aclose(self) -> None:

@@ -117,6 +117,10 @@ class Members:
         """It is lost, and asking costs no wait: its machine is there."""
         return address in self._lost and address in self._refuses
 
+    def acquainted(self) -> set[str]:
+        """Brokers that were told who we are and are connected: they remember it, whether a route names them or not."""
+        return {address for address in self._met if self._remoting.connected(address) is not None}
+
     def silent(self) -> list[str]:
         """Lost members whose machines do not even refuse."""
         return [address for address in self._lost if address not in self._refuses]
