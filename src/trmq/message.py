@@ -87,8 +87,10 @@ PROPERTY_SEPARATOR = "\x02"
 
 
 def encode_properties(properties: Mapping[str, str]) -> bytes:
-    """`name 0x01 value 0x02` repeated, UTF-8. Raises `MessageIllegal` for a separator that would be read as one. A value may hold
-    0x01: whatever `decode_properties` gives can be written again."""
+    """`name 0x01 value 0x02` repeated, UTF-8. Raises `MessageIllegal` for a separator that would be read as one.
+
+    0x01 inside a value is none: brokers store that, and whatever was decoded can be encoded again.
+    """
     for name, value in properties.items():
         if NAME_SEPARATOR in name or PROPERTY_SEPARATOR in name or PROPERTY_SEPARATOR in value:
             raise MessageIllegal(f"property {name!r} contains a reserved control character (0x01 or 0x02)")

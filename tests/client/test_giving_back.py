@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+import attrs
 import pytest
 import trio
 import trio.testing
@@ -80,3 +81,18 @@ async def test_copies_that_are_confirmed_too_late_do_not_multiply(autojump_clock
 
 def between_brokers(delay: float, source: str, target: str, dice: object) -> float:
     return delay if {source, target} == {"broker-a", "broker-a1"} else 0.0
+
+
+@pytest.mark.parametrize("orderly", [False, True])
+async def test_a_separator_inside_a_value_ends_no_consumer(orderly: bool, autojump_clock: trio.testing.MockClock) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        message = producer.prepare("T", b"bad")
+        await producer.send(attrs.evolve(message, properties=message.properties + "row\x01a\x01b\x02"))  # as another client may
+        async with mq.consumer("T", group="g", orderly=orderly, max_reconsume_times=1) as consumer:
+            with trio.fail_after(60):
+                for _ in range(2):
+                    await (await anext(consumer)).nack()
+        await trio.sleep(1)
+        async with mq.reader("%DLQ%g") as reader:
+            assert [dead.properties["row"] for dead in await reader.getmany()] == ["a\x01b"]
