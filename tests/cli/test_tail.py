@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from process.server import trmq
+from trmq.cli.tail import undelivered
 from trmq.message import encode_host, encode_properties
 from trmq.record import BLANK_SIZE_MIN, MAGIC_BLANK, encode_record
 
@@ -57,3 +58,12 @@ def test_delayed_messages_stand_under_the_topic_that_they_are_for(tmp_path: Path
     )  # fmt: skip
     rows = [json.loads(line) for line in trmq("store", "tail", path, "--topic", "orders", "-o", "jsonl").out.splitlines()]
     assert [(row["body"], row.get("delay_level"), row["sharding_key"]) for row in rows] == [("later", 4, None), ("delivered", None, "o-17")]
+
+
+def test_a_delayed_message_is_hidden_only_by_its_own_copy(tmp_path: Path) -> None:
+    path = tmp_path / "tail-4096-5000.log"
+    retry = {"RETRY_TOPIC": "orders", "REAL_TOPIC": "%RETRY%g"}
+    path.write_bytes(
+        record("%RETRY%g", 0, b"before", **retry) + record("SCHEDULE_TOPIC_XXXX", 0, b"waits", **retry) + record("%DLQ%h", 0, b"other")
+    )  # fmt: skip
+    assert [message.body for message in undelivered(path)] == [b"before", b"waits", b"other"]

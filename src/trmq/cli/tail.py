@@ -58,14 +58,19 @@ def _fields(message: Received) -> dict[str, Any]:
 
 def undelivered(path: Path) -> Iterator[Received]:
     """The messages of the file; delayed ones under the topic that they are for, unless they were delivered before the file ends."""
-    delivered = {message.message_id for message in messages_of(path) if message.queue.topic != SCHEDULE_TOPIC}
-    for message in messages_of(path):
+    last = {_identity(message): number for number, message in enumerate(messages_of(path))}
+    for number, message in enumerate(messages_of(path)):
         if message.queue.topic == SCHEDULE_TOPIC:
-            if message.message_id in delivered:
-                continue
             queue = message.properties.get(REAL_QID, "")
             message.queue = MessageQueue(message.properties.get(REAL_TOPIC, ""), "", int(queue) if queue.isdigit() else 0)
+            if last.get(_identity(message), -1) > number:
+                continue
         yield message
+
+
+def _identity(message: Received) -> tuple[str, str, int, int]:
+    """The id alone is the same for all groups and all tries, and when a producer sends one message several times."""
+    return message.queue.topic, message.message_id, message.reconsume_times, message.born_ms
 
 
 def messages_of(path: Path) -> Iterator[Received]:
