@@ -13,9 +13,11 @@ import trio.testing
 
 import trmq
 from client.lab import Lab, running
+from client.test_giving_back import store
 from trmq.cli import pipe
 from trmq.cli.output import Output
 from trmq.cli.pipe import Sent, spans
+from trmq.message import COMPRESSED
 
 Work = Callable[[trmq.Client], Awaitable[int | None]]
 
@@ -158,3 +160,22 @@ async def test_the_copy_of_a_committed_message_begins_no_transaction(autojump_cl
     line = b'{"body": "paid", "properties": {"TRAN_MSG": "true", "PGROUP": "shop"}}'
     async with running() as lab, lab.connect() as mq, mq.producer() as producer:
         assert "TRAN_MSG" not in pipe.parse(producer, "T", line, 1, True, None, ()).properties
+
+
+@pytest.mark.parametrize("how", ["plain", "orderly", "peek"])
+async def test_a_body_that_cannot_be_unpacked_keeps_no_other_from_being_printed(
+    how: str, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str],
+) -> None:
+    given: list[Work] = []
+    monkeypatch.setattr(pipe, "with_client", lambda work, namesrv: given.append(work) or 0)
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        store(lab.brokers["a"], b"no zlib", {}, COMPRESSED)
+        await producer.send("T", "good")
+        pipe.consume("T", group="g", count=1, orderly=how == "orderly", peek=how == "peek")
+        assert await given[0](mq) == 7
+        told = capfd.readouterr()
+        assert told.out == "good\n"
+        assert "T a/0@0> is not printed" in told.err
+        await trio.sleep(1)
+        assert await mq.admin.dead_letters("g") == (how != "peek")

@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from process.server import trmq
-from trmq.cli.tail import undelivered
-from trmq.message import encode_host, encode_properties
+from trmq.cli.output import Output
+from trmq.cli.tail import tail_store, undelivered
+from trmq.message import COMPRESSED, encode_host, encode_properties
 from trmq.record import BLANK_SIZE_MIN, MAGIC_BLANK, encode_record
 
 
@@ -67,3 +68,10 @@ def test_a_delayed_message_is_hidden_only_by_its_own_copy(tmp_path: Path) -> Non
         record("%RETRY%g", 0, b"before", **retry) + record("SCHEDULE_TOPIC_XXXX", 0, b"waits", **retry) + record("%DLQ%h", 0, b"other")
     )  # fmt: skip
     assert [message.body for message in undelivered(path)] == [b"before", b"waits", b"other"]
+
+
+def test_a_body_that_cannot_be_unpacked_hides_no_other(tail: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    host = encode_host(("127.0.0.1", 10911))
+    tail.write_bytes(encode_record(b"orders", 1, 0, 4096, b"no zlib", b"", 0, COMPRESSED, 1, host, 1, host) + tail.read_bytes())
+    assert tail_store(tail, output=Output.jsonl) == 7
+    assert len(capsys.readouterr().out.splitlines()) == 3

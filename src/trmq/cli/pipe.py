@@ -15,10 +15,11 @@ from typing import Any
 
 import trio
 
-from trmq.client import Client, FromWhere, Message, Producer, SendResult, SendStatus
+from trmq.client import Client, FromWhere, Message, Producer, Reader, SendResult, SendStatus
 from trmq.client.key_order import KeyOrder, Place
 from trmq.errors import ConfigError, MessageIllegal, SendFailed, TrmqError
 
+from .bodies import Bodies
 from .common import moment_ms
 from .output import Output, end_output, printable, reader_left
 from .session import Format, NameServer, with_client
@@ -275,6 +276,8 @@ def consume(
 ) -> int:
     """Print messages as they arrive, a line each, until Ctrl-C; each is acknowledged once it is printed.
 
+    One whose body cannot be unpacked is named and becomes a dead letter of its group (exit code 7).
+
     Example: trmq consume orders --group audit --from first -o jsonl | jq .body
 
     Parameters
@@ -301,12 +304,14 @@ def consume(
 
     where, since_ms = beginning(from_ or ("first" if peek else "last"))
     name = f"trmq_consume_{topic}"[:GROUP_CHARS_MAX] if group is None else group  # a member with another topic would leave its share unread
+    bodies = Bodies()
 
-    async def work(mq: Client) -> None:
+    async def work(mq: Client) -> int:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(until_nobody_reads, nursery.cancel_scope)
             await (read(mq) if peek else take(mq))
             nursery.cancel_scope.cancel()
+        return bodies.code
 
     async def take(mq: Client) -> None:
         """What could not be printed is neither acknowledged nor given back: the group gets it again."""
@@ -321,25 +326,30 @@ def consume(
                     message = await consumer.__anext__()
                 if message is None:
                     return
+                if not bodies.readable(message):
+                    await message.nack(delay_level=-1)
+                    continue
                 put(message, output)
                 await message.ack()
                 left = None if left is None else left - 1
 
     async def read(mq: Client) -> None:
-        left = count
         async with mq.reader(topic, filter=filter) as reader:
             if since_ms is not None:
                 await reader.seek_to_time(since_ms)
             elif where is FromWhere.LAST:
                 await reader.seek_to_end()
-            while messages := await reader.getmany(32 if left is None else min(32, left)):
-                for message in messages:
-                    put(message, output)
-                left = None if left is None else left - len(messages)
-                if left == 0:
-                    return
+            await put_all(reader, count, bodies, output)
 
     return with_client(work, namesrv)
+
+
+async def put_all(reader: Reader, left: int | None, bodies: Bodies, output: Output) -> None:
+    """Print up to the end, or so many."""
+    while left != 0 and (messages := await reader.getmany(32 if left is None else min(32, left))):
+        for message in filter(bodies.readable, messages):
+            put(message, output)
+            left = None if left is None else left - 1
 
 
 def put(message: Any, output: Output) -> None:

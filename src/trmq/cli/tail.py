@@ -13,6 +13,7 @@ from trmq.message import DELAY, REAL_QID, REAL_TOPIC, SCHEDULE_TOPIC, MessageQue
 from trmq.real_host import RealDisk
 from trmq.record import BLANK_SIZE_MIN, MAGIC_BLANK, decode_record
 
+from .bodies import Bodies
 from .common import folder_of, when
 from .output import Output, printable, show
 from .session import Format
@@ -34,7 +35,8 @@ def tail_store(file: Path, *, topic: str | None = None, output: Format = Output.
     path = folder_of(file)
     if not path.is_file():
         raise ConfigError(f"{path} is no file: give a file trmq/tail-<from>-<to>.log of a store")
-    found = (message for message in undelivered(path) if topic in (None, message.topic))
+    bodies = Bodies()
+    found = (message for message in undelivered(path) if topic in (None, message.topic) and bodies.readable(message))
     if output is Output.jsonl:
         for message in found:
             print(json.dumps(_fields(message), ensure_ascii=False))
@@ -47,7 +49,7 @@ def tail_store(file: Path, *, topic: str | None = None, output: Format = Output.
             for message in found
         ]  # fmt: skip
         show(rows, output, empty="no message" if topic is None else f"no message of topic {topic}")
-    return 0
+    return bodies.code
 
 
 def _fields(message: Received) -> dict[str, Any]:
