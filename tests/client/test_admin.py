@@ -156,3 +156,13 @@ async def test_a_reset_without_force_skips_nothing(autojump_clock: Clock) -> Non
         assert list((await mq.admin.reset_offset("g", "T", to_ms=0, force=False)).values()) == [0, 0]
         assert await mq.admin.reset_offset("g", "T", to_ms=-1, force=False) == {}
         assert [progress.lag for progress in await mq.admin.progress("g", "T")] == [10, 10]
+
+
+async def test_messages_are_not_hidden_at_a_broker_given_by_its_name(autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running("a", "b") as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=2)
+        await producer.send_many("T", ["x"] * 4)
+        connect, names = lab.world.net.connect, {"alias": lab.world.host("broker-a").ip}
+        monkeypatch.setattr(lab.world.net, "connect", lambda host, address: connect(host, (names.get(address[0], address[0]), address[1])))
+        with pytest.raises(trmq.ConfigError, match="would not see 1 of"):
+            await mq.admin.create_topic("T", queues=1, broker="alias:10911")

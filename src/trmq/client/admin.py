@@ -212,7 +212,10 @@ class Admin:
             if error.code != ResponseCode.TOPIC_NOT_EXIST:
                 raise
             return 0, 0  # a broker that came back empty, and the name servers still have the route
-        names = {info.broker_name for info in await self.cluster() if cluster in (None, info.cluster) and broker in (None, info.address)}
+        if broker:  # name servers may know it by another address
+            names = {(await self.broker_config(broker)).get("brokerName")}
+        else:
+            names = {info.broker_name for info in await self.cluster() if cluster in (None, info.cluster)}
         there = [each for each in stats if each.queue.broker_name in names]
         most = 1 + max((each.queue.queue_id for each in there), default=-1)
         return most, sum(each.max_offset - each.min_offset for each in there if each.queue.queue_id >= queues)
