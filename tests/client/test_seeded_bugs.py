@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.testing
 
-from trmq.client import assignment, batch, beginnings, group_members, local_offsets, process_queue, puller, queue_locks, reader
+from trmq.client import assignment, batch, beginnings, group_members, local_offsets, process_queue, puller, queue_locks, reader, search
 from trmq.client.assignment import Assignment
 from trmq.client.broker_groups import BrokerGroups
 from trmq.client.consumer import Consumer
@@ -62,7 +62,7 @@ def positions_move_before_messages_are_returned(patch: Patch) -> None:
 
 @caught_by(reading.test_what_a_time_limit_cut_off_is_read_again)
 def a_reader_asks_brokers_in_turn(patch: Patch) -> None:
-    patch.setattr(reader, "ask_each", ask_in_turn)
+    patch.setattr(search, "ask_each", ask_in_turn)
     patch.setattr(reader.Reader, "_rotated", lambda self, queues: sorted(queues, reverse=True))
 
 

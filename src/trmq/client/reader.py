@@ -32,6 +32,7 @@ from .offsets import BrokerOffsets
 from .options import whole_ms
 from .process_queue import by_broker
 from .routes import MASTER, TopicRoute
+from .search import LATE, Search
 from .side_by_side import NO_ANSWER, ask_each, ask_together
 from .source import Source
 
@@ -39,11 +40,8 @@ logger = logging.getLogger("trmq.client")
 
 READER_GROUP = "TOOLS_CONSUMER"
 """Readers without a group pull as this one, which every broker knows. Its offsets would be shared by all of them."""
-HOLD_MS_MAX = 15_000
 ANSWER = 3.0
 """Seconds that a broker has to say what a queue holds."""
-LATE = 1.0
-"""The same for a broker that did not answer before, and for all others once there are messages to return."""
 SUSPEND, SUBSCRIPTION = 2, 4
 ANSWERS = frozenset({
     ResponseCode.SUCCESS, ResponseCode.PULL_NOT_FOUND, ResponseCode.PULL_RETRY_IMMEDIATELY, ResponseCode.PULL_OFFSET_MOVED,
@@ -226,7 +224,7 @@ class Reader:
                 except TrmqError as error:
                     logger.info("new queues of %s are not read yet: %s", self.topic, error)
             batch = Batch(self._positions, max_records)
-            await _Search(self, self._rotated(chosen or self.queues()), batch, deadline, all=not chosen).run(self._turns)
+            await Search(self, self._rotated(chosen or self.queues()), batch, deadline, all=not chosen).run(self._turns)
             self._positions |= batch.moved
             self._trails |= batch.trails
             for queue, last in batch.last.items():
@@ -349,89 +347,3 @@ class Reader:
         address = self._instance.master(self.topic, broker_name)
         if address is not None:
             self._instance.members.suspect(address)
-
-
-class _Search:
-    """One `getmany`: every queue is looked at once; while nothing was found, requests are held at all of them until `deadline`."""
-
-    def __init__(self, reader: Reader, queues: Iterable[MessageQueue], batch: Batch, deadline: float, *, all: bool) -> None:
-        self._reader = reader
-        self._all = all
-        """It ends early when the topic gets more queues."""
-        self._batch = batch
-        self._deadline = deadline
-        self._scope = trio.CancelScope()
-        self._queues: dict[str, list[MessageQueue]] = {}
-        for queue in queues:
-            self._queues.setdefault(queue.broker_name, []).append(queue)
-        self._looking = {name for name in self._queues if reader.answers(name)}
-        """Brokers that have not said yet what they have. One that did not answer before is asked, but nobody waits for it."""
-        self._silent: dict[str, TrmqError] = {}
-        self._refusal: TrmqError | None = None
-        self._first: str | None = None
-        """The others are asked when this broker has said what it has, or is late."""
-        self._looked = trio.Event()
-
-    async def run(self, turns: Turns) -> None:
-        """Fill the batch. Raises what a broker refused, and that one did not answer if there is nothing to return."""
-        first = next(iter(self._queues), "")
-        if first in self._looking and turns.begin(first, trio.current_time()):
-            self._first = first
-        try:
-            with self._scope:
-                await ask_each(self._queues, self._read)
-        finally:
-            turns.end(self._batch)
-            if self._batch.room:
-                for name in self._looking:
-                    self._reader.suspect(name)
-        if self._refusal is not None:
-            raise self._refusal
-        if not self._batch.messages:
-            for error in self._silent.values():
-                raise error
-
-    async def _read(self, broker_name: str) -> None:
-        queues = self._queues[broker_name]
-        if self._first not in (None, broker_name):
-            with trio.move_on_after(LATE):
-                await self._looked.wait()
-        try:
-            for queue in queues:
-                await self._reader.pull(self._batch, queue, 0)
-        except NO_ANSWER as error:
-            self._silent[broker_name] = error
-        except TrmqError as error:
-            self._refused(error)
-        self._looking.discard(broker_name)
-        self._looked.set()
-        self._found()
-        if not self._batch.messages and self._deadline > trio.current_time():
-            with trio.move_on_at(self._deadline):
-                async with trio.open_nursery() as nursery:
-                    for queue in queues:
-                        nursery.start_soon(self._hold, queue)
-
-    async def _hold(self, queue: MessageQueue) -> None:
-        try:
-            while not self._batch.messages:
-                if await self._reader.pull(self._batch, queue, HOLD_MS_MAX):
-                    self._silent.pop(queue.broker_name, None)
-                if self._reader.is_gone(queue):
-                    return
-                if self._all and self._reader.added():
-                    self._silent.clear()
-                    self._scope.cancel()
-        except TrmqError as error:
-            self._refused(error)
-        self._found()
-
-    def _refused(self, error: TrmqError) -> None:
-        self._refusal = error
-        self._scope.cancel()
-
-    def _found(self) -> None:
-        """Return what there is; brokers that have not said yet what they have get another moment."""
-        if self._batch.messages:
-            late = LATE if self._looking and self._batch.room else 0.0
-            self._scope.deadline = min(self._scope.deadline, trio.current_time() + late)
