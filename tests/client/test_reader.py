@@ -214,3 +214,15 @@ async def test_a_backlog_is_not_read_at_the_pace_of_a_far_broker_that_has_nothin
         with trio.fail_after(2):
             for _ in range(30):
                 assert len(await two.reader.getmany(2)) == 2
+
+
+@pytest.mark.parametrize("timeout", [0, 60])
+async def test_a_broker_that_refuses_keeps_no_reader_from_the_others(timeout: int, autojump_clock: Clock) -> None:
+    async with two_brokers(at_a=2, at_b=3) as two, two.lab.connect("other") as other:
+        await other.admin.create_topic("T", queues=1, perm=2, broker=two.lab.address("a"))
+        two.lab.world.net.delay = lambda source, target, dice: 0.2 if source == "broker-b" else 0.001
+        assert len(await two.reader.getmany(timeout=timeout)) == 3
+        with trio.fail_after(10), pytest.raises(trmq.RemoteRefused, match="forbidden"):
+            await two.reader.getmany(timeout=timeout)
+        await other.admin.create_topic("T", queues=1, perm=6)
+        assert len(await two.reader.getmany(timeout=timeout)) == 2

@@ -211,7 +211,7 @@ class Reader:
 
         Returns [] when there is none in time. Messages of one queue are in order; queues take turns, and so do those that the topic gets
         later, from their beginning. A broker that does not answer is left out while others have messages; if none has, its `ConnectionLost`
-        or `RequestTimeout` is raised, after 3 s at most or `timeout`.
+        or `RequestTimeout` is raised, after 3 s at most or `timeout`. Likewise one that refuses, and its `RemoteRefused`.
         """
         if max_records < 1:
             raise ConfigError(f"max_records={max_records}: must be at least 1")

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from trmq.errors import TrmqError
+from trmq.errors import CorruptRecord, TrmqError
 from trmq.message import MessageQueue
 
 from .batch import Batch, Turns
@@ -38,12 +38,13 @@ class Search:
         """Brokers that have not said yet what they have. One that did not answer before is asked, but nobody waits for it."""
         self._silent: dict[str, TrmqError] = {}
         self._refusal: TrmqError | None = None
+        self._damage: CorruptRecord | None = None
         self._first: str | None = None
         """The others are asked when this broker has said what it has, or is late."""
         self._looked = trio.Event()
 
     async def run(self, turns: Turns) -> None:
-        """Fill the batch. Raises what a broker refused, and that one did not answer if there is nothing to return."""
+        """Fill the batch. Raises `CorruptRecord`; with nothing to return also what a broker refused, or that one did not answer."""
         first = next(iter(self._queues), "")
         if first in self._looking and turns.begin(first, trio.current_time()):
             self._first = first
@@ -55,9 +56,11 @@ class Search:
             if self._batch.room:
                 for name in self._looking:
                     self._reader.suspect(name)
-        if self._refusal is not None:
-            raise self._refusal
+        if self._damage is not None:
+            raise self._damage
         if not self._batch.messages:
+            if self._refusal is not None:
+                raise self._refusal
             for error in self._silent.values():
                 raise error
 
@@ -76,7 +79,7 @@ class Search:
         self._looking.discard(broker_name)
         self._looked.set()
         self._found()
-        if not self._batch.messages and self._deadline > trio.current_time():
+        if not self._batch.messages and self._refusal is None and self._deadline > trio.current_time():
             with trio.move_on_at(self._deadline):
                 async with trio.open_nursery() as nursery:
                     for queue in queues:
@@ -98,10 +101,12 @@ class Search:
 
     def _refused(self, error: TrmqError) -> None:
         self._refusal = error
-        self._scope.cancel()
+        if isinstance(error, CorruptRecord):  # only the program can go on from there
+            self._damage = error
+            self._scope.cancel()
 
     def _found(self) -> None:
-        """Return what there is; brokers that have not said yet what they have get another moment."""
-        if self._batch.messages:
+        """End with what there is, messages or a refusal; brokers that have not said yet what they have get another moment."""
+        if self._batch.messages or self._refusal is not None:
             late = LATE if self._looking and self._batch.room else 0.0
             self._scope.deadline = min(self._scope.deadline, trio.current_time() + late)
