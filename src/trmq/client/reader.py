@@ -329,8 +329,10 @@ class Reader:
 
     def _fields(self, queue: MessageQueue, position: int, count: int, hold_ms: int) -> dict[str, str]:
         chosen = {OFFSET_CHOSEN: "true"} if self._chosen.get(queue) == position else {}
+        # what a broker has checked, or has told of a reset, counts for a group on a connection: not in a consumer's name
+        group = READER_GROUP if self._group in self._instance.consumers else self._group
         return chosen | {
-            "consumerGroup": self._group, "topic": queue.topic, "queueId": str(queue.queue_id), "queueOffset": str(position),
+            "consumerGroup": group, "topic": queue.topic, "queueId": str(queue.queue_id), "queueOffset": str(position),
             "maxMsgNums": str(count), "sysFlag": str(SUBSCRIPTION | (SUSPEND if hold_ms else 0)), "commitOffset": "0",
             "suspendTimeoutMillis": str(hold_ms), "subscription": self._subscription.expression, "subVersion": "0", "expressionType": "TAG",
             "bname": queue.broker_name,
