@@ -20,7 +20,7 @@ from trmq.errors import ConfigError, ConnectionLost, CorruptRecord, RemoteRefuse
 from trmq.message import MessageQueue
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.headers.pull import LAST_READ, OFFSET_CHOSEN, PullMessageResponse
+from trmq.wire.headers.pull import LAST_READ, OFFSET_CHOSEN, OWN_PLACE, PullMessageResponse
 from trmq.wire.trail import Trail
 
 from .batch import Batch, Turns
@@ -335,7 +335,7 @@ class Reader:
             "consumerGroup": group, "topic": queue.topic, "queueId": str(queue.queue_id), "queueOffset": str(position),
             "maxMsgNums": str(count), "sysFlag": str(SUBSCRIPTION | (SUSPEND if hold_ms else 0)), "commitOffset": "0",
             "suspendTimeoutMillis": str(hold_ms), "subscription": self._subscription.expression, "subVersion": "0", "expressionType": "TAG",
-            "bname": queue.broker_name,
+            "bname": queue.broker_name, OWN_PLACE: "true",
         }
 
     def answers(self, broker_name: str) -> bool:

@@ -122,23 +122,29 @@ def compared(broker: Broker, queue: Queue, trail: str | None) -> Compared:
 
 def sound_offset(
     broker: Broker, conn: Connection, group: str, topic: str, queue_id: int, offset: int, *, early: bool = False, trail: str | None = None,
+    own_place: bool | None = None,
 ) -> int:
     """The offset that a consumer brings, or the one where its history of the queue parts from this log's (`offset_guard`).
 
-    `early`: this may come before a consumer has introduced itself, as its commits do, and pulls of Lite consumers."""
+    `early`: this may come before a consumer has introduced itself, as its commits do, and pulls of Lite consumers.
+    `own_place`: it does not go on from what its group has committed."""
     queue = broker.store.find_queue(topic, queue_id)
     same, differs = compared(broker, queue, trail) if trail and queue is not None else Compared(0, None)
     if offset <= same:
         return offset
     if queue is None or differs is None:
-        return max(same, _guessed(broker, conn, group, topic, queue_id, offset, early=early)) if in_doubt(broker, topic) else offset
+        if not in_doubt(broker, topic):
+            return offset
+        return max(same, _guessed(broker, conn, group, topic, queue_id, offset, early=early, own_place=own_place))
     guard, committed = broker.offsets.guard, committed_here(broker, group, topic, queue_id, queue.index.max_offset)
     parting = 0 if guard.began_ms else queue.index.find(guard.parted_at)
     shared = parting if same <= parting <= differs else same
-    return max(min(offset, shared), committed)  # it may have fetched beyond that place, and finished less
+    return max(min(offset, shared), 0 if own_place else committed)  # it may have fetched beyond that place, and finished less
 
 
-def _guessed(broker: Broker, conn: Connection, group: str, topic: str, queue_id: int, offset: int, *, early: bool) -> int:
+def _guessed(
+    broker: Broker, conn: Connection, group: str, topic: str, queue_id: int, offset: int, *, early: bool, own_place: bool | None,
+) -> int:
     """The same for a consumer that does not say what it has read."""
     guard, learned, queue = broker.offsets.guard, conn.state["learned"], broker.store.find_queue(topic, queue_id)
     if queue is not None and (group, queue.number) in learned.served:
@@ -155,7 +161,7 @@ def _guessed(broker: Broker, conn: Connection, group: str, topic: str, queue_id:
         return offset
     if queue is None:
         return 0
-    committed = committed_here(broker, group, topic, queue_id, queue.index.max_offset)
+    committed = 0 if own_place else committed_here(broker, group, topic, queue_id, queue.index.max_offset)
     since_ms = 0 if member is None else member.since_ms
     return guard.place(learned, _names(conn, member)[0], group, queue, offset, committed=committed, since_ms=since_ms)
 

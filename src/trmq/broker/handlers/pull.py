@@ -101,7 +101,8 @@ def _pull(broker: Broker, conn: Connection, command: Command, header: PullMessag
         conn.state["learned"].shown(header.consumer_group)
     if trail or (in_doubt(broker, header.topic) and _goes_on(broker, header)):
         lite = bool(header.sys_flag & PULL_LITE)
-        found = sound_offset(broker, conn, header.consumer_group, header.topic, header.queue_id, offset, early=lite, trail=trail)
+        found = sound_offset(
+            broker, conn, header.consumer_group, header.topic, header.queue_id, offset, early=lite, trail=trail, own_place=header.own_place)
         if found != offset and broker.is_slave:
             if trail or broker.replication.link_is_up:  # its master says where that one goes on
                 return _moved_answer(broker, command, header, offset, OTHER_HISTORY, RETRY)
@@ -249,7 +250,7 @@ def _parting(broker: Broker, header: PullMessage) -> int:
     if queue is None:
         return 0
     committed = committed_here(broker, header.consumer_group, header.topic, header.queue_id, queue.index.max_offset)
-    return max(queue.index.min_offset, broker.offsets.guard.parting(queue, committed))
+    return max(queue.index.min_offset, broker.offsets.guard.parting(queue, 0 if header.own_place else committed))
 
 
 def suggestion(broker: Broker, header: PullMessage, pull: Pull) -> int:

@@ -26,6 +26,8 @@ BEGAN_MS = "beganMs"
 one is asked for that, and its answer has the field if it knows."""
 OFFSET_CHOSEN = "offsetChosen"
 """A field of trmq's clients, with pulls and commits: the program named this offset, so it is not where somebody stopped in another log."""
+OWN_PLACE = "ownPlace"
+"""A field of trmq's readers, with pulls: they want every message, also those that their group is done with."""
 
 
 class PullMessage(Header):
@@ -44,6 +46,7 @@ class PullMessage(Header):
     expression_type: EnumName | None = None
     max_msg_bytes: Int32 | None = None
     last_read: str | None = None
+    own_place: bool | None = None
     request_source: Int32 | None = None
     proxy_froward_client_id: str | None = None
 
