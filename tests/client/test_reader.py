@@ -265,3 +265,21 @@ async def test_what_its_group_has_committed_does_not_move_a_reader(count: int, c
         async with other.consumer("T", group="g") as consumer:
             await take(consumer, committed)
         assert len(await reader.getmany()) == count
+
+
+@pytest.mark.parametrize("how", ["end", "time", "committed", "filter", "corrected"])
+async def test_a_position_to_which_nothing_was_read_is_not_taken_to_a_topic_made_again(how: str, autojump_clock: Clock) -> None:
+    async with twenty_old() as (mq, other), mq.reader("T", group="g", filter="new" if how == "filter" else "*") as reader:
+        (queue,) = reader.queues()
+        if how == "end":
+            await reader.seek_to_end()
+        elif how == "time":
+            await reader.seek_to_time(1 << 50)
+        elif how == "committed":
+            await reader.commit({queue: 20})
+            await reader.seek_to_committed()
+        elif how == "corrected":
+            await other.admin.reset_offset("g", "T", to_ms=-1)
+        assert (await reader.getmany(), reader.position(queue)) == ([], 20)
+        await make_again(other, 25)
+        assert len(await reader.getmany()) == 25

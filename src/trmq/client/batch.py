@@ -21,7 +21,7 @@ class Batch:
         self.moved: dict[MessageQueue, int] = {}
         self.last: dict[MessageQueue, Received] = {}
         self.trails: dict[MessageQueue, Trail] = {}
-        """New ones, of queues in which the master has corrected the position."""
+        """New ones, of queues whose position has moved without a message being read."""
         self._positions = positions
         self._count = count
 

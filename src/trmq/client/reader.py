@@ -139,31 +139,46 @@ class Reader:
         """Go to `offset`. Outside what is stored, reading goes on from the nearest end."""
         if offset < 0:
             raise ConfigError(f"offset {offset} is negative; use seek_to_beginning or seek_to_end")
-        self._go(self._check(queue), offset)
+        self._positions[self._check(queue)] = offset
+        self._trails.pop(queue, None)
         self._chosen[queue] = offset
 
-    def _go(self, queue: MessageQueue, offset: int) -> None:
+    async def _go(self, queue: MessageQueue, offset: int) -> None:
+        """To an offset that a broker named."""
+        self._trails[queue] = await self._trail_to(queue, offset)
         self._positions[queue] = offset
-        self._trails.pop(queue, None)
+        self._chosen.pop(queue, None)
+
+    async def _trail_to(self, queue: MessageQueue, offset: int) -> Trail:
+        """For a position to which nothing was read: the message before it, if that can be had, tells of which log it is."""
+        trail = Trail()
+        if offset > 0:
+            look = {"consumerGroup": READER_GROUP, "subscription": "*", LAST_READ: "", OFFSET_CHOSEN: "true"}
+            fields = self._fields(queue, offset - 1, 1, 0) | look
+            with suppress(TrmqError):
+                answer = await self._instance.ask_group(queue.topic, queue.broker_name, RequestCode.PULL_MESSAGE, fields)
+                for message in decode_pulled(answer.body, queue, Received, offset - 1, offset)[0]:
+                    trail.add(message.offset, message.phy_offset, message.store_ms)
+        return trail
 
     async def seek_to_beginning(self, *queues: MessageQueue) -> None:
         for queue in queues or self.queues():
-            self._go(self._check(queue), await self.min_offset(queue))
+            await self._go(self._check(queue), await self.min_offset(queue))
 
     async def seek_to_end(self, *queues: MessageQueue) -> None:
         for queue in queues or self.queues():
-            self._go(self._check(queue), await self.max_offset(queue))
+            await self._go(self._check(queue), await self.max_offset(queue))
 
     async def seek_to_time(self, ms: float, *queues: MessageQueue) -> None:
         """Go to the first message stored at or after `ms` (since the epoch) in each queue."""
         for queue in queues or self.queues():
-            self._go(self._check(queue), await self.offset_at(queue, ms))
+            await self._go(self._check(queue), await self.offset_at(queue, ms))
 
     async def seek_to_committed(self) -> None:
         """Go where the group is; queues without a committed offset keep their position."""
         for queue in self.queues():
             if (offset := await self.committed(queue)) is not None:
-                self._go(queue, offset)
+                await self._go(queue, offset)
 
     async def min_offset(self, queue: MessageQueue) -> int:
         return await self._offset(RequestCode.GET_MIN_OFFSET, queue)
@@ -278,13 +293,13 @@ class Reader:
                 tags = self._subscription.tags
                 if batch.add(queue, [message for message in messages if message.tag in tags] if tags else messages, told):
                     return True
-            elif code == ResponseCode.PULL_NOT_FOUND or choice.broker_id != MASTER:
-                filtered = bool(self._subscription.tags) and code != ResponseCode.PULL_OFFSET_MOVED
-                batch.moved[queue] = source.next_offset(choice, position, told, filtered=filtered)
             else:
+                corrected = code == ResponseCode.PULL_OFFSET_MOVED
+                if code == ResponseCode.PULL_NOT_FOUND or choice.broker_id != MASTER:
+                    told = source.next_offset(choice, position, told, filtered=bool(self._subscription.tags) and not corrected)
+                if told != position and (corrected or not fields[LAST_READ]):
+                    batch.trails[queue] = await self._trail_to(queue, told)
                 batch.moved[queue] = told
-                if code == ResponseCode.PULL_OFFSET_MOVED:
-                    batch.trails[queue] = Trail()
             moved = batch.position(queue) != position
             if hold_ms:
                 await source.breathe(choice, started, moved=moved)
