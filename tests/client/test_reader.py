@@ -283,3 +283,20 @@ async def test_a_position_to_which_nothing_was_read_is_not_taken_to_a_topic_made
         assert (await reader.getmany(), reader.position(queue)) == ([], 20)
         await make_again(other, 25)
         assert len(await reader.getmany()) == 25
+
+
+async def test_a_new_queue_is_begun_once_although_another_one_fails(autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with twenty_old() as (mq, _), mq.reader("T") as reader, mq.producer() as producer:
+        await reader.getmany()
+        await mq.admin.create_topic("T", queues=3)
+        await producer.send("T", "new", queue=(await producer.queues("T"))[1])
+
+        async def min_offset(queue: trmq.MessageQueue) -> int:
+            if queue.queue_id == 2:
+                await trio.sleep(1)
+                raise trmq.RemoteRefused(2, "busy")
+            return 0
+
+        monkeypatch.setattr(reader, "min_offset", min_offset)
+        assert [len(await reader.getmany()) for _ in range(2)] == [1, 0]
+        assert len(reader.queues()) == 3

@@ -33,7 +33,7 @@ from .options import whole_ms
 from .process_queue import by_broker
 from .routes import MASTER, TopicRoute
 from .search import LATE, Search
-from .side_by_side import NO_ANSWER, ask_each, ask_together
+from .side_by_side import ask_each, ask_together
 from .source import Source
 
 logger = logging.getLogger("trmq.client")
@@ -104,20 +104,19 @@ class Reader:
         return queue in self._gone
 
     async def _take_in(self, queues: Iterable[MessageQueue]) -> None:
-        """Those of a broker that does not answer are read from 0 on when it does: it says then where they begin."""
+        """All in one step. Those of which their broker does not say now where they begin are read from 0 on: it says so then."""
         new = by_broker(queues)
         if not new:
             return
+        begins = {queue: 0 for some in new.values() for queue in some}
 
         async def begin(queue: MessageQueue) -> None:
-            self._positions[queue] = await self.min_offset(queue)
+            begins[queue] = await self.min_offset(queue)
 
         _, failures = await ask_each(new, lambda name: ask_together(new[name], begin))
         for name, error in failures.items():
-            if not isinstance(error, NO_ANSWER):
-                raise error
             logger.info("queues of %s at broker %s are read when it answers: %s", self.topic, name, error)
-            self._positions = dict.fromkeys(new[name], 0) | self._positions
+        self._positions |= begins
         self._new = [queue for queue in self._new if queue not in self._positions]
 
     def queues(self) -> tuple[MessageQueue, ...]:
@@ -234,10 +233,7 @@ class Reader:
         deadline = trio.current_time() + timeout
         while True:
             if not chosen:
-                try:
-                    await self._take_in(self.added())
-                except TrmqError as error:
-                    logger.info("new queues of %s are not read yet: %s", self.topic, error)
+                await self._take_in(self.added())
             batch = Batch(self._positions, max_records)
             await Search(self, self._rotated(chosen or self.queues()), batch, deadline, all=not chosen).run(self._turns)
             self._positions |= batch.moved
