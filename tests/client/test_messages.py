@@ -174,3 +174,21 @@ def test_name_server_lists(text: Any) -> None:
 def test_bad_name_servers(text: str) -> None:
     with pytest.raises(ConfigError, match="host:port"):
         parse_name_servers(text)
+
+
+@pytest.mark.parametrize(("module", "flag"), [("zlib", 0x301), ("lz4.frame", 0x101), ("backports.zstd", 0x201)])
+def test_a_body_is_unpacked_whole_and_up_to_a_limit(module: str, flag: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    pack, most = pytest.importorskip(module).compress, 300_000
+    monkeypatch.setattr("trmq.client.messages.UNPACKED_BYTES_MAX", most)
+    assert decompress(pack(bytes(most)), flag) == bytes(most)
+    with pytest.raises(MessageIllegal, match="more than 300000 bytes"):
+        decompress(pack(bytes(most + 1)), flag)
+    with pytest.raises(MessageIllegal, match="cannot be read"):
+        decompress(pack(bytes(most))[:-1], flag)
+
+
+def test_a_zstd_body_may_have_some_frames() -> None:
+    frame = pytest.importorskip("backports.zstd").compress(b"ab")
+    assert decompress(frame * 3, 0x201) == b"ababab"
+    with pytest.raises(MessageIllegal, match="frames"):
+        decompress(frame * 1000, 0x201)

@@ -44,6 +44,10 @@ from trmq.record import HEAD_V4, MAGIC_V1, decode_record
 from trmq.wire.names import check_topic
 
 BODY_BYTES_MAX = 4 << 20
+UNPACKED_BYTES_MAX = 64 << 20
+"""What a broker stores as one body can unpack to gigabytes, in every consumer that gets it."""
+ZSTD_FRAMES_MAX = 64
+"""Clients write one; each costs a copy of all behind it."""
 COMPRESS_OVER = 4096
 COMPRESS_LEVEL = 5
 SENT_PROPERTIES_BYTES_MAX = 30_000
@@ -165,7 +169,7 @@ def compress(body: bytes, over: int | None) -> tuple[bytes, int]:
 
 
 def decompress(body: bytes, sys_flag: int) -> bytes:
-    """The body as the sender wrote it. Raises `MessageIllegal` when it is damaged or needs an extra that isn't installed."""
+    """The body as the sender wrote it. Raises `MessageIllegal` when it is damaged, too long, or needs an extra that isn't installed."""
     if not sys_flag & COMPRESSED:
         return body
     kind = sys_flag & COMPRESSION_MASK
@@ -173,10 +177,11 @@ def decompress(body: bytes, sys_flag: int) -> bytes:
         if kind == COMPRESSION_LZ4:
             import lz4.frame  # type: ignore[import-untyped, import-not-found, unused-ignore]  # an extra without type information
 
-            return bytes(lz4.frame.decompress(body))
+            room = min(256 * len(body), UNPACKED_BYTES_MAX)  # lz4 reserves all of it first, and never packs better
+            return _unpack(lz4.frame.LZ4FrameDecompressor(), body, room)
         if kind == COMPRESSION_ZSTD:
             return _unzstd(body)
-        return zlib.decompress(body)
+        return _unpack(zlib.decompressobj(), body, UNPACKED_BYTES_MAX)
     except ImportError as error:
         name = "lz4" if kind == COMPRESSION_LZ4 else "zstd"
         raise MessageIllegal(f"the body is compressed with {name}: install trmq[{name}] to read it") from error
@@ -189,7 +194,23 @@ def _unzstd(body: bytes) -> bytes:
         from compression import zstd  # type: ignore[import-not-found, unused-ignore]  # in the standard library from 3.14 on
     except ImportError:
         from backports import zstd  # type: ignore[import-not-found, no-redef, unused-ignore]  # an extra before
-    return bytes(zstd.decompress(body))
+    parts: list[bytes] = []
+    for _ in range(ZSTD_FRAMES_MAX):
+        frame = zstd.ZstdDecompressor()
+        parts.append(_unpack(frame, body, UNPACKED_BYTES_MAX - sum(map(len, parts))))
+        body = frame.unused_data
+        if not body:
+            return b"".join(parts)
+    raise ValueError(f"it has more than {ZSTD_FRAMES_MAX} frames")
+
+
+def _unpack(decompressor: Any, body: bytes, room: int) -> bytes:
+    plain = bytes(decompressor.decompress(body, room + 1))
+    if len(plain) > room:
+        raise ValueError(f"it unpacks to more than {UNPACKED_BYTES_MAX} bytes")
+    if not decompressor.eof:
+        raise ValueError("its end is missing")
+    return plain
 
 
 class Received:
