@@ -21,6 +21,6 @@ class Bodies:
         except MessageIllegal as error:
             if isinstance(error.__cause__, ImportError):
                 raise
-            self.code = fail(f"{message!r} is not printed: {error}", EXIT_DAMAGED)
+            self.code = fail(f"the body of {message!r} is not printed: {error}", EXIT_DAMAGED)
             return False
         return True

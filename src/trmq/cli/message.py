@@ -10,6 +10,7 @@ from trmq.errors import MessageIllegal, RouteNotFound
 from trmq.message import decode_message_id
 
 from . import EXIT_FAILED, fail
+from .bodies import Bodies
 from .common import moment_ms, when
 from .output import Output, printable, show, show_one
 from .session import Format, NameServer, with_client
@@ -17,23 +18,24 @@ from .session import Format, NameServer, with_client
 
 def get_message(id: str, *, topic: str | None = None, namesrv: NameServer = None, output: Format = Output.table) -> int:
     """One message by its offset message id, or by its unique key with --topic. (mqadmin queryMsgById, queryMsgByUniqueKey)"""
+    bodies = Bodies()
 
-    async def work(mq: Client) -> int | None:
+    async def work(mq: Client) -> int:
         if topic is not None:
             found = await mq.admin.message_by_unique_key(topic, id)
             if not found:
                 return fail(f"topic {topic} has no message with unique key {id}", EXIT_FAILED)
             for message in found:
-                show_one(fields(message, output), output)
-            return None
+                show_one(fields(message, bodies, output), output)
+            return bodies.code
         try:
             (ip, port), _ = decode_message_id(id)
         except MessageIllegal as error:
             raise MessageIllegal(f"{error}; a unique key needs --topic") from None
         if f"{ip}:{port}" not in {info.address for info in await mq.admin.cluster()}:
             raise MessageIllegal(f"{id} names no broker of this cluster: if it is a message's unique key, say --topic TOPIC too")
-        show_one(fields(await mq.admin.message_by_id(id), output), output)
-        return None
+        show_one(fields(await mq.admin.message_by_id(id), bodies, output), output)
+        return bodies.code
 
     return with_client(work, namesrv)
 
@@ -52,27 +54,28 @@ def query_message(
         At most this many (a broker gives at most 64).
     """
     begin, end = moment_ms(since), moment_ms(until)
+    bodies = Bodies()
 
-    async def work(mq: Client) -> int | None:
+    async def work(mq: Client) -> int:
         try:
             found = await mq.admin.messages_by_key(topic, key, max_count=max, begin_ms=begin, end_ms=end if end >= 0 else (1 << 63) - 1)
         except RouteNotFound:
             return fail(f"topic {topic} does not exist", EXIT_FAILED)
         if output is not Output.table:
-            show([fields(m, output) for m in found], output)
-            return None
+            show([fields(m, bodies, output) for m in found], output)
+            return bodies.code
         rows = [{"id": m.message_id, "queue": f"{m.queue.broker_name}/{m.queue.queue_id}", "offset": m.offset, "stored": when(m.store_ms),
-                 "body": printable(m.body)[:60]} for m in found]  # fmt: skip
+                 "body": printable(m.body)[:60] if bodies.readable(m) else None} for m in found]  # fmt: skip
         show(rows, output, empty=f"no message of {topic} has key {key}")
-        return None if found else EXIT_FAILED
+        return bodies.code if found else EXIT_FAILED
 
     return with_client(work, namesrv)
 
 
-def fields(message: Received, output: Output) -> dict[str, Any]:
-    """Every field by name; times readable for people, the body as text where it is text."""
-    found = message.as_dict()
-    found["body"] = printable(message.body)
+def fields(message: Received, bodies: Bodies, output: Output) -> dict[str, Any]:
+    """Every field by name; times readable for people, the body as text where it is text, and None where it cannot be unpacked."""
+    found = message.without_body()
+    found["body"] = printable(message.body) if bodies.readable(message) else None
     if output is Output.table:
         found |= {"born_ms": when(message.born_ms), "store_ms": when(message.store_ms)}
     return found

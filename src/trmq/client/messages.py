@@ -294,13 +294,16 @@ class Received:
 
     def as_dict(self) -> dict[str, Any]:
         """All fields by name, the body as bytes: for printing and for programs."""
+        return self.without_body() | {"body": self.body}
+
+    def without_body(self) -> dict[str, Any]:
+        """The other fields, which can always be read."""
         return {
             "message_id": self.message_id, "offset_message_id": self.offset_message_id, "topic": self.topic, "tag": self.tag,
             "keys": list(self.keys), "sharding_key": self.sharding_key, "broker_name": self.queue.broker_name,
             "queue_id": self.queue.queue_id, "queue_offset": self.offset,
             "born_ms": self.born_ms, "born_host": _host_text(self.born_host), "store_ms": self.store_ms,
             "store_host": _host_text(self.store_host), "reconsume_times": self.reconsume_times, "properties": dict(self.properties),
-            "body": self.body,
         }
 
 
