@@ -11,6 +11,7 @@ import trio
 import trio.testing
 
 import trmq
+from trmq.cli import topic as topic_verbs
 from trmq.cli.common import moment_ms
 from trmq.errors import RemoteProtocolError
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -166,3 +167,17 @@ async def test_messages_are_not_hidden_at_a_broker_given_by_its_name(autojump_cl
         monkeypatch.setattr(lab.world.net, "connect", lambda host, address: connect(host, (names.get(address[0], address[0]), address[1])))
         with pytest.raises(trmq.ConfigError, match="would not see 1 of"):
             await mq.admin.create_topic("T", queues=1, broker="alias:10911")
+
+
+async def test_a_topic_keeps_its_queues_unless_their_number_is_given(autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
+    given: list[Callable[[trmq.Client], Awaitable[None]]] = []
+    monkeypatch.setattr(topic_verbs, "with_client", lambda work, namesrv: given.append(work) or 0)
+    async with running("a", "b") as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=12)
+        await mq.admin.create_topic("T", queues=2, read_queues=3, broker=lab.address("b"))
+        topic_verbs.create_topic("T", perm=4)
+        topic_verbs.create_topic("new")
+        for work in given:
+            await work(mq)
+        configs = [lab.brokers[name].topics.table[topic] for name, topic in (("a", "T"), ("b", "T"), ("a", "new"))]
+        assert [(each.write_queue_nums, each.read_queue_nums, each.perm) for each in configs] == [(12, 12, 4), (2, 3, 4), (8, 8, 6)]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from trmq.client import Client
+from trmq.client.admin import NEW_TOPIC_QUEUES
 from trmq.errors import ConfigError
 
 from . import fail
@@ -31,7 +32,7 @@ def is_system(name: str, named_after: set[str]) -> bool:
 
 
 def create_topic(
-    topic: str, *, queues: int = 8, perm: int | None = None, order: bool | None = None, cluster: str | None = None,
+    topic: str, *, queues: int | None = None, perm: int | None = None, order: bool | None = None, cluster: str | None = None,
     broker: str | None = None, yes: bool = False, namesrv: NameServer = None,
 ) -> int:
     """Create a topic, or change one that exists. (mqadmin updateTopic)
@@ -45,7 +46,7 @@ def create_topic(
     topic
         Letters, digits and %|-_, at most 127 characters.
     queues
-        Queues on each broker.
+        Queues on each broker. [as it was; new topic: 8]
     perm
         2 write, 4 read, 6 both. [as it was; new topic: 6]
     order
@@ -66,8 +67,11 @@ def create_topic(
                 f"messages: say --yes to do it, or --queues {before}"
             )
         await mq.admin.create_topic(topic, queues=queues, perm=perm, order=order, cluster=cluster, broker=broker, shrink=True)
+        if before and queues is None:
+            print(f"topic {topic} is set, and keeps its queues")
+            return
         done = f"changed from {before} to" if before else "created with"
-        print(f"topic {topic} {done} {queues} queues on each broker")
+        print(f"topic {topic} {done} {queues or NEW_TOPIC_QUEUES} queues on each broker")
 
     return with_client(work, namesrv)
 

@@ -34,6 +34,7 @@ from .routes import MASTER, TopicRoute
 
 logger = logging.getLogger("trmq.client")
 
+NEW_TOPIC_QUEUES = 8
 QUERY_TIMEOUT = 6.0
 REGISTRATION_TIMEOUT = 3.0
 REGISTRATION_PAUSE = 0.01
@@ -159,51 +160,53 @@ class Admin:
         return sorted(found, key=lambda stats: stats.queue)
 
     async def create_topic(
-        self, topic: str, *, queues: int = 8, read_queues: int | None = None, perm: int | None = None, order: bool | None = None,
+        self, topic: str, *, queues: int | None = None, read_queues: int | None = None, perm: int | None = None, order: bool | None = None,
         cluster: str | None = None, broker: str | None = None, attributes: Mapping[str, str] | None = None, shrink: bool = False,
     ) -> None:
         """Create a topic, or change it, on one broker (its address) or on every master of the cluster, and see it in the route.
 
         `queues` per broker; `perm` 2 write, 4 read, 6 both. A topic without write permission is not waited for. Raises `ConfigError` if
         there are messages in more queues than that, which consumers would not see any more, unless told to `shrink` it.
-        `perm` and `order` stay as they are on each broker unless they are given; a new topic has 6 and False.
+        `queues`, `perm` and `order` stay as they are on each broker unless they are given; a new topic has 8, 6 and False.
         """
         _require(check_topic(topic))
-        if queues < 1 or perm not in (None, *range(8)):
+        if (queues is not None and queues < 1) or perm not in (None, *range(8)):
             raise ConfigError(f"queues={queues}, perm={perm}: queues must be at least 1 and perm one of 2 (write), 4 (read), 6 (both)")
-        before, messages = (0, 0) if shrink else await self.hidden(topic, read_queues or queues, cluster=cluster, broker=broker)
-        if messages:
+        read_queues = read_queues or queues
+        before, messages = (0, 0) if shrink and queues else await self.hidden(topic, read_queues, cluster=cluster, broker=broker)
+        if messages and not shrink:
             raise ConfigError(
-                f"topic {topic} has {before} queues on a broker; with {read_queues or queues} consumers would not see {messages:,} of its "
+                f"topic {topic} has {before} queues on a broker; with {read_queues} consumers would not see {messages:,} of its "
                 f"messages: give queues={before}, or shrink=True to do it"
             )
-        fields = {"topic": topic, "defaultTopic": "TBW102", "readQueueNums": str(read_queues or queues), "writeQueueNums": str(queues)}
+        fields = {"topic": topic, "defaultTopic": "TBW102"}
         if attributes:
             fields["attributes"] = ",".join(f"+{name}={value}" for name, value in attributes.items())
         perms = []
         for address in [broker] if broker else await self._masters_there(cluster, f"topic {topic}"):
-            old = await self._topic_config(address, topic)
+            old = await self._topic_config(address, topic, before or NEW_TOPIC_QUEUES)
             perms.append(old.perm if perm is None else perm)
             settings = {
+                "readQueueNums": str(read_queues or old.read_queue_nums), "writeQueueNums": str(queues or old.write_queue_nums),
                 "perm": str(perms[-1]), "order": str(bool(old.order if order is None else order)).lower(),
                 "topicFilterType": old.topic_filter_type, "topicSysFlag": str(old.topic_sys_flag),
             }
             await self._instance.ask(address, RequestCode.UPDATE_AND_CREATE_TOPIC, fields | settings, timeout=5.0)
         if any(each & 2 for each in perms):
-            await self._until_known(topic, queues)
+            await self._until_known(topic, queues or old.write_queue_nums)
 
-    async def _topic_config(self, address: str, topic: str) -> TopicConfig:
-        """As that broker has it, or as a new one is."""
+    async def _topic_config(self, address: str, topic: str, queues: int) -> TopicConfig:
+        """As that broker has it, or as a new one with so many queues is."""
         try:
             answer = await self._instance.ask(address, RequestCode.GET_TOPIC_CONFIG, {"topic": topic, "lo": "true"})
         except RemoteRefused as error:
             if error.code not in (ResponseCode.TOPIC_NOT_EXIST, ResponseCode.REQUEST_CODE_NOT_SUPPORTED):
                 raise
-            return TopicConfig(topic)
+            return TopicConfig(topic, queues, queues)
         return decode_body(answer.body, TopicConfig)
 
-    async def hidden(self, topic: str, queues: int, *, cluster: str | None = None, broker: str | None = None) -> tuple[int, int]:
-        """(queues that the topic has now on the broker with most of them, messages in those beyond the first `queues`)."""
+    async def hidden(self, topic: str, queues: int | None, *, cluster: str | None = None, broker: str | None = None) -> tuple[int, int]:
+        """(queues that the topic has now on the broker with most of them, messages in those beyond the first `queues`, if given)."""
         try:
             stats = await self.topic_stats(topic)
         except RouteNotFound:
@@ -218,7 +221,7 @@ class Admin:
             names = {info.broker_name for info in await self.cluster() if cluster in (None, info.cluster)}
         there = [each for each in stats if each.queue.broker_name in names]
         most = 1 + max((each.queue.queue_id for each in there), default=-1)
-        return most, sum(each.max_offset - each.min_offset for each in there if each.queue.queue_id >= queues)
+        return most, sum(each.max_offset - each.min_offset for each in there if queues is not None and each.queue.queue_id >= queues)
 
     async def _until_known(self, topic: str, queues: int) -> None:
         """Return when the name server's route shows the topic as it was created, or after a while.
