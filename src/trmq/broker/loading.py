@@ -82,7 +82,7 @@ async def _take_over(broker: Broker) -> None:
     guard.doubtful = True
     parted = identity.part(broker.host, broker.store_service.report.how, end)
     if parted and not identity.began_empty:
-        guard.parted_at = identity.parted_at
+        guard.parted_at, guard.own_from = identity.parted_at, end
     else:  # another may have been the master meanwhile, who is gone: nothing here would tell
         guard.parted_at, guard.began_ms, guard.empty_ms = end, broker.now_ms(), identity.parted_ms if parted else 0
     if identity.takes_over:

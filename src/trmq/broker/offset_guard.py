@@ -110,6 +110,8 @@ class OffsetGuard:
     def __init__(self) -> None:
         self.doubtful = False
         self.parted_at = 0
+        self.own_from = 0
+        """Of a master that may have lost messages, else 0: who has read one from this log offset on has read it in this log."""
         self.began_ms = 0
         """When this broker was started; 0 if the log surely has not all that consumers have read."""
         self.empty_ms = 0

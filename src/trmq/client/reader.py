@@ -257,7 +257,7 @@ class Reader:
     async def pull(self, batch: Batch, queue: MessageQueue, hold_ms: int) -> bool:
         """Ask for one queue and put what comes into `batch`; follows the broker's corrections. Whether somebody answered. For `getmany`."""
         source = self._sources.get(queue) or self._sources.setdefault(queue, Source(self._instance, queue))
-        damaged = False
+        damaged = doubted = False
         while batch.room:
             started, position = trio.current_time(), batch.position(queue)
             source.trail = batch.trails.get(queue) or self._trails[queue]
@@ -287,16 +287,16 @@ class Reader:
                     damaged = True  # asked for alone, so that it is known where it ends
                     continue
                 tags = self._subscription.tags
-                if batch.add(queue, [message for message in messages if message.tag in tags] if tags else messages, told):
-                    return True
-            else:
-                corrected = code == ResponseCode.PULL_OFFSET_MOVED
-                if code == ResponseCode.PULL_NOT_FOUND or choice.broker_id != MASTER:
-                    told = source.next_offset(choice, position, told, filtered=bool(self._subscription.tags) and not corrected)
-                if told != position and (corrected or not fields[LAST_READ]):
-                    batch.trails[queue] = await self._trail_to(queue, told)
-                batch.moved[queue] = told
-            moved = batch.position(queue) != position
+                if wanted := [message for message in messages if message.tag in tags] if tags else messages:
+                    return batch.add(queue, wanted, told)
+            elif code == ResponseCode.PULL_NOT_FOUND or choice.broker_id != MASTER:
+                filtered = bool(self._subscription.tags) and code != ResponseCode.PULL_OFFSET_MOVED
+                told = source.next_offset(choice, position, told, filtered=filtered)
+            moved = told != position
+            doubted = doubted or code == ResponseCode.PULL_OFFSET_MOVED  # then each step is shown, or it would be taken back again
+            if moved and (doubted or not fields[LAST_READ]):
+                batch.trails[queue] = await self._trail_to(queue, told)
+            batch.moved[queue] = told
             if hold_ms:
                 await source.breathe(choice, started, moved=moved)
             if not moved or code == ResponseCode.PULL_NOT_FOUND:
