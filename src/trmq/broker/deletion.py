@@ -56,6 +56,8 @@ class DeletedTopics:
         self.table: dict[str, int] = {}
         self.seen: dict[str, int] = {}
         """When this process deleted them, ms: consumers that are older may bring offsets of the former life."""
+        self.turn = trio.Lock()
+        """One deletion at a time: the end of one would let the offsets be written that another keeps from the disk."""
         self._changed = changed
 
     def note(self, topic: str, log_end: int) -> None:
@@ -130,7 +132,14 @@ def without_deleted(pull: Pull, deleted: DeletedTopics) -> Pull:
 async def delete_topics(broker: Broker, names: Iterable[str], *, unused: bool = False) -> None:
     """Delete topics with their queues and offsets; durable when it returns, here and at the slaves. With `unused` those stay that are made
     again meanwhile. Raises `RemoteProtocolError` if the disk does not take a table without them: nothing is deleted then."""
-    names = list(names)
+    async with broker.deleted.turn:
+        await _delete_all(broker, list(names), unused)
+    with trio.CancelScope(shield=True):
+        await broker.metadata.saved()
+        await broker.replication.slaves_know()
+
+
+async def _delete_all(broker: Broker, names: list[str], unused: bool) -> None:
     with trio.CancelScope(shield=True):  # the client may be gone; half a deletion is none. Each wait has its own end
         broker.offsets.unwritten.update(names)
         try:
@@ -141,8 +150,6 @@ async def delete_topics(broker: Broker, names: Iterable[str], *, unused: bool = 
                 await _delete(broker, name, unused)
         finally:  # whatever went wrong: else those of their next life would never be written
             broker.offsets.unwritten.difference_update(names)
-        await broker.metadata.saved()
-        await broker.replication.slaves_know()
 
 
 async def _delete(broker: Broker, name: str, unused: bool) -> None:

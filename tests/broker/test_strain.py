@@ -1,0 +1,28 @@
+"""Requests that meet a slow disk, a full table, or many of their kind."""
+
+from __future__ import annotations
+
+import trio
+from trio.testing import MockClock
+
+from broker.harness import bodies, running
+from broker.test_deletion import consumed
+from trmq.sim.world import World
+from trmq.wire.codes import RequestCode
+
+
+async def test_a_second_try_to_delete_takes_no_offset_into_the_next_life(autojump_clock: MockClock) -> None:
+    world = World(7)
+    async with running(world) as lab:
+        client = await lab.client()
+        await consumed(client, 5)
+        await trio.sleep(30)
+        lab.disk.latency = 17.0
+        client.conn.oneway(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})  # gives up while the second waits
+        await trio.sleep(10)
+        lab.disk.latency = 0.0
+        assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == 0
+        assert (await client.send("T", b"new")).code == 0
+        world.host("broker").crash("kill")
+    async with running(world) as lab:
+        assert bodies(await (await lab.client()).pull("T", lab.broker.offsets.query("g", "T", 0) or 0)) == [b"new"]
