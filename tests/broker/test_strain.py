@@ -26,3 +26,13 @@ async def test_a_second_try_to_delete_takes_no_offset_into_the_next_life(autojum
         world.host("broker").crash("kill")
     async with running(world) as lab:
         assert bodies(await (await lab.client()).pull("T", lab.broker.offsets.query("g", "T", 0) or 0)) == [b"new"]
+
+
+async def test_long_topics_are_not_kept_after_members_disagreed_on_them(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        first, second = await lab.client("first"), await lab.client("second")
+        await first.heartbeat("g", {"x" * 900_000: "*"})
+        await second.heartbeat("g")
+        group = lab.broker.clients.consumers["g"]
+        assert group.weight < 10
+        assert 0 < len(group.at_odds) < 1_000

@@ -23,6 +23,7 @@ import msgspec
 from trmq.errors import RemoteProtocolError
 from trmq.wire.bodies import ConsumerData, ConsumerList, encode_body
 from trmq.wire.codes import ResponseCode
+from trmq.wire.names import TOPIC_LENGTH_MAX
 
 from .subscription import Subscription, from_heartbeat
 
@@ -137,7 +138,7 @@ class ConsumerGroup(Generic[C]):
             topic for topic in wanted.keys() | known.keys()
             if topic not in wanted or topic not in known or wanted[topic].tags != known[topic].tags
         )  # fmt: skip
-        return ", ".join(topics[:NAMED_MAX]) + ", ..." * (len(topics) > NAMED_MAX)
+        return ", ".join(topic[:TOPIC_LENGTH_MAX] for topic in topics[:NAMED_MAX]) + ", ..." * (len(topics) > NAMED_MAX)
 
 
 def weight(data: ConsumerData) -> int:
