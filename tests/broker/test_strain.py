@@ -8,6 +8,7 @@ from trio.testing import MockClock
 from broker.harness import bodies, running
 from broker.test_deletion import consumed
 from trmq.sim.world import World
+from trmq.wire.bodies import ConsumerData, HeartbeatData, SubscriptionData, encode_body
 from trmq.wire.codes import RequestCode
 
 
@@ -36,3 +37,21 @@ async def test_long_topics_are_not_kept_after_members_disagreed_on_them(autojump
         group = lab.broker.clients.consumers["g"]
         assert group.weight < 10
         assert 0 < len(group.at_odds) < 1_000
+
+
+async def test_a_small_heartbeat_for_a_group_with_many_topics_takes_short_steps(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client, groups = await lab.client(), [f"g{number}" for number in range(10)]
+        for group in groups:
+            await client.heartbeat(group, dict.fromkeys(map(str, range(1_000)), "*"))
+        consumers = [ConsumerData(group, subscription_data_set=[SubscriptionData("T")]) for group in groups]
+        other, seen = await lab.client("other"), {0}
+        other.conn.oneway(RequestCode.HEART_BEAT, None, encode_body(HeartbeatData(client_id="other", consumer_data_set=consumers)))
+
+        class Joined(trio.abc.Instrument):
+            def after_task_step(self, task: trio.lowlevel.Task) -> None:
+                seen.add(sum(len(group.members) - 1 for group in lab.broker.clients.consumers.values()))
+
+        trio.lowlevel.add_instrument(Joined())
+        await trio.sleep(1)
+        assert seen == set(range(11))

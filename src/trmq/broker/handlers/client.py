@@ -52,12 +52,14 @@ def heart_beat(broker: Broker, conn: Connection, command: Command) -> Steps:
         raise RemoteProtocolError(f"a client's id and its groups may have {NAME_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
     changed, done, refusal = False, 0, None
     for consumer in data.consumer_data_set:
+        known = broker.clients.consumers.get(consumer.group_name)
+        before = 0 if known is None else known.weight  # it is weighed again, and compared
         try:
             yield from add_codes(consumer.subscription_data_set)
             changed |= _register_consumer(broker, conn, command, data, consumer)
         except RemoteProtocolError as error:
             refusal = f"group {consumer.group_name}: {error}", error.response_code
-        done += GROUP_WEIGHT + (weight(consumer) if len(consumer.subscription_data_set) < WEIGHT_A_STEP else WEIGHT_A_STEP)
+        done += GROUP_WEIGHT + max(before, weight(consumer) if len(consumer.subscription_data_set) < WEIGHT_A_STEP else WEIGHT_A_STEP)
         if done >= WEIGHT_A_STEP:
             done = 0
             yield
