@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 from trio.testing import MockClock
 
@@ -9,7 +10,7 @@ from broker.harness import bodies, running
 from broker.test_deletion import consumed
 from trmq.sim.world import World
 from trmq.wire.bodies import ConsumerData, HeartbeatData, SubscriptionData, encode_body
-from trmq.wire.codes import RequestCode
+from trmq.wire.codes import RequestCode, ResponseCode
 
 
 async def test_a_second_try_to_delete_takes_no_offset_into_the_next_life(autojump_clock: MockClock) -> None:
@@ -55,3 +56,14 @@ async def test_a_small_heartbeat_for_a_group_with_many_topics_takes_short_steps(
         trio.lowlevel.add_instrument(Joined())
         await trio.sleep(1)
         assert seen == set(range(11))
+
+
+async def test_a_report_of_all_groups_has_a_bounded_number_of_queues(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One pull adds all 1,024 queues of this topic to it."""
+    monkeypatch.setattr("trmq.broker.handlers.consumption.REPORTED_MAX", 2_048, raising=False)
+    async with running() as lab:
+        client, codes = await lab.client(), []
+        for group in "abc":
+            await client.pull("BenchmarkTest", consumer_group=group, sys_flag=5)
+            codes.append((await client.ask(RequestCode.GET_BROKER_CONSUME_STATS, {"isOrder": "false"})).code)
+        assert codes == [0, 0, ResponseCode.INVALID_PARAMETER]

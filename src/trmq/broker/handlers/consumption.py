@@ -50,6 +50,8 @@ if TYPE_CHECKING:
     from trmq.broker.service import Broker
 
 LONG_MAX = (1 << 63) - 1
+REPORTED_MAX = 200_000
+"""Queues in one answer about what is consumed. Far fewer fill a frame."""
 QUEUES_A_STEP = 200
 """Queues that a long answer looks at before others get their turn."""
 
@@ -92,7 +94,11 @@ def _add_stats(
     for queue_id in range(queue_count):
         found = yield from patiently(broker.host.disk, partial(_progress, broker, group, topic, queue_id))
         stats.offset_table[MessageQueue(topic, broker.config.broker_name, queue_id)] = found
-        if not next(looks) % QUEUES_A_STEP:
+        number = next(looks)
+        if number > REPORTED_MAX:
+            complaint = f"an answer may have {REPORTED_MAX} queues: ask for one group, or for fewer topics"
+            raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
+        if not number % QUEUES_A_STEP:
             yield
     stats.consume_tps += broker.stats.minute_rate(GROUP_GET_NUMS, f"{topic}@{group}")
 
