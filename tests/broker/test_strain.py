@@ -8,9 +8,11 @@ from trio.testing import MockClock
 
 from broker.harness import bodies, running
 from broker.test_deletion import consumed
+from broker.test_large_requests import short_steps
 from trmq.sim.world import World
 from trmq.wire.bodies import ConsumerData, HeartbeatData, SubscriptionData, encode_body
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.pull import PullMessage
 
 
 async def test_a_second_try_to_delete_takes_no_offset_into_the_next_life(autojump_clock: MockClock) -> None:
@@ -67,3 +69,14 @@ async def test_a_report_of_all_groups_has_a_bounded_number_of_queues(autojump_cl
             await client.pull("BenchmarkTest", consumer_group=group, sys_flag=5)
             codes.append((await client.ask(RequestCode.GET_BROKER_CONSUME_STATS, {"isOrder": "false"})).code)
         assert codes == [0, 0, ResponseCode.INVALID_PARAMETER]
+
+
+async def test_pulls_with_long_filters_take_turns(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client, tags = await lab.client(), "||".join(map(str, range(1_000)))
+        await client.send(properties={"TAGS": "999"})
+        with short_steps():
+            for _ in range(14):
+                client.conn.oneway(RequestCode.PULL_MESSAGE, PullMessage("g", "T", 0, 0, 32, 4, 0, 0, 0, tags))
+            assert bodies(await client.pull(subscription=tags)) == [b"hello"]
+        assert (await client.pull(offset=1, subscription=tags, sys_flag=6)).code == ResponseCode.PULL_NOT_FOUND

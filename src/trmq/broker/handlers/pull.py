@@ -11,6 +11,7 @@ Source: reference "client_behaviour" section 4, "store" section 14; `PullMessage
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -24,7 +25,7 @@ from trmq.errors import DiskFailed, RemoteProtocolError
 from trmq.host import NotInMemory
 from trmq.log import Pull, PullStatus
 from trmq.message import READ, RETRY_PREFIX
-from trmq.remoting import Answer, Connection, failure
+from trmq.remoting import Answer, Connection, Job, Steps, failure
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, pull_answer
 from trmq.wire.headers.pull import OFFSET_CHOSEN, PULL_COMMIT_OFFSET, PULL_LITE, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
@@ -71,21 +72,30 @@ ELSEWHERE_MS = 1_000
 """How long a slave holds a pull that only its master can answer, before it says so: a client that does not find the master asks again."""
 
 CHARS_A_HOLD = 1024
-"""A pull with a filter that is longer counts as several of those that may be held."""
+"""A pull with a filter that is longer waits for its turn, and counts as several of those that may be held."""
 
 HeldPull = tuple[Command, PullMessage, int]
 """Without what is of no use any more: a request may have some MB, and a hundred thousand wait. With the time (ms) at which its topic was
 deleted last."""
 
 
-def pull_message(broker: Broker, conn: Connection, command: Command) -> Answer:
+def pull_message(broker: Broker, conn: Connection, command: Command, has_turn: bool = False) -> Answer:
     header = command.header(PullMessage)
+    if header.subscription and len(header.subscription) > CHARS_A_HOLD and not has_turn:
+        return _in_turn(broker, conn, command)
     try:
         return _pull(broker, conn, command, header)
     except NotInMemory:
         if header.sys_flag & PULL_COMMIT_OFFSET and STORED not in command.ext:
             command.fields = command.ext | {STORED: _stored(broker, header)}
         raise
+
+
+def _in_turn(broker: Broker, conn: Connection, command: Command) -> Steps:
+    yield
+    found = waits_for_the_disk(partial(pull_message, has_turn=True))(broker, conn, command)
+    assert found is None or isinstance(found, bytes | Job)
+    return found
 
 
 def _pull(broker: Broker, conn: Connection, command: Command, header: PullMessage) -> Answer:
