@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 import trio
 from trio.testing import MockClock
@@ -80,3 +82,12 @@ async def test_pulls_with_long_filters_take_turns(autojump_clock: MockClock) -> 
                 client.conn.oneway(RequestCode.PULL_MESSAGE, PullMessage("g", "T", 0, 0, 32, 4, 0, 0, 0, tags))
             assert bodies(await client.pull(subscription=tags)) == [b"hello"]
         assert (await client.pull(offset=1, subscription=tags, sys_flag=6)).code == ResponseCode.PULL_NOT_FOUND
+
+
+@pytest.mark.parametrize("name", ["retryMaxTimes", "groupSysFlag", "consumeTimeoutMinute", "brokerId", "whichBrokerWhenConsumeSlowly"])
+async def test_the_numbers_of_a_group_fit_their_types(name: str, autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client, end = await lab.client(), 1 << (63 if "broker" in name.lower() else 31)
+        for number, code in ((end - 1, 0), (end, ResponseCode.INVALID_PARAMETER)):
+            body = json.dumps({"groupName": "g", name: number}).encode()
+            assert (await client.ask(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, None, body)).code == code

@@ -104,12 +104,21 @@ def _checked(broker: Broker, config: SubscriptionGroupConfig) -> SubscriptionGro
         complaint = too_much
     if complaint is None and not _is_standard_json(repeated):
         complaint = f"retry policy and subscriptions of group {config.group_name} may have only texts as keys"
+    if complaint is None and not _numbers_fit(config):
+        complaint = f"a number of group {config.group_name} is too large: ids of brokers have 64 bits, the others 32"
     if complaint is not None:
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
     config = msgspec.structs.replace(config, group_retry_policy=policy, subscription_data_set=subscriptions)
     known = broker.groups.get(config.group_name)
     kept = attributes.changed(known.attributes if known else {}, config.attributes, attributes.GROUP_VALUES)
     return msgspec.structs.replace(config, attributes=kept)
+
+
+def _numbers_fit(config: SubscriptionGroupConfig) -> bool:
+    """Into Java's types: Apache's slaves and tools read the table of all groups, or nothing of it."""
+    ints = config.retry_max_times, config.group_sys_flag, config.consume_timeout_minute
+    longs = config.broker_id, config.which_broker_when_consume_slowly
+    return all(-(1 << 31) <= one < 1 << 31 for one in ints) and all(-(1 << 63) <= one < 1 << 63 for one in longs)
 
 
 def _is_standard_json(text: bytes) -> bool:
