@@ -47,6 +47,7 @@ def long_requests_side_by_side(patch: pytest.MonkeyPatch) -> None:
     def init(self: Hub, *args: Any) -> None:
         original(self, *args)
         self._steps = trio.CapacityLimiter(1000)  # type: ignore[assignment]
+        self._begun.default_factory = lambda: trio.CapacityLimiter(1000)
         self._works.default_factory = lambda: trio.CapacityLimiter(1000)  # type: ignore[assignment, return-value]
 
     patch.setattr(Hub, "__init__", init)

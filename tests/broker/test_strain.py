@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from typing import Any
 
 import pytest
 import trio
@@ -11,6 +12,7 @@ from trio.testing import MockClock
 from broker.harness import bodies, running
 from broker.test_deletion import consumed
 from broker.test_large_requests import short_steps
+from trmq.broker.handlers import topic
 from trmq.sim.world import World
 from trmq.wire.bodies import ConsumerData, HeartbeatData, SubscriptionData, encode_body
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -91,3 +93,22 @@ async def test_the_numbers_of_a_group_fit_their_types(name: str, autojump_clock:
         for number, code in ((end - 1, 0), (end, ResponseCode.INVALID_PARAMETER)):
             body = json.dumps({"groupName": "g", name: number}).encode()
             assert (await client.ask(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, None, body)).code == code
+
+
+async def test_few_requests_wait_for_the_disk_with_half_an_answer(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    loaded, waiting = trio.Event(), []
+
+    def last_is_cold(disk: object, read: Any) -> Any:
+        if read.args[-1] == topic.QUEUES_A_STEP:
+            waiting.append(read)
+            yield loaded.wait
+        return read()
+
+    monkeypatch.setattr(topic, "patiently", last_is_cold)
+    async with running() as lab, trio.open_nursery() as nursery:
+        lab.broker.topics.create("T", topic.QUEUES_A_STEP + 1)
+        for number in range(20):
+            nursery.start_soon((await lab.client(f"c{number}")).ask, RequestCode.GET_TOPIC_STATS_INFO, {"topic": "T"})
+        await trio.sleep(1)
+        assert 1 < len(waiting) < 10
+        loaded.set()

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 ENDS_AT_ONCE = 16
 """Connections that end in one round of the event loop: each takes a fifth of a millisecond."""
+BEGUN_MAX = 8
+"""Works of one request code that are beyond their first step: each may wait for the disk with megabytes of its answer."""
 ROUND_S = 0.01
 """When a round of the event loop has lasted so long, what is left of long rows of requests is done in the next."""
 LOOK_EVERY, LOOK_BYTES = 16, 64 * 1024
@@ -59,6 +61,7 @@ class Hub:
         self._beginners = trio.CapacityLimiter(BEGINNERS_MAX)
         self._works: defaultdict[int, trio.Lock] = defaultdict(trio.Lock)  # by request code
         self._steps = trio.Lock()
+        self._begun: defaultdict[int, trio.CapacityLimiter] = defaultdict(lambda: trio.CapacityLimiter(BEGUN_MAX))
         self._large = trio.Lock()  # of large frames that are complete
         self._line = trio.Lock()  # of large frames that wait for memory
 
@@ -77,17 +80,19 @@ class Hub:
             if not isinstance(end.value, Deferred):
                 await trio.lowlevel.checkpoint()
             return end.value  # type: ignore[no-any-return]  # the type of StopIteration says nothing about it
-        while True:
-            if wait is not None:  # for the disk: another work goes on meanwhile
-                await wait()
-            async with self._works[code]:
-                wait = None
-                while wait is None:
-                    try:
-                        async with self._steps:
-                            wait = next(steps)
-                    except StopIteration as end:
-                        return end.value  # type: ignore[no-any-return]  # as above
+        if wait is not None:
+            await wait()
+        async with self._begun[code]:
+            while True:
+                async with self._works[code]:
+                    wait = None
+                    while wait is None:
+                        try:
+                            async with self._steps:
+                                wait = next(steps)
+                        except StopIteration as end:
+                            return end.value  # type: ignore[no-any-return]  # as above
+                await wait()  # for the disk: another work goes on meanwhile
 
     @property
     def is_late(self) -> bool:
