@@ -112,3 +112,22 @@ async def test_few_requests_wait_for_the_disk_with_half_an_answer(autojump_clock
         await trio.sleep(1)
         assert 1 < len(waiting) < 10
         loaded.set()
+
+
+@pytest.mark.parametrize(("sync_s", "done"), [(1.5, True), (100, False)])
+@pytest.mark.parametrize(("code", "fields"), [
+    (RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, {"topic": "T", "group": "g", "timestamp": "0", "isForce": "true"}),
+    (RequestCode.DELETE_SUBSCRIPTIONGROUP, {"groupName": "g", "cleanOffset": "true"}),
+])  # fmt: skip
+async def test_offsets_that_were_taken_back_stay_so(code: int, fields: Any, sync_s: float, done: bool, autojump_clock: MockClock) -> None:
+    world = World(7)
+    async with running(world) as lab:
+        client = await lab.client()
+        await consumed(client, 5)
+        await trio.sleep(30)
+        lab.disk.latency = sync_s
+        assert ((await client.ask(code, fields)).code == 0) == done
+        lab.disk.latency = 0.0
+        world.host("broker").crash("kill")
+    async with running(world) as lab:
+        assert (not lab.broker.offsets.query("g", "T", 0)) == done

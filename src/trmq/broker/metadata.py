@@ -19,10 +19,11 @@ from collections.abc import Awaitable, Callable, Iterable
 
 import trio
 
-from trmq.errors import DiskFull
+from trmq.errors import DiskFull, RemoteProtocolError
 from trmq.host import Disk
 from trmq.log.config_file import Replacement
 from trmq.watermark import Watermark
+from trmq.wire.codes import ResponseCode
 
 from .turns import gathered
 
@@ -30,6 +31,7 @@ logger = logging.getLogger("trmq.broker")
 
 FULL_DISK_PAUSE_S = 5.0
 SAVED_S = 2.0
+CONFIRMED_S = 15.0
 
 
 class Metadata:
@@ -87,6 +89,13 @@ class Metadata:
                 await self._saved.reach(marks)
                 return True
         return False
+
+    async def confirmed(self) -> None:
+        """Before an answer that says a change will last. Raises `RemoteProtocolError` if it does not become durable."""
+        if not await self.saved_within(CONFIRMED_S):
+            state = "full" if self.full else "slow"
+            remark = f"the change holds, but the disk is {state} and does not have it yet: a crash would undo it"
+            raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
 
     async def run(self) -> None:
         """Write what is marked, for ever. Raises `DiskFailed`; a full disk is waited out."""

@@ -188,7 +188,7 @@ def reset_offset(broker: Broker, conn: Connection, command: Command) -> Steps:
         body.offset_table[MessageQueue(topic, broker.config.broker_name, one)] = offset
         if not len(body.offset_table) % QUEUES_A_STEP:
             yield
-    yield broker.metadata.saved
+    yield broker.metadata.confirmed
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(body)))
 
 

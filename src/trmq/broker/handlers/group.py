@@ -144,7 +144,7 @@ def delete_group(broker: Broker, conn: Connection, command: Command) -> Steps:
         broker.deleted.note(f"{GROUP}{header.group_name}", broker.store.max_phy)
 
     async def answer() -> bytes:
-        await broker.metadata.saved()
+        await broker.metadata.confirmed()
         if header.clean_offset:
             await broker.replication.slaves_know()
         return encode_response(command, ResponseCode.SUCCESS)
