@@ -131,3 +131,14 @@ async def test_offsets_that_were_taken_back_stay_so(code: int, fields: Any, sync
         world.host("broker").crash("kill")
     async with running(world) as lab:
         assert (not lab.broker.offsets.query("g", "T", 0)) == done
+
+
+async def test_a_new_group_consumes_when_there_is_no_room_for_topics(autojump_clock: MockClock) -> None:
+    async with running(auto_create_topic_max=1) as lab:
+        client = await lab.client()
+        lab.broker.topics.create("T", 1)
+        await client.send()
+        assert (await client.heartbeat("g")).code == 0
+        assert (await client.ask(RequestCode.GET_CONSUMER_LIST_BY_GROUP, {"consumerGroup": "g"})).code == 0
+        assert bodies(await client.pull(sys_flag=0)) == [b"hello"]
+        assert "%RETRY%g" not in lab.broker.topics

@@ -92,9 +92,8 @@ def _register_consumer(broker: Broker, conn: Connection, command: Command, data:
         return False
     flag = UNIT_SUBSCRIPTION if consumer.unit_mode else 0
     retries = retry_topic(group)
-    if broker.topics.full and retries not in broker.topics:
-        return False
-    broker.topics.create(retries, max(1, config.retry_queue_nums), sys_flag=flag)
+    if not broker.topics.full:  # else it consumes without one, and keeps what it cannot give back
+        broker.topics.create(retries, max(1, config.retry_queue_nums), sys_flag=flag)
     known = broker.clients.consumers.get(group)
     fingerprint = data.heartbeat_fingerprint
     before = known.fingerprint if known is not None else 0
