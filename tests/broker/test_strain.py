@@ -142,3 +142,19 @@ async def test_a_new_group_consumes_when_there_is_no_room_for_topics(autojump_cl
         assert (await client.ask(RequestCode.GET_CONSUMER_LIST_BY_GROUP, {"consumerGroup": "g"})).code == 0
         assert bodies(await client.pull(sys_flag=0)) == [b"hello"]
         assert "%RETRY%g" not in lab.broker.topics
+
+
+async def test_keys_of_delayed_messages_do_not_pile_up(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"key_index.KEYS_A_STEP": 1, "key_index.WAITING_MAX": 100, "store.WAITING_MAX": 100}.items():
+        monkeypatch.setattr(f"trmq.log.{name}", value)
+    async with running() as lab:
+        index, waiting = lab.broker.store.index, []
+        assert index is not None
+        for _ in range(400):
+            lab.broker.put("T", 0, b"x", {"DELAY": "3", "KEYS": " ".join("abcdefghij")})
+        await lab.broker.commit()
+        await lab.broker.store_service.keys_indexed()
+        monkeypatch.setattr(lab.broker.holds, "arrived", lambda *_: waiting.append(len(index.waiting)))
+        await trio.sleep(11)
+        assert lab.broker.delay.delivered == 400
+        assert max(waiting) < 100

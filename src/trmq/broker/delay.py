@@ -290,6 +290,8 @@ class DelayService:
                 continue
             if delivered and self._broker.store.config.sync_flush:
                 await self._broker.store_service.flushed.reach(self._broker.store.max_phy)
+            if delivered and self._broker.store.keys_behind:
+                await self._broker.store_service.keys_indexed()
             held, self._held = self._held, None
             if held is not None:
                 await held.over()
