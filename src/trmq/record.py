@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import struct
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from .errors import CorruptRecord
 from .message import BORN_HOST_V6, STORE_HOST_V6, StoredMessage, decode_host, decode_properties
@@ -65,7 +65,10 @@ def encode_record(
     return b"".join((head, body, len(topic).to_bytes(2 if v2 else 1, "big"), topic, len(properties).to_bytes(2, "big"), properties))
 
 
-def decode_record(data: bytes | memoryview, offset: int = 0, *, check_crc: bool = True) -> StoredMessage:
+def decode_record(
+    data: bytes | memoryview, offset: int = 0, *, check_crc: bool = True,
+    read_properties: Callable[[memoryview], dict[str, str]] = decode_properties,
+) -> StoredMessage:
     """The record that starts at `offset` of `data`. Raises `CorruptRecord` with the reason when it is not a whole, consistent one."""
     view = memoryview(data)[offset:]
     if len(view) < 8:
@@ -99,7 +102,7 @@ def decode_record(data: bytes | memoryview, offset: int = 0, *, check_crc: bool 
         raise CorruptRecord("the body does not match its CRC")
     return StoredMessage(
         topic=bytes(view[topic_at : topic_at + topic_size]).decode("utf-8", "replace"), queue_id=queue_id, queue_offset=queue_offset,
-        phy_offset=phy_offset, body=body, properties=decode_properties(view[properties_at:size]), flag=flag, sys_flag=sys_flag,
+        phy_offset=phy_offset, body=body, properties=read_properties(view[properties_at:size]), flag=flag, sys_flag=sys_flag,
         body_crc=crc, born_ms=born_ms, born_host=decode_host(born_host), store_ms=store_ms, store_host=decode_host(store_host),
         reconsume_times=reconsume, prepared_offset=prepared, size=size,
     )

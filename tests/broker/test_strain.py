@@ -158,3 +158,14 @@ async def test_keys_of_delayed_messages_do_not_pile_up(autojump_clock: MockClock
         await trio.sleep(11)
         assert lab.broker.delay.delivered == 400
         assert max(waiting) < 100
+
+
+async def test_retries_of_a_deleted_topic_are_passed_over_in_short_steps(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client, many = await lab.client(), dict.fromkeys(map(str, range(3_000)), "a")
+        await client.send("%RETRY%g", b"first", {"RETRY_TOPIC": "T"} | many)
+        await client.send("%RETRY%g", b"last", many | {"RETRY_TOPIC": "T"})
+        await client.send("%RETRY%g", b"stays", {"RETRY_TOPIC": "U", "NO_RETRY_TOPIC": "T"})
+        await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
+        with short_steps(3_000):
+            assert bodies(await client.pull("%RETRY%g")) == [b"stays"]

@@ -109,6 +109,12 @@ def _number(text: str) -> int:
     return int(text) if text.isdecimal() and len(text) < 20 else 0
 
 
+def _only_origin(properties: memoryview) -> dict[str, str]:
+    """RETRY_TOPIC alone: a message may have thousands of others."""
+    _, found, rest = (b"\x02" + properties).rpartition(f"\x02{RETRY_TOPIC}\x01".encode())
+    return {RETRY_TOPIC: rest.partition(b"\x02")[0].decode("utf-8", "replace")} if found else {}
+
+
 def without_deleted(pull: Pull, deleted: DeletedTopics) -> Pull:
     """Of a retry topic: without the messages that came from a topic which was deleted since they were given back."""
     kept: list[memoryview] = []
@@ -116,7 +122,7 @@ def without_deleted(pull: Pull, deleted: DeletedTopics) -> Pull:
         at = 0
         while at < len(view):
             try:
-                message = decode_record(view, at, check_crc=False)
+                message = decode_record(view, at, check_crc=False, read_properties=_only_origin)
             except CorruptRecord:  # its consumer says so
                 kept.append(view[at:])
                 break
