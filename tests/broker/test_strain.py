@@ -169,3 +169,20 @@ async def test_retries_of_a_deleted_topic_are_passed_over_in_short_steps(autojum
         await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
         with short_steps(3_000):
             assert bodies(await client.pull("%RETRY%g")) == [b"stays"]
+
+
+async def test_costly_delayed_messages_are_delivered_few_in_a_step(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running() as lab:
+        put, ends = lab.broker.put, []
+        for _ in range(6):
+            put("T", 0, b"x", {"DELAY": "1"})
+        await lab.broker.commit()
+
+        def costly(*args: Any, **named: Any) -> Any:
+            autojump_clock.jump(0.003)
+            return put(*args, **named)
+
+        monkeypatch.setattr(lab.broker, "put", costly)
+        monkeypatch.setattr(lab.broker.holds, "arrived", lambda topic, queue_id, end: ends.append(end))
+        await trio.sleep(2)
+        assert ends == [2, 4, 6]

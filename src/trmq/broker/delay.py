@@ -64,7 +64,7 @@ BATCH_MAX = 64
 BATCH_BYTES = 256 << 10
 """Fewer, once they have so many bytes: the log refuses a write that is too large, however often it is tried."""
 ROUND_S = 0.005
-"""Once a round has taken so long, the other levels are left to the next."""
+"""Once a round or one of its levels has taken so long, the rest is left to the next round."""
 FULL_DISK_PAUSE_S = 1.0
 HELD_UP_PAUSE_S = 60.0
 READ_AGAIN_S, UNREAD_S = 1.0, 3.0
@@ -331,7 +331,7 @@ class DelayService:
 
     def _level(self, level: Level) -> tuple[int, int, float]:
         """Append what is due of one level: (delivered, undeliverable, Trio time of the next look). Commits nothing."""
-        broker, good, bad, room = self._broker, 0, 0, BATCH_BYTES
+        broker, good, bad, room, until = self._broker, 0, 0, BATCH_BYTES, trio.current_time() + ROUND_S
         try:
             if not level.known:
                 self._look_at(level)
@@ -369,7 +369,7 @@ class DelayService:
                 good += copied
                 bad += not copied
                 room -= size
-                if room <= 0:
+                if room <= 0 or trio.current_time() > until:
                     break
         except Held as held:
             self._held = held
