@@ -209,3 +209,16 @@ def test_padding_that_would_be_one_long_step_is_refused(form: bytes, piece: byte
 
 def test_padding_of_few_long_words_is_read_in_steps() -> None:
     assert len(list(registration_in_steps(b"{x:[%b]}" % (b'"%b",' % (b"\\n" * 4000) * 200), compressed=False))) > 20
+
+
+def deflated(attributes: bytes, count: int) -> bytes:
+    version, topic, filters = (struct.pack(">i", len(part)) + part for part in (b"{}", b"T 1 1 6 SINGLE_TAG " + attributes, b"[]"))
+    return zlib.compress(version + struct.pack(">i", count) + topic * count + filters, 1)
+
+
+def test_deflated_attributes_fill_neither_the_memory_nor_the_time() -> None:
+    """A body of 1 MB became 700 MB. In the dialect one of 100 KB kept other registrations waiting for half a minute."""
+    with pytest.raises(RemoteProtocolError, match="at most 500000 attributes"):
+        decode_registration(deflated(b"{%b}" % b",".join(b'"%d":""' % n for n in range(1000)), 501), compressed=True)
+    with pytest.raises(RemoteProtocolError, match="is no topic"):
+        decode_registration(deflated(b'{a:""}', 1), compressed=True)

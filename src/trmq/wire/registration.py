@@ -51,10 +51,14 @@ DIALECT_BYTES_MAX = 4 * 1024 * 1024
 """The same for a whole body in the dialect."""
 TOPICS_MAX = 100_000
 """Topics of one broker. Each is an object with another in it."""
+ATTRIBUTES_MAX = 5 * TOPICS_MAX
+"""Of all topics in the compressed form. Most topics have none or one."""
 MARKS_MAX = {b"[": TOPICS_MAX // 2, b",": 20 * TOPICS_MAX}
 """Lists and values of the JSON form, which is looked through in one step. A topic has no list, and eight values besides its attributes."""
 
 _LENGTH = struct.Struct(">i")
+_attributes = msgspec.json.Decoder(dict[str, str])
+"""Texts by name are standard JSON also as fastjson writes them."""
 
 
 def encode_registration(body: RegisterBrokerBody, *, compressed: bool, version: int = VERSION) -> bytes:
@@ -94,8 +98,12 @@ def registration_in_steps(data: bytes, *, compressed: bool, version: int = VERSI
     count = reader.count()
     if count > TOPICS_MAX:
         raise _too_many()
+    attributes = 0
     for _ in range(count):
         topic = _topic(reader.text(TEXT_BYTES_MAX))
+        attributes += len(topic.attributes)
+        if attributes > ATTRIBUTES_MAX:
+            raise _bad(f"its topics may have at most {ATTRIBUTES_MAX} attributes together")
         wrapper.topic_config_table[topic.topic_name] = topic
         if reader.step_is_over():
             yield
@@ -207,9 +215,9 @@ def _topic(text: bytes) -> TopicConfig:
     try:
         name, read, write, perm, filter_type = parts[:5]
         numbers = int(read), int(write), int(perm)
+        attributes = _attributes.decode(parts[5]) if len(parts) > 5 and parts[5] else {}
     except ValueError:
         raise _bad(f"{text[:80]!r} is no topic: `name read write perm filterType attributes` is expected") from None
-    attributes = decode_body(parts[5], dict[str, str]) if len(parts) > 5 and parts[5] else {}
     return TopicConfig(name, *numbers, topic_filter_type=filter_type, attributes=attributes)
 
 
