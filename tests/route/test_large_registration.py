@@ -222,3 +222,11 @@ def test_deflated_attributes_fill_neither_the_memory_nor_the_time() -> None:
         decode_registration(deflated(b"{%b}" % b",".join(b'"%d":""' % n for n in range(1000)), 501), compressed=True)
     with pytest.raises(RemoteProtocolError, match="is no topic"):
         decode_registration(deflated(b'{a:""}', 1), compressed=True)
+
+
+def test_one_static_topic_does_not_keep_a_broker_with_many_topics_out() -> None:
+    data = encode_body(RegisterBrokerBody(topic_config_serialize_wrapper=topics(7, count=30_000)))
+    data = data.replace(b'"topicQueueMappingInfoMap":{}', b'"topicQueueMappingInfoMap":{"T1":{"currIdMap":{0:0}}}')
+    found = decode_registration(data, compressed=False).topic_config_serialize_wrapper
+    assert (len(found.topic_config_table), found.data_version.counter) == (30_000, 7)
+    assert found.topic_queue_mapping_info_map == {"T1": {"currIdMap": {0: 0}}}

@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import struct
 import zlib
-from typing import Any
+from contextlib import suppress
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -33,6 +34,7 @@ from .bodies.base import dialect_in_steps, map_in_steps
 from .codes import VERSION, VERSION_TOPIC_QUEUE_MAPPING, ResponseCode
 from .fastjson import Steps, dumps, run
 
+T = TypeVar("T")
 INFLATED_BYTES_MAX = 64 * 1024 * 1024
 """What a compressed body may become: more than the topics that a broker may have."""
 INFLATE_BYTES = 64 * 1024
@@ -57,6 +59,7 @@ MARKS_MAX = {b"[": TOPICS_MAX // 2, b",": 20 * TOPICS_MAX}
 """Lists and values of the JSON form, which is looked through in one step. A topic has no list, and eight values besides its attributes."""
 
 _LENGTH = struct.Struct(">i")
+_MAPPINGS = b',"topicQueueMappingInfoMap":'
 _attributes = msgspec.json.Decoder(dict[str, str])
 """Texts by name are standard JSON also as fastjson writes them."""
 
@@ -135,32 +138,14 @@ _raw = msgspec.json.Decoder(_RawBody, strict=False)
 
 
 def _plain_in_steps(data: bytes) -> Steps[RegisterBrokerBody]:
-    """The JSON form: cut at its topics first, then some of them at a time. Its filter servers are of no use any more."""
-    long = len(data) > AT_ONCE_BYTES
-    if long:
+    """The JSON form, in the quickest way that can read it."""
+    if len(data) <= AT_ONCE_BYTES:
+        body = yield from decode_in_steps(data, RegisterBrokerBody)
+    else:
         yield from _check_counts(data)
-        try:
-            raw = _raw.decode(data).topic_config_serialize_wrapper
-            if len(raw.data_version) > TEXT_BYTES_MAX:
-                raise _bad(f"its version takes {len(raw.data_version)} bytes, at most {TEXT_BYTES_MAX} are read")
-            version = msgspec.json.decode(raw.data_version, type=DataVersion, strict=False)
-            table = yield from map_in_steps(raw.topic_config_table, TopicConfig, PART_BYTES_MAX)
-            mappings = {}
-            if len(raw.topic_queue_mapping_info_map) > MAPPINGS_BYTES_MAX:
-                raise _bad(f"its static topics take more than {MAPPINGS_BYTES_MAX} bytes")
-            for topic, info in (yield from map_in_steps(raw.topic_queue_mapping_info_map, msgspec.Raw, PART_BYTES_MAX)).items():
-                _check_mapping(len(info))
-                mappings[topic] = msgspec.json.decode(info)
-                yield
-            return RegisterBrokerBody([], TopicConfigSerializeWrapper(
-                data_version=version, topic_config_table=table, topic_queue_mapping_info_map=mappings
-            ))  # fmt: skip
-        except ValueError:
-            pass  # the dialect (a static topic's numbers are bare keys), nulls, or really wrong
-        if len(data) > DIALECT_BYTES_MAX:
-            raise _bad(f"it is no standard JSON, and of other JSON at most {DIALECT_BYTES_MAX} bytes are read")
-        yield
-    body = yield from (dialect_in_steps if long else decode_in_steps)(data, RegisterBrokerBody)
+        with suppress(ValueError):  # the dialect, nulls, or really wrong
+            return (yield from _standard(data))
+        body = (yield from _standard_but_the_end(data)) or (yield from _dialect(data, RegisterBrokerBody))
     for mapping in body.topic_config_serialize_wrapper.topic_queue_mapping_info_map.values():
         yield
         try:
@@ -168,6 +153,47 @@ def _plain_in_steps(data: bytes) -> Steps[RegisterBrokerBody]:
         except TypeError:
             raise _bad("a static topic has an object as a key") from None
     return body
+
+
+def _standard(data: bytes) -> Steps[RegisterBrokerBody]:
+    """Cut at its topics first, then some of them at a time. Its filter servers are of no use any more. Raises `ValueError` for what is
+    no standard JSON."""
+    raw = _raw.decode(data).topic_config_serialize_wrapper
+    if len(raw.data_version) > TEXT_BYTES_MAX:
+        raise _bad(f"its version takes {len(raw.data_version)} bytes, at most {TEXT_BYTES_MAX} are read")
+    wrapper = TopicConfigSerializeWrapper(data_version=msgspec.json.decode(raw.data_version, type=DataVersion, strict=False))
+    wrapper.topic_config_table = yield from map_in_steps(raw.topic_config_table, TopicConfig, PART_BYTES_MAX)
+    if len(raw.topic_queue_mapping_info_map) > MAPPINGS_BYTES_MAX:
+        raise _bad(f"its static topics take more than {MAPPINGS_BYTES_MAX} bytes")
+    for topic, info in (yield from map_in_steps(raw.topic_queue_mapping_info_map, msgspec.Raw, PART_BYTES_MAX)).items():
+        _check_mapping(len(info))
+        wrapper.topic_queue_mapping_info_map[topic] = msgspec.json.decode(info)
+        yield
+    return RegisterBrokerBody([], wrapper)
+
+
+def _standard_but_the_end(data: bytes) -> Steps[RegisterBrokerBody | None]:
+    """As Apache's brokers write it: static topics come last, and only they have bare keys. None if it is not so."""
+    yield
+    at = data.find(_MAPPINGS)
+    if at < 0 or not data.endswith(b"}}"):
+        return None
+    yield
+    before, mappings = b"".join((memoryview(data)[:at], b"}}")), data[at + len(_MAPPINGS) : -2]
+    yield
+    try:
+        body = yield from _standard(before)
+        body.topic_config_serialize_wrapper.topic_queue_mapping_info_map = yield from _dialect(mappings, dict[str, Any])
+    except (ValueError, RemoteProtocolError):
+        return None
+    return body
+
+
+def _dialect(data: bytes, kind: type[T]) -> Steps[T]:
+    if len(data) > DIALECT_BYTES_MAX:
+        raise _bad(f"it is no standard JSON, and of other JSON at most {DIALECT_BYTES_MAX} bytes are read")
+    yield
+    return (yield from dialect_in_steps(data, kind))
 
 
 def _check_counts(data: bytes) -> Steps[None]:
