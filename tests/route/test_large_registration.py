@@ -230,3 +230,10 @@ def test_one_static_topic_does_not_keep_a_broker_with_many_topics_out() -> None:
     found = decode_registration(data, compressed=False).topic_config_serialize_wrapper
     assert (len(found.topic_config_table), found.data_version.counter) == (30_000, 7)
     assert found.topic_queue_mapping_info_map == {"T1": {"currIdMap": {0: 0}}}
+
+
+@pytest.mark.parametrize(("form", "piece"), [(b"%b", b'T%d:{topicName:""},'), (b'T:{topicName:"",attributes:{%b}}', b'a%d:"",')])
+def test_more_of_the_dialect_than_one_step_converts_is_refused(form: bytes, piece: bytes) -> None:
+    table = form % b"".join(piece % n for n in range(130_000))
+    with pytest.raises(RemoteProtocolError, match="at most 120000 members"):
+        decode_registration(b"{topicConfigSerializeWrapper:{topicConfigTable:{%b}}}" % table, compressed=False)

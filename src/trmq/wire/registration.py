@@ -51,6 +51,8 @@ MAPPING_BYTES_MAX, MAPPINGS_BYTES_MAX = 32 * 1024, 4 * 1024 * 1024
 """How the queues of one static topic are spread, and of all. Read, a text takes up to forty times its size in memory."""
 DIALECT_BYTES_MAX = 4 * 1024 * 1024
 """The same for a whole body in the dialect."""
+DIALECT_MEMBERS_MAX = 120_000
+"""Of all its objects together, which get their types in one step."""
 TOPICS_MAX = 100_000
 """Topics of one broker. Each is an object with another in it."""
 ATTRIBUTES_MAX = 5 * TOPICS_MAX
@@ -193,6 +195,8 @@ def _dialect(data: bytes, kind: type[T]) -> Steps[T]:
     if len(data) > DIALECT_BYTES_MAX:
         raise _bad(f"it is no standard JSON, and of other JSON at most {DIALECT_BYTES_MAX} bytes are read")
     yield
+    if data.count(b":") > DIALECT_MEMBERS_MAX:
+        raise _bad(f"it is no standard JSON, and of other JSON at most {DIALECT_MEMBERS_MAX} members are read")
     return (yield from dialect_in_steps(data, kind))
 
 
