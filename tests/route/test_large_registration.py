@@ -237,3 +237,14 @@ def test_more_of_the_dialect_than_one_step_converts_is_refused(form: bytes, piec
     table = form % b"".join(piece % n for n in range(130_000))
     with pytest.raises(RemoteProtocolError, match="at most 120000 members"):
         decode_registration(b"{topicConfigSerializeWrapper:{topicConfigTable:{%b}}}" % table, compressed=False)
+
+
+async def test_a_broker_that_returns_under_another_name_loses_its_topics_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trmq.route.registry.TOPICS_A_STEP", 1000)
+    server = NameServer(World(1).host("ns"))
+    register(server.registry, topics(1))
+    fields = {"clusterName": "C", "brokerName": "other", "brokerAddr": "b:1", "haServerAddr": "", "brokerId": "0"}
+    steps: Any = server.handle(Mock(), Command(RequestCode.REGISTER_BROKER, 0, fields=fields))
+    assert {len(server.registry.topics) for _ in steps} >= {4000, 3000, 2000, 1000}
+    assert not server.registry.topics
+    assert list(server.registry.cluster_info().broker_addr_table) == ["other"]

@@ -92,9 +92,8 @@ class Registry:
         if (group is None or member.broker_id not in group.broker_addrs) and len(body.topic_config_table) == 1:
             # An increment that came before the first full registration: taken in, the broker would be known by one topic only.
             return Registered("register broker failed: the first registration must list all topics of the broker, at least two")
-        known = self._live.get((member.cluster, member.address))
-        if known is not None and known.member.broker_name != member.broker_name:
-            self.unregister([known.member])  # it came back under another name: nothing would ever remove the old one
+        if former := self.former(member):
+            self.unregister([former])  # nothing else would ever remove it
         if group is None:
             group = self._groups[member.broker_name] = BrokerData(member.broker_name, {}, member.cluster)
         before = (dict(group.broker_addrs), group.enable_acting_master, group.zone_name)
@@ -124,10 +123,15 @@ class Registry:
 
         notice = None
         if lowest_changed and self.config.notify_min_broker_id_changed:
-            notice = self._notice(group, None, ha_address)
+            notice = Notice.of(group, None, ha_address)
         if member.broker_id == MASTER_ID:
             return Registered(notice=notice, replaced=replaced)
         return Registered(*self._master_of(member), notice=notice)
+
+    def former(self, member: Member) -> Member | None:
+        """Who it was, if it comes back under another name."""
+        known = self._live.get((member.cluster, member.address))
+        return known.member if known is not None and known.member.broker_name != member.broker_name else None
 
     def _master_of(self, member: Member) -> tuple[str | None, str | None, str | None]:
         """What a member is told: no refusal, and where the living master of its group is, for clients and for slaves."""
@@ -259,7 +263,7 @@ class Registry:
                 self._remove_group(member.broker_name)
         if not self.config.notify_min_broker_id_changed:
             return []
-        return [self._notice(group, offline, None) for group, offline in notices.values()]
+        return [Notice.of(group, offline, None) for group, offline in notices.values()]
 
     def _freeze_headless(self, group: BrokerData) -> Steps[None]:
         """Ends early when a master is back, or the last member is gone."""
@@ -279,13 +283,6 @@ class Registry:
             names.pop(other, None)
             if not names:
                 table.pop(key, None)
-
-    @staticmethod
-    def _notice(group: BrokerData, offline: str | None, ha_address: str | None) -> Notice:
-        lowest = min(group.broker_addrs)
-        everyone = offline is not None or len(group.broker_addrs) == 1
-        told = tuple(address for i, address in sorted(group.broker_addrs.items()) if everyone or i != lowest)
-        return Notice(lowest, group.broker_addrs[lowest], offline, ha_address, told)
 
     # ------------------------------------------------------------------------------------------------- permissions
     def wipe_write_perm(self, broker_name: str) -> Steps[int]:

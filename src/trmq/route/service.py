@@ -203,6 +203,8 @@ class NameServer:
         for name, mapping in topics.topic_queue_mapping_info_map.items():
             topics.topic_queue_mapping_info_map[name] = fastjson.Written(in_order(mapping))
             yield
+        if former := self.registry.former(member):
+            yield from self._remove(former)
         for part in registration_parts(self.registry, member, topics):
             refused = refusal(self.registry, member, (header.ha_server_addr, command.ext.get("__ZONE_NAME")), part)
             if refused is not None:
@@ -235,12 +237,15 @@ class NameServer:
         header = command.header(headers.UnregisterBroker)
         member = Member(header.cluster_name, header.broker_name, header.broker_id, header.broker_addr)
         log.info("broker %s (id %d) at %s unregistered", member.broker_name, member.broker_id, member.address)
+        yield from self._remove(member)
+        return _ok(command)
+
+    def _remove(self, member: Member) -> fastjson.Steps[None]:
         if not self.registry.are_small([(member.cluster, member.address)]):
             yield
         while self.registry.thin_out(member):
             yield
         self._tell(self.registry.unregister([member]))
-        return _ok(command)
 
     def _data_version(self, conn: Connection, command: Command) -> Steps:
         header = command.header(headers.QueryDataVersion)

@@ -7,7 +7,7 @@ from typing import NamedTuple, TypeAlias
 
 import attrs
 
-from trmq.wire.bodies import DataVersion
+from trmq.wire.bodies import BrokerData, DataVersion
 
 
 class Member(NamedTuple):
@@ -42,6 +42,13 @@ class Notice:
     offline_address: str | None
     ha_address: str | None
     recipients: tuple[str, ...]
+
+    @classmethod
+    def of(cls, group: BrokerData, offline: str | None, ha_address: str | None) -> Notice:
+        lowest = min(group.broker_addrs)
+        everyone = offline is not None or len(group.broker_addrs) == 1
+        told = tuple(address for i, address in sorted(group.broker_addrs.items()) if everyone or i != lowest)
+        return cls(lowest, group.broker_addrs[lowest], offline, ha_address, told)
 
 
 @attrs.frozen
