@@ -248,3 +248,14 @@ async def test_a_broker_that_returns_under_another_name_loses_its_topics_in_step
     assert {len(server.registry.topics) for _ in steps} >= {4000, 3000, 2000, 1000}
     assert not server.registry.topics
     assert list(server.registry.cluster_info().broker_addr_table) == ["other"]
+
+
+def test_a_broker_that_speaks_while_its_topics_are_being_forgotten_is_asked_for_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a pause of the name server, say. With `forceRegister=false` Apache's broker registers only if its version is not known."""
+    monkeypatch.setattr("trmq.route.registry.TOPICS_A_STEP", 1000)
+    registry = Registry()
+    register(registry, topics(1))
+    registry.expire(1000)
+    assert registry.heartbeat("C", "b:1", 1000)
+    assert len(registry.topics) < COUNT
+    assert registry.version_changed(MEMBER, DataVersion(counter=1))

@@ -225,6 +225,8 @@ class Registry:
         topics = self._topics_of.get(name, set())
         if len(topics) <= TOPICS_A_STEP or group is None or list(group.broker_addrs.values()) != [member.address]:
             return False
+        if live := self._live.get((member.cluster, member.address)):  # should it stay after all, it has to name them again
+            live.version = msgspec.structs.replace(live.version, counter=-1)
         for topic in list(islice(topics, TOPICS_A_STEP)):
             self._drop_queues(topic, name)
         return True
