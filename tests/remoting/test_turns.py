@@ -128,3 +128,19 @@ async def test_senders_wait_when_a_disk_that_stalls_has_filled_the_memory(autoju
         over.set()
         for client in clients:
             await client.answers(1)
+
+
+async def test_the_last_read_of_a_large_frame_counts_while_it_waits_for_its_turn(autojump_clock: MockClock) -> None:
+    budget: Budget[Connection] = Budget()
+    frame = request(1, bytes(100_000))
+    async with serving(Echo(), budget=budget) as bench:
+        client = await bench.dial()
+        await client.send(frame[:-20_000])
+        await trio.sleep(1)
+        async with bench.service.conns[0]._hub._large:
+            await client.send(frame[-20_000:])
+            await trio.sleep(1)
+            assert budget.bytes_held == len(frame)
+        await client.answers(1)
+        await trio.sleep(1)
+        assert budget.bytes_held == 0

@@ -108,6 +108,7 @@ class Connection:
             self.used = True
             self.heard += 1
             if decoder.size > LARGE_FRAME_BYTES and decoder.pending + len(data) >= decoder.size:
+                self._in_hand = len(data)
                 await hub.turn_to_handle(self)
             if len(data) > SMALL_READ_BYTES or decoder.more:
                 await hub.turn_to_decode()

@@ -121,7 +121,8 @@ class Hub:
 
     async def turn_to_handle(self, conn: Connection) -> None:
         """Wait until no other large request is handled in the same round of the event loop: a message of 4 MB takes some milliseconds."""
-        self.budget.hold_back(conn)
+        self.budget.take_in_hand(conn)
+        conn.account()
         async with self._large:
             await trio.lowlevel.checkpoint()
 
