@@ -144,3 +144,19 @@ async def test_the_last_read_of_a_large_frame_counts_while_it_waits_for_its_turn
         await client.answers(1)
         await trio.sleep(1)
         assert budget.bytes_held == 0
+
+
+@pytest.mark.parametrize("size", [100, MIB])
+async def test_a_frame_that_came_slowly_has_no_deadline_once_it_is_complete(autojump_clock: MockClock, size: int) -> None:
+    def steps(conn: Connection, command: Command) -> Steps:
+        yield lambda: trio.sleep(20)
+        return encode_response(command, 0)
+
+    frame = request(1, bytes(size))
+    async with serving(Echo(code10=steps)) as bench:
+        client = await bench.dial()
+        await trio.sleep(1)
+        await client.send(frame[:-10])
+        await trio.sleep(55)
+        await client.send(frame[-10:])
+        await client.answers(1)

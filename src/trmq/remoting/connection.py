@@ -115,8 +115,8 @@ class Connection:
             size = decoder.pending + len(data)
             commands = decoder.feed(bytes(data))
             del data
-            whole = bool(commands)
-            if whole:
+            if commands:
+                self.partial_since = 0.0
                 self._in_hand = size - decoder.pending
                 await self._handle(commands)
                 self._in_hand = 0
@@ -125,14 +125,13 @@ class Connection:
                 self.close_soon(str(decoder.failed))
                 return
             if decoder.pending:
-                if whole or not self.partial_since:
+                if not self.partial_since:
                     self.partial_since = trio.current_time()
                     hub.budget.release(self)  # another frame: what is held is young again
                 self.account()
                 if decoder.size > LARGE_FRAME_BYTES:
                     await hub.turn_to_read(self, decoder.size - decoder.pending)
             elif self._counted:
-                self.partial_since = 0.0
                 hub.budget.waits_for_peer(self)
                 self.account()
 
