@@ -118,3 +118,19 @@ async def test_each_loss_is_looked_at_soon_however_long_another_one_lasts(autoju
         known = mq._instance.known_route("T")
         assert known is not None
         assert set(known.brokers) == {"c"}
+
+
+def test_keeping_a_group_does_not_compare_each_queue_with_each() -> None:
+    compared = []
+
+    class Name(str):
+        __hash__ = str.__hash__
+
+        def __eq__(self, other: object) -> bool:
+            compared.append(other)
+            return super().__eq__(other)
+
+    queues = tuple(MessageQueue("T", Name(name), number) for name in "ab" for number in range(200))
+    old, new = TopicRoute("T", queues, (), {"a": {}, "b": {}}), TopicRoute("T", queues[200:], (), {"b": {}})
+    assert keep_groups(old, new, {"a"}) == old
+    assert len(compared) < 10 * len(queues)

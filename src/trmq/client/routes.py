@@ -73,7 +73,8 @@ def keep_groups(old: TopicRoute, new: TopicRoute, names: Collection[str]) -> Top
         return new
 
     def both(before: Sequence[MessageQueue], now: tuple[MessageQueue, ...]) -> tuple[MessageQueue, ...]:
-        missing = [queue for queue in before if queue.broker_name in names and queue not in now]
+        there = set(now)
+        missing = [queue for queue in before if queue.broker_name in names and queue not in there]
         return tuple(sorted([*now, *missing])) if missing else now  # an order configuration names them all, in its own order
 
     brokers = {**new.brokers, **{name: old.brokers[name] for name in names}}
