@@ -107,3 +107,19 @@ def test_key_values_count_as_they_are_written(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr("trmq.route.kv.CHARS_MAX", 1000)
     with pytest.raises(RemoteProtocolError, match="no room"):
         KeyValues().put("n", "key", "\x01" * 200)
+
+
+def test_names_have_a_size_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Three million of the longest would take 12 GB."""
+    monkeypatch.setattr(room, "NAMES_BYTES_MAX", 10_000, raising=False)
+    registry, member = Registry(), Member("C", "a", 0, "a:1")
+    one, two, three = (letter * 999 + "\U0001f600" for letter in "TUV")
+    registry.register(member, topics(one, two), 0)
+    list(registry.wipe_write_perm("a"))
+    assert room.refusal(registry, member, (), topics(one, two, "short")) is None
+    assert "no room" in str(room.refusal(registry, member, (), topics(three)))
+    assert "no room" in str(room.topic_refusal(registry, three, ["a"]))
+    registry.delete_topic(one)
+    assert room.refusal(registry, member, (), topics(three)) is None
+    registry.unregister([member])
+    assert registry.names_bytes == 0

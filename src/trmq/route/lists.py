@@ -8,7 +8,7 @@ from typing import TypeVar
 
 import msgspec
 
-from trmq.wire.bodies import QueueData, TopicList, encode_body
+from trmq.wire.bodies import BrokerData, QueueData, TopicList, encode_body
 from trmq.wire.fastjson import Steps
 
 T = TypeVar("T")
@@ -28,6 +28,16 @@ def by_flags(topics: Mapping[str, Mapping[str, QueueData]], wanted: Callable[[li
             looks = 0
             yield
     return TopicList(found)
+
+
+def system_topics(clusters: Mapping[str, dict[str, None]], groups: Mapping[str, BrokerData]) -> TopicList:
+    """Clusters and broker names, each of which is a topic too, and the address of some broker."""
+    names: dict[str, None] = {}
+    for cluster, members in clusters.items():
+        names[cluster] = None
+        names |= members
+    address = next((a for group in groups.values() for _, a in sorted(group.broker_addrs.items())), None)
+    return TopicList(list(names), address)
 
 
 def add_sorted(found: dict[str, None], topics: list[str]) -> Steps[None]:

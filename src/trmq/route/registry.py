@@ -43,8 +43,8 @@ from trmq.wire.bodies import (
 from trmq.wire.fastjson import Steps, run, step
 
 from .answers import Answers
-from .lists import TOPICS_A_STEP, add_sorted, by_flags, first_brokers
-from .values import Key, Live, Member, Notice, Registered, Statistics
+from .lists import TOPICS_A_STEP, add_sorted, by_flags, first_brokers, system_topics
+from .values import Key, Live, Member, Notice, Registered, Statistics, name_bytes
 from .views import MASTER_ID, show_acting_masters
 
 READ_WRITE = 6
@@ -79,6 +79,8 @@ class Registry:
     _live: dict[Key, Live] = attrs.field(factory=dict, init=False)
     _links: dict[Hashable, set[Key]] = attrs.field(factory=dict, init=False)
     _answers: Answers = attrs.field(factory=Answers, init=False)
+    names_bytes: int = attrs.field(default=0, init=False)
+    """The `name_bytes` of all in `_topics`."""
     later: Callable[[str, Steps[None]], object] = lambda broker_name, steps: run(steps)
     """Has steps done, the first at once. They take the place of those that are left for the same group."""
 
@@ -365,13 +367,7 @@ class Registry:
         return TopicList(list(found))
 
     def system_topics(self) -> TopicList:
-        """Clusters and broker names, each of which is a topic too, and the address of some broker."""
-        names: dict[str, None] = {}
-        for cluster, members in self._clusters.items():
-            names[cluster] = None
-            names |= members
-        address = next((a for group in self._groups.values() for _, a in sorted(group.broker_addrs.items())), None)
-        return TopicList(list(names), address)
+        return system_topics(self._clusters, self._groups)
 
     def unit_topics(self) -> Steps[TopicList]:
         return by_flags(self._topics, lambda flags: flags[0] & UNIT != 0)
@@ -397,6 +393,8 @@ class Registry:
     # ------------------------------------------------------------------------- the only writers of the inner tables
     def _put_queues(self, topic: str, queue: QueueData) -> None:
         queues = self._topics.setdefault(topic, {})
+        if queue.broker_name not in queues:
+            self.names_bytes += name_bytes(topic, queue.broker_name)
         if queues.get(queue.broker_name) != queue:
             queues[queue.broker_name] = queue
             self._topics_of.setdefault(queue.broker_name, set()).add(topic)
@@ -410,6 +408,7 @@ class Registry:
         queues = self._topics.get(topic, {})
         if queues.pop(broker_name, None) is None:
             return
+        self.names_bytes -= name_bytes(topic, broker_name)
         topics = self._topics_of[broker_name]
         topics.discard(topic)
         if not topics:
@@ -425,6 +424,7 @@ class Registry:
     def _drop_all_queues(self, broker_name: str) -> None:
         """As `_drop_queues` for each of its topics, of which there may be a hundred thousand."""
         gone = self._topics_of.pop(broker_name, set())
+        self.names_bytes -= sum(name_bytes(topic, broker_name) for topic in gone)
         self.forget_answers(gone)
         for table in (self._topics, self._mappings):
             for topic in table.keys() & gone:

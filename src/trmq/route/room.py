@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from trmq.wire.bodies import TopicConfigSerializeWrapper
 
 from .registry import Registry
-from .values import Member
+from .values import Member, name_bytes
 
 BROKERS_MAX = 10_000
 MEMBERS_MAX = 1_000
@@ -21,6 +21,8 @@ MAPPINGS_MAX = 5_000
 SPREAD_MAX = 256
 """Brokers of one static topic: its route repeats what each of them says."""
 NAME_CHARS_MAX = 1_000
+NAMES_BYTES_MAX = 256 * 1024 * 1024
+"""Of the topics of each broker, with its own name: ninety characters each when there are `QUEUES_MAX`."""
 
 
 def topic_refusal(registry: Registry, topic: str, brokers: Iterable[str] = ()) -> str | None:
@@ -28,10 +30,10 @@ def topic_refusal(registry: Registry, topic: str, brokers: Iterable[str] = ()) -
     if len(topic) > NAME_CHARS_MAX:
         return f"a topic's name may have {NAME_CHARS_MAX} characters, this one has {len(topic)}"
     known = registry.statistics()
-    new = len(set(brokers).difference(registry.topics.get(topic, ())))
-    if known.topics + (topic not in registry.topics) > TOPICS_MAX or known.queues + new > QUEUES_MAX:
+    new = [name_bytes(topic, name) for name in set(brokers).difference(registry.topics.get(topic, ()))]
+    if known.topics + (topic not in registry.topics) > TOPICS_MAX or known.queues + len(new) > QUEUES_MAX:
         return f"this name server knows {known.topics} topics and has no room for more"
-    return None
+    return _names_refusal(registry, sum(new))
 
 
 def refusal(registry: Registry, member: Member, texts: Iterable[str | None], body: TopicConfigSerializeWrapper) -> str | None:
@@ -51,11 +53,17 @@ def refusal(registry: Registry, member: Member, texts: Iterable[str | None], bod
         return f"this name server knows {known.brokers} brokers, the limit"
     if registry.has_members(member.broker_name, MEMBERS_MAX) and registry.known_version(member.cluster, member.address) is None:
         return f"broker group {member.broker_name} has {MEMBERS_MAX} members, the limit"
-    new = sum(member.broker_name not in registry.topics.get(name, ()) for name in topics)
-    if known.topics + sum(name not in registry.topics for name in topics) > TOPICS_MAX or known.queues + new > QUEUES_MAX:
-        return f"this name server knows {known.topics} topics, {known.queues} with those of each broker, and has no room for {new} more"
+    new = [name_bytes(name, member.broker_name) for name in topics if member.broker_name not in registry.topics.get(name, ())]
+    if known.topics + sum(name not in registry.topics for name in topics) > TOPICS_MAX or known.queues + len(new) > QUEUES_MAX:
+        return f"this name server knows {known.topics} topics, {known.queues} with those of each broker, and no room for {len(new)} more"
     if known.mappings + sum(member.broker_name not in registry.mappings.get(name, ()) for name in mappings) > MAPPINGS_MAX:
         return f"this name server knows {known.mappings} static topics and has no room for more"
     if any(len(brokers := registry.mappings.get(name, ())) >= SPREAD_MAX and member.broker_name not in brokers for name in mappings):
         return f"a static topic may be spread over {SPREAD_MAX} brokers"
+    return _names_refusal(registry, sum(new))
+
+
+def _names_refusal(registry: Registry, new_bytes: int) -> str | None:
+    if new_bytes and registry.names_bytes + new_bytes > NAMES_BYTES_MAX:
+        return f"the names that this name server knows take {registry.names_bytes} bytes, and it has no room for more"
     return None

@@ -73,3 +73,8 @@ class Statistics:
     topics: int
     queues: int
     mappings: int
+
+
+def name_bytes(topic: str, broker_name: str) -> int:
+    """What their characters take at most. Each topic of each broker may have its own copy of both."""
+    return (len(topic) + len(broker_name)) * (1 if topic.isascii() and broker_name.isascii() else 4)
