@@ -259,3 +259,12 @@ def test_a_broker_that_speaks_while_its_topics_are_being_forgotten_is_asked_for_
     assert registry.heartbeat("C", "b:1", 1000)
     assert len(registry.topics) < COUNT
     assert registry.version_changed(MEMBER, DataVersion(counter=1))
+
+
+async def test_a_list_that_no_frame_holds_is_not_put_together() -> None:
+    server = NameServer(World(1).host("ns"))
+    table = dict.fromkeys((f"{n:01000}" for n in range(17_000)), TopicConfig(""))
+    register(server.registry, TopicConfigSerializeWrapper(topic_config_table=table))
+    steps: Any = server.handle(Mock(), Command(RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER, 0))
+    with pytest.raises(RemoteProtocolError, match="more than a frame"):
+        run(steps)

@@ -8,11 +8,14 @@ from typing import TypeVar
 
 import msgspec
 
+from trmq.errors import RemoteProtocolError
 from trmq.wire.bodies import BrokerData, QueueData, TopicList, encode_body
+from trmq.wire.codes import ResponseCode
 from trmq.wire.fastjson import Steps
+from trmq.wire.frame import FRAME_BYTES_MAX
 
 T = TypeVar("T")
-LOOKS_A_STEP = 20_000
+LOOKS_A_STEP, NAMES_A_STEP = 20_000, 2_000
 TOPICS_A_STEP, BROKERS_A_STEP = 10_000, 100
 
 
@@ -52,14 +55,17 @@ def add_sorted(found: dict[str, None], topics: list[str]) -> Steps[None]:
             yield
 
 
-def encode_list(found: TopicList) -> Steps[bytes]:
-    """As `encode_body`."""
-    pieces = [encode_body(TopicList([], found.broker_addr)).removesuffix(b"]}")]
-    for first in range(0, len(found.topic_list), TOPICS_A_STEP):
+def encode_list(found: TopicList, frame_bytes_max: int = FRAME_BYTES_MAX) -> Steps[bytes]:
+    """As `encode_body`. Raises `RemoteProtocolError` if it fits neither such a frame nor the usual one of clients."""
+    pieces, size = [encode_body(TopicList([], found.broker_addr)).removesuffix(b"]}")], 0
+    for first in range(0, len(found.topic_list), NAMES_A_STEP):
         if first:
             pieces.append(b",")
             yield
-        pieces.append(msgspec.json.encode(found.topic_list[first : first + TOPICS_A_STEP])[1:-1])
+        pieces.append(msgspec.json.encode(found.topic_list[first : first + NAMES_A_STEP])[1:-1])
+        size += len(pieces[-1])
+        if size > max(frame_bytes_max, FRAME_BYTES_MAX):
+            raise RemoteProtocolError(f"the names of {len(found.topic_list)} topics are more than a frame holds", ResponseCode.SYSTEM_ERROR)
     return b"".join((*pieces, b"]}"))
 
 

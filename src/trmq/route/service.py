@@ -309,7 +309,7 @@ class NameServer:
             found = make(command)
             if isinstance(found, Generator):
                 found = yield from found
-            return _ok(command, (yield from encode_list(found)))
+            return _ok(command, (yield from encode_list(found, self.config.frame_bytes_max)))
 
         return handler
 
