@@ -20,7 +20,7 @@ from trmq.sim.world import World
 from trmq.wire.bodies import DataVersion, RegisterBrokerBody, TopicConfig, TopicConfigSerializeWrapper, encode_body
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
-from trmq.wire.fastjson import run
+from trmq.wire.fastjson import dumps, run
 from trmq.wire.registration import TOPICS_MAX, decode_registration, encode_registration, registration_in_steps
 
 MEMBER = Member("C", "b", 0, "b:1")
@@ -268,3 +268,14 @@ async def test_a_list_that_no_frame_holds_is_not_put_together() -> None:
     steps: Any = server.handle(Mock(), Command(RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER, 0))
     with pytest.raises(RemoteProtocolError, match="more than a frame"):
         run(steps)
+
+
+@pytest.mark.parametrize(("compressed", "key"), [(True, 0), (False, 0), (False, "0")])
+@pytest.mark.parametrize(("count", "lists"), [(5001, 0), (1, 5000)])
+def test_static_topics_are_neither_countless_nor_padded_with_lists(compressed: bool, key: int | str, count: int, lists: int) -> None:
+    mappings = {f"T{n}": {"topic": f"T{n}", "x": {key: [[]] * lists}} for n in range(count)}
+    data = encode_registration(RegisterBrokerBody([], TopicConfigSerializeWrapper(topic_queue_mapping_info_map=mappings)), compressed=True)
+    if not compressed:
+        data = dumps({"topicConfigSerializeWrapper": {"topicQueueMappingInfoMap": mappings}}, quoted_keys=False)
+    with pytest.raises(RemoteProtocolError, match=r"at most (5000 static topics|1000 lists)"):
+        decode_registration(data, compressed=compressed)

@@ -53,6 +53,8 @@ DIALECT_BYTES_MAX = 4 * 1024 * 1024
 """The same for a whole body in the dialect."""
 DIALECT_MEMBERS_MAX = 120_000
 """Of all its objects together, which get their types in one step."""
+MAPPINGS_MAX, MAPPING_PARTS_MAX = 5_000, 1_000
+"""Static topics of one broker, and the lists and objects of one, which has two."""
 TOPICS_MAX = 100_000
 """Topics of one broker. Each is an object with another in it."""
 ATTRIBUTES_MAX = 5 * TOPICS_MAX
@@ -116,8 +118,11 @@ def registration_in_steps(data: bytes, *, compressed: bool, version: int = VERSI
     if version >= VERSION_TOPIC_QUEUE_MAPPING and not reader.at_end():
         if len(reader.data) - reader.at > MAPPINGS_BYTES_MAX:
             raise _bad(f"its static topics take more than {MAPPINGS_BYTES_MAX} bytes")
-        for _ in range(reader.count()):
-            info = yield from decode_in_steps(reader.text(MAPPING_BYTES_MAX), dict[str, Any])
+        count = reader.count()
+        for _ in range(count):
+            text = reader.text(MAPPING_BYTES_MAX)
+            _check_mapping(text, count)
+            info = yield from decode_in_steps(text, dict[str, Any])
             wrapper.topic_queue_mapping_info_map[str(info.get("topic"))] = info
             if reader.step_is_over():
                 yield
@@ -148,10 +153,11 @@ def _plain_in_steps(data: bytes) -> Steps[RegisterBrokerBody]:
         with suppress(ValueError):  # the dialect, nulls, or really wrong
             return (yield from _standard(data))
         body = (yield from _standard_but_the_end(data)) or (yield from _dialect(data, RegisterBrokerBody))
-    for mapping in body.topic_config_serialize_wrapper.topic_queue_mapping_info_map.values():
+    mappings = body.topic_config_serialize_wrapper.topic_queue_mapping_info_map
+    for mapping in mappings.values():
         yield
         try:
-            _check_mapping(len(msgspec.json.encode(mapping)))
+            _check_mapping(msgspec.json.encode(mapping), len(mappings))
         except TypeError:
             raise _bad("a static topic has an object as a key") from None
     return body
@@ -167,8 +173,9 @@ def _standard(data: bytes) -> Steps[RegisterBrokerBody]:
     wrapper.topic_config_table = yield from map_in_steps(raw.topic_config_table, TopicConfig, PART_BYTES_MAX)
     if len(raw.topic_queue_mapping_info_map) > MAPPINGS_BYTES_MAX:
         raise _bad(f"its static topics take more than {MAPPINGS_BYTES_MAX} bytes")
-    for topic, info in (yield from map_in_steps(raw.topic_queue_mapping_info_map, msgspec.Raw, PART_BYTES_MAX)).items():
-        _check_mapping(len(info))
+    mappings = yield from map_in_steps(raw.topic_queue_mapping_info_map, msgspec.Raw, PART_BYTES_MAX)
+    for topic, info in mappings.items():
+        _check_mapping(bytes(info), len(mappings))
         wrapper.topic_queue_mapping_info_map[topic] = msgspec.json.decode(info)
         yield
     return RegisterBrokerBody([], wrapper)
@@ -212,9 +219,14 @@ def _check_counts(data: bytes) -> Steps[None]:
     yield
 
 
-def _check_mapping(size: int) -> None:
-    if size > MAPPING_BYTES_MAX:
-        raise _bad(f"a static topic takes {size} bytes, at most {MAPPING_BYTES_MAX} are read")
+def _check_mapping(text: bytes, count: int) -> None:
+    """One of `count` static topics."""
+    if count > MAPPINGS_MAX:
+        raise _bad(f"it may have at most {MAPPINGS_MAX} static topics")
+    if len(text) > MAPPING_BYTES_MAX:
+        raise _bad(f"a static topic takes {len(text)} bytes, at most {MAPPING_BYTES_MAX} are read")
+    if text.count(b"[") + text.count(b"{") > MAPPING_PARTS_MAX:
+        raise _bad(f"a static topic may have at most {MAPPING_PARTS_MAX} lists and objects")
 
 
 def _inflate(data: bytes) -> Steps[bytearray]:
