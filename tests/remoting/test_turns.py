@@ -12,6 +12,7 @@ from remoting.helpers import Echo, request, serving
 from trmq.host import Held
 from trmq.remoting import Answer, Budget, Connection, Job, Steps
 from trmq.remoting.delay_histogram import LoopDelay
+from trmq.sim.net import SimStream
 from trmq.wire.command import Command, encode_request, encode_response
 
 MIB = 1 << 20
@@ -160,3 +161,24 @@ async def test_a_frame_that_came_slowly_has_no_deadline_once_it_is_complete(auto
         await trio.sleep(55)
         await client.send(frame[-10:])
         await client.answers(1)
+
+
+async def test_the_first_reads_of_many_senders_do_not_fill_the_memory(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each read brings all that is asked for, as on a quick network."""
+    frame, receive_some = request(1, bytes(400_000), oneway=True), SimStream.receive_some
+    got: Counter[SimStream] = Counter()
+
+    async def receive_much(self: SimStream, size: int) -> bytes:
+        data = b""
+        while not data or (len(data) < size and got[self] + len(data) < len(frame)):
+            data += await receive_some(self, size - len(data))
+        got[self] += len(data)
+        await trio.sleep(0.01)
+        return data
+
+    monkeypatch.setattr(SimStream, "receive_some", receive_much)
+    async with serving(Echo(), budget=Budget(bytes_max=8 * MIB)) as bench:
+        for client in [await bench.dial() for _ in range(40)]:
+            bench.nursery.start_soon(client.send, frame)
+        await trio.sleep(10)
+        assert (len(bench.service.seen), bench.service.ended) == (40, [])

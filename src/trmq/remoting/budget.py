@@ -25,6 +25,7 @@ LARGE_FRAME_BYTES = 64 * 1024
 """Smaller frames never wait for a turn."""
 READ_BYTES = 256 * 1024
 """What the next read of a frame may bring before its connection can be held back."""
+AHEAD_BYTES_MIN = 32 * 1024
 TURN_S = 1.0
 TURN_BYTES = 64 * 1024
 """So much must come in that time, or a turn is lost. At this pace the largest message takes the minute that a frame may take."""
@@ -37,6 +38,8 @@ class Budget(Generic[C]):
         self.bytes_max = bytes_max
         self.connections_max = connections_max
         self.bytes_held = 0
+        self.ahead_bytes = READ_BYTES
+        """What a read may bring of frames that have not begun. Nobody can be held back before that, so all share a quarter."""
         self._places: set[C] = set()
         self._held: dict[C, int] = {}  # in the order in which they began to hold something
         self._held_back: dict[C, int] = {}  # the same of those that wait for a turn
@@ -150,6 +153,7 @@ class Budget(Generic[C]):
             given_up.append(next(iter(self._silent)))
             self.leave(given_up[0])
         self._places.add(conn)
+        self._share()
         self._silent[conn] = None
         return given_up
 
@@ -159,5 +163,9 @@ class Budget(Generic[C]):
 
     def leave(self, conn: C) -> None:
         self._places.discard(conn)
+        self._share()
         self._silent.pop(conn, None)
         self.release(conn)
+
+    def _share(self) -> None:
+        self.ahead_bytes = max(AHEAD_BYTES_MIN, min(READ_BYTES, self.bytes_max // 4 // max(1, len(self._places))))

@@ -26,7 +26,7 @@ import trio
 
 from trmq.errors import ConnectionLost, DiskFailed, RequestTimeout
 from trmq.host import Address, Buffer, Held
-from trmq.remoting.budget import LARGE_FRAME_BYTES
+from trmq.remoting.budget import LARGE_FRAME_BYTES, READ_BYTES
 from trmq.remoting.chunks import joined, pieces
 from trmq.remoting.hub import DECODED_AT_ONCE, LOOK_BYTES, LOOK_EVERY, SMALL_READ_BYTES, Hub
 from trmq.remoting.jobs import Jobs
@@ -99,9 +99,10 @@ class Connection:
             self._end()
 
     async def _read(self) -> None:
-        hub, decoder, limits = self._hub, self._decoder, self._hub.limits
+        hub, decoder, budget = self._hub, self._decoder, self._hub.budget
         while True:
-            data = b"" if decoder.more else await self._stream.receive_some(limits.read_bytes_max)
+            room = min(READ_BYTES, decoder.size - decoder.pending + budget.ahead_bytes) if decoder.pending else budget.ahead_bytes
+            data = b"" if decoder.more else await self._stream.receive_some(room)
             if not data and not decoder.more:
                 self.reason = self.reason or "closed by the peer"
                 return
@@ -127,12 +128,12 @@ class Connection:
             if decoder.pending:
                 if not self.partial_since:
                     self.partial_since = trio.current_time()
-                    hub.budget.release(self)  # another frame: what is held is young again
+                    budget.release(self)  # another frame: what is held is young again
                 self.account()
                 if decoder.size > LARGE_FRAME_BYTES:
                     await hub.turn_to_read(self, decoder.size - decoder.pending)
             elif self._counted:
-                hub.budget.waits_for_peer(self)
+                budget.waits_for_peer(self)
                 self.account()
 
     async def _handle(self, commands: list[Command]) -> None:

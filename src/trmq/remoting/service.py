@@ -28,7 +28,6 @@ class Limits:
 
     frame_bytes_max: int = FRAME_BYTES_MAX
     header_bytes_max: int = HEADER_BYTES_MAX
-    read_bytes_max: int = 256 * 1024
     batch_bytes_max: int = 4 * 1024 * 1024  # of gathered answers, before they are written early and others get their turn
     outbox_bytes_max: int = 64 * 1024 * 1024  # of posted frames; beyond it the connection is closed
     outbox_bytes_high: int = 4 * 1024 * 1024  # where requests begin to wait in line
