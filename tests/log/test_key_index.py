@@ -415,3 +415,18 @@ def test_a_file_that_becomes_full_while_it_is_written_back_keeps_its_keys(given_
     settle(index)
     assert not index._files[0]._pages
     assert [find(index_on(disk, entries=3), key) for key in "abc"] == [[100], [100], [200]]
+
+
+@pytest.mark.parametrize("work", ["write-back", "query"])
+def test_a_file_that_expires_before_its_turn_is_not_made_again(work):
+    disk = SimDisk()
+    index = index_on(disk, entries=2)
+    for phy in (100, 200, 300):
+        index.put("T", ["a"], phy, BEGIN)
+    if work == "query":
+        settle(index)
+    steps = index.candidates("T", "a", 0, 1 << 60) if work == "query" else index.write_back()
+    next(steps)
+    index.delete_below(300)
+    list(steps)
+    assert disk.paths() == index.paths

@@ -100,6 +100,10 @@ class KeyIndex:
     def paths(self) -> list[str]:
         return [file.path for file in self._files]
 
+    def _kept(self, files: list[IndexFile]) -> Iterator[IndexFile]:
+        """Those that are still there when their turn comes: using one that has expired would make it again."""
+        return (file for file in files if file in self._files)
+
     # --- put
 
     def put(self, topic: str, keys: Sequence[str], phy: int, store_ms: int) -> None:
@@ -225,7 +229,7 @@ class KeyIndex:
             yield None
         wanted = key_hash(topic, key)
         last = -1
-        for file in self._files[::-1]:
+        for file in self._kept(self._files[::-1]):
             try:
                 for phy in file.find(wanted, begin_ms, end_ms):
                     if phy != last:
@@ -323,7 +327,7 @@ class KeyIndex:
         Raises `DiskFull` or `DiskFailed`; nothing is forgotten then. The same if the caller gives up between two steps."""
         while self.put_more():
             yield ToSync([], [])
-        for file in [file for file in self._files if file.dirty]:
+        for file in self._kept([file for file in self._files if file.dirty]):
             self._names_changed |= not file.made  # it is made now
             for handle in file.write_back():
                 self._cache.pin((file.path,))
