@@ -10,6 +10,7 @@ from log.store_world import BORN, SMALL, Machine, put, serving
 from log.test_cleaner import LongestRow
 from trmq.host import Held
 from trmq.log import Store
+from trmq.log.checksums import read_groups
 from trmq.log.follower import Follower
 from trmq.log.patience import loaded
 from trmq.log.queue_index import QueueIndex
@@ -131,3 +132,28 @@ async def test_the_key_index_is_written_back_in_pieces(close: bool, autojump_clo
     async with serving(machine, config) as service:
         assert service.store.index is not None
         assert all(service.store.index.query("T", str(key), 1, 0, 1 << 60) for key in range(number + 1))
+
+
+async def test_a_slave_that_is_far_behind_does_not_wait_for_the_disk(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
+    machine, read_at, seen = Machine(), SimFile.read_at, set()
+
+    def cold_at_first(file: SimFile, offset: int, size: int) -> memoryview:
+        if (offset, size) not in seen:
+            seen.add((offset, size))
+            machine.disk.evict(file.path)
+        return read_at(file, offset, size)
+
+    async with serving(machine, WIDE) as service:
+        follower, end = Follower(service.store), 0
+        for offset, size in enumerate((2000, 1, 100_000, 1, 1)):
+            end = follower.append(end, memoryview(encode_record(b"T", 0, offset, end, bytes(size), b"", 0, 0, 1, BORN, 1, BORN)))
+        monkeypatch.setattr(SimFile, "read_at", cold_at_first)
+        while follower.waiting:
+            try:
+                follower.dispatch(1000)
+            except Held as held:
+                await held.over()
+        monkeypatch.undo()
+        assert not machine.disk.struck["cold-read"]
+        assert service.store.indexes.ends() == {("T", 0): (0, 5)}
+    assert sum(len(checks) for _, _, checks in read_groups(machine.disk, 0)) == 5

@@ -15,6 +15,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
 from trmq.errors import CorruptRecord, DiskFull, LogError, Unreadable
@@ -22,6 +23,7 @@ from trmq.host import Held
 from trmq.log.dispatch import UNCOMMON, UNINDEXED, UNQUEUED, index_keys, meaning, unit_tags
 from trmq.log.index_files import CorruptIndex
 from trmq.log.key_index import Indexed
+from trmq.log.patience import at_hand
 from trmq.log.queue_index import UNIT
 from trmq.log.reused_offsets import make_way
 from trmq.log.scan import HEAD_SIZE, INDEXED_HEAD, Scanned, parse_record
@@ -158,7 +160,7 @@ class Follower:
 
         Raises `CorruptRecord` for bytes that are no sound record: they came over the wire that way, or the disk changed them;
         `CorruptIndex` for a queue that does not fit the log; `DiskFull` when a queue's files cannot be opened now; `Held` while the system
-        keeps checksums waiting and more are due, or while a queue is being opened; `UnreadLog`. `confirm` stays then.
+        keeps checksums waiting and more are due, or while a queue is being opened or the log loaded; `UnreadLog`. `confirm` stays then.
         """
         store, log, limit = self.store, self.store.log, self._limit
         if store.index is not None and store.index.waiting and store.index.put_more():
@@ -175,23 +177,28 @@ class Follower:
                 self._checks = []  # no space: these stay without
         stop = min(limit, at + bytes_max, segment.end)  # the checksums of one segment at a time
         keyed: list[Indexed] = []
+        checked = len(self._checks)
         try:
             while at < stop:
                 there = min(limit, segment.end) - at
-                view = log.blocks.just_written(at, there) or _read(segment, at, min(there, stop - at + WINDOW_SLACK))
+                view = log.blocks.just_written(at, there) or self._at_hand(segment, at, min(there, stop - at + WINDOW_SLACK))
                 went = self._walk(view, at, segment, stop, keyed, whole=len(view) == there)
                 if went == at:  # a record larger than the window
-                    view = _read(segment, at, min(there, int.from_bytes(view[:4], "big")))
+                    view = self._at_hand(segment, at, min(there, int.from_bytes(view[:4], "big")))
                     went = self._walk(view, at, segment, min(stop, at + 1), keyed, whole=True)
                 at = went
             touched = self._extend()
         except (LogError, Held):  # no file can be opened, say: all of it comes again, and finds the units that are there
             self._done, self._runs = [], {}
-            self._checks = [] if self._checks_end > store.confirm else self._checks
+            self._checks, self._checks_end = self._checks[:checked], store.confirm
             raise
         store.confirm = at
         self._hand_over(touched, keyed)
         return at < limit or (store.index is not None and bool(store.index.waiting))
+
+    def _at_hand(self, segment: Segment, at: int, size: int) -> memoryview:
+        """Raises `Held` for what was copied so long ago that it is not in memory any more."""
+        return at_hand(self.store.disk, partial(_read, segment, at, size))
 
     def _walk(self, view: memoryview, base: int, segment: Segment, stop: int, keyed: list[Indexed], *, whole: bool) -> int:
         """Gather what `view`, the log from `base` on within one segment, holds up to `stop`; returns where to go on. Unless the view is
