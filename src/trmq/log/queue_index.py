@@ -24,7 +24,7 @@ from itertools import pairwise
 
 from trmq.errors import StoreMismatch
 from trmq.host import Buffer, Disk, File
-from trmq.log.index_files import CHUNK_UNITS, UNIT_SIZE, CorruptIndex, FileCache, UnitCounter, first_true, valid_prefix
+from trmq.log.index_files import CHUNK_UNITS, UNIT_SIZE, CorruptIndex, FileCache, LostUnit, UnitCounter, first_true, valid_prefix
 from trmq.log.queue_ends import REMEDY
 
 UNIT = struct.Struct(">qiq")
@@ -157,12 +157,24 @@ class QueueIndex:
         return b"".join(parts)
 
     def unit(self, offset: int) -> tuple[int, int, int] | None:
-        """(phy_offset, size, tags_code) of one unit, or None outside [min_offset, max_offset)."""
+        """(phy_offset, size, tags_code) of one unit, or None outside [min_offset, max_offset). Raises `Unreadable`."""
         raw = self.units(offset, 1)
+        if raw[8:12] == bytes(4):
+            raise LostUnit(self.folder, offset)
         return UNIT.unpack(raw) if len(raw) == UNIT_SIZE else None
 
     def _phy(self, offset: int) -> int:
         return int.from_bytes(bytes(self.units(offset, 1))[:8], "big")
+
+    def _expired(self, offset: int, min_phy: int, step: int = 1) -> bool:
+        """Whether a unit points below `min_phy`. For one that is lost, or may be in part as it follows such a one, a later one answers."""
+        if offset >= self.max_offset:
+            return self.end_phy <= min_phy
+        first = max(offset - 1, self.min_offset)
+        raw = bytes(self.units(first, offset + 1 - first))
+        if valid_prefix(raw) <= offset - first:
+            return self._expired(offset + step, min_phy, 2 * step)
+        return int.from_bytes(raw[-UNIT_SIZE:][:8], "big") < min_phy
 
     # --- write back
 
@@ -257,7 +269,8 @@ class QueueIndex:
         """Raise `min_offset` to the first unit at or behind log offset `min_phy` and remove files that lie wholly below it. An
         emptied queue keeps its numbering, and the last file stays."""
         if min_phy > self.corrected_phy:
-            self.min_offset, self.corrected_phy = max(self.min_offset, self.find(min_phy)), min_phy
+            self.min_offset = first_true(self.min_offset, self.max_offset, lambda i: not self._expired(i, min_phy))
+            self.corrected_phy = min_phy
             while len(self._starts) > 1 and self._starts[1] <= self.min_offset:
                 self._remove_file(self._starts[0])
         if self.new_folders:

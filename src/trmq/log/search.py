@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import NotInMemory
 from trmq.log.dispatch import TAGS_KEY_PREFIX
+from trmq.log.index_files import LostUnit
 from trmq.log.key_index import QUERY_MAX, KeyIndex
 from trmq.log.reading import FRONT_SIZE, UNIT, UNIT_SIZE, Pull, PullStatus, record_front
 from trmq.log.time_search import Boundary
@@ -88,19 +89,19 @@ class Reader:
         units = index.units(offset, max_messages if tags is None and self.log.min_phy == 0 else scan)
         if not units:
             return Pull(PullStatus.OFFSET_FOUND_NULL, offset, low, high, [], 0, 0, -1)
-        return self._gather(units, offset, low, high, max_messages, max_bytes, tags)
+        return self._gather(index, units, offset, max_messages, max_bytes, tags)
 
     def _gather(
-        self, units: bytes | bytearray | memoryview, offset: int, low: int, high: int, max_messages: int, max_bytes: int,
+        self, index: QueueIndex, units: bytes | bytearray | memoryview, offset: int, max_messages: int, max_bytes: int,
         tags: frozenset[int] | None,
     ) -> Pull:
         """Collect the records of `units` (which start at queue offset `offset`) by the rules of `pull`."""
-        count = len(units) // UNIT_SIZE
+        count, low, high = len(units) // UNIT_SIZE, index.min_offset, index.max_offset
         if tags is None and count <= ALL_AT_ONCE:
             places = _places(count).unpack(units)
-            total = sum(places[1::2])
-            if places[0] >= self.log.min_phy and total <= max_bytes and count <= max_messages:
-                slices = self.log.blocks.records(self.log, places[::2], places[1::2], total)
+            total = sum(lengths := places[1::2])
+            if places[0] >= self.log.min_phy and total <= max_bytes and count <= max_messages and all(lengths):
+                slices = self.log.blocks.records(self.log, places[::2], lengths, total)
                 return Pull(PullStatus.FOUND, offset + count, low, high, slices, total, count, places[-2])
         min_phy = self.log.min_phy
         starts: list[int] = []
@@ -111,6 +112,8 @@ class Reader:
         for phy, size, code in UNIT.iter_unpack(units):
             if starts and (len(starts) >= max_messages or total + size > max_bytes):
                 break
+            if not size:
+                raise LostUnit(index.folder, offset)
             last_phy = phy
             offset += 1
             if tags is not None and code not in tags:

@@ -1,0 +1,52 @@
+"""A sector of a queue file reads as zeros: who needs its units is told so, and no message is passed over."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from log.store_world import SMALL, Machine, put, serving
+from trmq.broker.delay_level import unit_at
+from trmq.errors import Unreadable
+from trmq.message import tags_code
+
+CONFIG = attrs.evolve(SMALL, queue_units=200, index_enabled=False, delete_batch_max=1)
+REMEDY = "remove the whole consumequeue folder"
+
+
+async def damaged() -> Machine:
+    """250 messages, ten in a segment. Units 77 to 101 are lost, and the log offset of the next one."""
+    machine = Machine()
+    async with serving(machine, CONFIG) as service:
+        for _ in range(250):
+            put(service, "T", 0, b"", TAGS="t")
+        service.store.commit()
+    machine.disk.rot(f"consumequeue/T/0/{0:020d}", 3 * 512, bytes(512))
+    return machine
+
+
+@pytest.mark.parametrize("expired", [False, True])
+@pytest.mark.parametrize("tags", [None, frozenset({tags_code("t")})])
+async def test_a_pull_does_not_pass_over_them(expired: bool, tags: frozenset[int] | None, autojump_clock: object) -> None:
+    async with serving(await damaged(), CONFIG) as service:
+        if expired:
+            await service.clean_expired(0, at_once=True)
+        assert [service.store.pull("T", 0, offset, 32, 1 << 20, tags).count for offset in (40, 103)] == [32, 32]
+        for offset in (76, 80):
+            with pytest.raises(Unreadable, match=REMEDY):
+                service.store.pull("T", 0, offset, 4, 1 << 20, tags)
+
+
+async def test_nor_does_delayed_delivery(autojump_clock: object) -> None:
+    async with serving(await damaged(), CONFIG) as service:
+        with pytest.raises(Unreadable, match=REMEDY):
+            unit_at(service.store.open_queue("T", 0).index, 80)
+
+
+async def test_retention_takes_them_for_expired_only_when_later_ones_are(autojump_clock: object) -> None:
+    async with serving(await damaged(), CONFIG) as service:
+        queue = service.store.open_queue("T", 0).index
+        for gone in range(10, 160, 10):
+            await service.clean_expired(0, at_once=True)
+            assert queue.min_offset <= gone
+        assert queue.min_offset == 150
