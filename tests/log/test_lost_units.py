@@ -8,6 +8,7 @@ import pytest
 from log.store_world import SMALL, Machine, put, serving
 from trmq.broker.delay_level import unit_at
 from trmq.errors import Unreadable
+from trmq.log.index_files import CorruptIndex
 from trmq.message import tags_code
 
 CONFIG = attrs.evolve(SMALL, queue_units=200, index_enabled=False, delete_batch_max=1)
@@ -50,3 +51,27 @@ async def test_retention_takes_them_for_expired_only_when_later_ones_are(autojum
             await service.clean_expired(0, at_once=True)
             assert queue.min_offset <= gone
         assert queue.min_offset == 150
+
+
+@pytest.mark.parametrize("sector", [0, 1])
+@pytest.mark.parametrize("in_use", [False, True])
+async def test_after_a_crash_they_are_not_taken_for_the_end(sector: int, in_use: bool, autojump_clock: object) -> None:
+    machine = Machine()
+    async with serving(machine, CONFIG, close=False) as service:
+        for _ in range(300):
+            put(service, "T", 0, b"", TAGS="t")
+        service.store.commit()
+        await service.flush()
+        await service.checkpoint_now()
+        for _ in range(20):
+            await service.clean_expired(0, at_once=True)
+        put(service, "T" if in_use else "U", 0, b"")
+        service.store.commit()
+    machine.disk.rot(f"consumequeue/T/0/{4000:020d}", sector * 512, bytes(512))
+    for _ in range(2):
+        async with serving(machine, CONFIG) as service:
+            if in_use:  # the start has looked at it, and built it again
+                assert service.store.pull("T", 0, 200, 200, 1 << 20).count == 101
+            else:
+                with pytest.raises(CorruptIndex, match=REMEDY):
+                    put(service, "T", 0, b"would get an offset that was given out")

@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 from trmq.errors import LogError, StoreMismatch, Unreadable
 from trmq.host import Disk, File, NotInMemory
-from trmq.log.queue_ends import REMEDY
 
 OPEN_FILES_MAX = 512
 UNIT_SIZE = 20
@@ -27,13 +26,6 @@ class CorruptIndex(LogError):
 
 UNUSABLE = (CorruptIndex, StoreMismatch, Unreadable)
 """Why a queue cannot be used: refused to whoever asks for it, and no reason to stop or not to start."""
-
-
-class LostUnit(Unreadable):
-    """The disk gives zeros for a unit amid a queue. They would look like a message that has expired."""
-
-    def __init__(self, folder: str, offset: int) -> None:
-        super().__init__(f"queue {folder}: its file holds zeros in place of unit {offset}; {REMEDY}")
 
 
 class ToSync(NamedTuple):

@@ -24,7 +24,8 @@ from itertools import pairwise
 
 from trmq.errors import StoreMismatch
 from trmq.host import Buffer, Disk, File
-from trmq.log.index_files import CHUNK_UNITS, UNIT_SIZE, CorruptIndex, FileCache, LostUnit, UnitCounter, first_true, valid_prefix
+from trmq.log.index_files import CHUNK_UNITS, UNIT_SIZE, CorruptIndex, FileCache, UnitCounter, first_true, valid_prefix
+from trmq.log.lost_units import LostUnit, expired
 from trmq.log.queue_ends import REMEDY
 
 UNIT = struct.Struct(">qiq")
@@ -166,15 +167,11 @@ class QueueIndex:
     def _phy(self, offset: int) -> int:
         return int.from_bytes(bytes(self.units(offset, 1))[:8], "big")
 
-    def _expired(self, offset: int, min_phy: int, step: int = 1) -> bool:
-        """Whether a unit points below `min_phy`. For one that is lost, or may be in part as it follows such a one, a later one answers."""
-        if offset >= self.max_offset:
-            return self.end_phy <= min_phy
-        first = max(offset - 1, self.min_offset)
-        raw = bytes(self.units(first, offset + 1 - first))
-        if valid_prefix(raw) <= offset - first:
-            return self._expired(offset + step, min_phy, 2 * step)
-        return int.from_bytes(raw[-UNIT_SIZE:][:8], "big") < min_phy
+    def behind_end(self, count: int) -> bytes:
+        """What the file holds where the next `count` units will be."""
+        at = self.max_offset % self._per_file
+        start = self.max_offset - at
+        return bytes(self._file(start).read_at(at * UNIT_SIZE, count * UNIT_SIZE)) if start in self._starts else b""
 
     # --- write back
 
@@ -269,7 +266,7 @@ class QueueIndex:
         """Raise `min_offset` to the first unit at or behind log offset `min_phy` and remove files that lie wholly below it. An
         emptied queue keeps its numbering, and the last file stays."""
         if min_phy > self.corrected_phy:
-            self.min_offset = first_true(self.min_offset, self.max_offset, lambda i: not self._expired(i, min_phy))
+            self.min_offset = first_true(self.min_offset, self.max_offset, lambda i: not expired(self, i, min_phy))
             self.corrected_phy = min_phy
             while len(self._starts) > 1 and self._starts[1] <= self.min_offset:
                 self._remove_file(self._starts[0])

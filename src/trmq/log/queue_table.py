@@ -6,7 +6,7 @@ A start costs one look at the folder names; a queue is read when it is first nee
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import suppress
 from itertools import chain, count
 
@@ -43,6 +43,8 @@ class QueueIndexSet:
         self._clean = True
         self.min_phy = 0
         """Where the log begins. A queue has no units below when it is first asked for; one in use has to be told, see `correct_min`."""
+        self.check_end: Callable[[QueueIndex, str, int], None] | None = None
+        """For a queue that is first read, if nothing says how far it reached: see `end_check`."""
         self._expected: dict[tuple[str, int], tuple[int, int]] = {}  # of queues not looked at yet
         self._expected_at = 0  # where the log began when that was noted
 
@@ -63,6 +65,8 @@ class QueueIndexSet:
             queue = self._make(topic, queue_id)
             counter = self._closed[key] = self._closed[key] or UnitCounter(self._disk)
             queue.recover(clean=self._clean, min_phy=self.min_phy, below=below, counter=counter)
+            if self.check_end is not None and key not in self._expected:
+                self.check_end(queue, topic, queue_id)
             self._compare(queue, key)
             self._closed.pop(key, None)
             self._open[key] = queue

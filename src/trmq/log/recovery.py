@@ -35,6 +35,7 @@ from trmq.log.commit_log import CommitLog
 from trmq.log.config import StoreConfig
 from trmq.log.deleted_topics import read_deleted_topics
 from trmq.log.dispatch import UNINDEXED, UNQUEUED, tags_and_keys
+from trmq.log.end_check import EndCheck
 from trmq.log.foreign import queues_start
 from trmq.log.index_files import CorruptIndex
 from trmq.log.key_index import Indexed, KeyIndex
@@ -125,6 +126,7 @@ class _Recovery(Slices):
         self.log.open.durable = 1 << 62  # it is only read until `_finish`
         self.indexes = QueueIndexSet(disk, QUEUE_FOLDER, config.queue_units, open_files_max=min(config.open_files_max, disk.files_max // 4))
         self.indexes.load(clean=not (self.foreign and self.dirty_stop))
+        self.indexes.check_end = EndCheck(self.log, self.marks.queues, self.deleted)
         self.index = self._load_index() if config.index_enabled else None
         if not segments:
             return self._new()

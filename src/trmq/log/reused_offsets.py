@@ -20,13 +20,17 @@ def make_way(log: CommitLog, queue: QueueIndex, topic: str, queue_id: int, queue
     if phy < queue.end_phy or queue_offset == 0 or not queue.min_offset <= queue_offset < queue.max_offset:
         return 0
     unit = queue.unit(queue_offset)
-    segment = None if unit is None else log.segment_at(unit[0])
-    if unit is None or segment is None:
-        return 0
-    at, size, _ = unit
-    record = parse_record(segment.file.read_at(at - segment.base, size), 0, segment.end - at, at, check_body=False)
-    if isinstance(record, str) or (record.topic, record.queue_id, record.queue_offset) != (topic, queue_id, queue_offset):
+    if unit is None or not is_message(log, unit[0], unit[1], topic, queue_id, queue_offset):
         return 0
     count = queue.max_offset - queue_offset
-    queue.truncate(at, followed=True)
+    queue.truncate(unit[0], followed=True)
     return count
+
+
+def is_message(log: CommitLog, phy: int, size: int, topic: str, queue_id: int, queue_offset: int) -> bool:
+    """Whether these bytes of the log are a record for that place in that queue."""
+    segment = log.segment_at(phy)
+    if segment is None:
+        return False
+    record = parse_record(segment.file.read_at(phy - segment.base, size), 0, segment.end - phy, phy, check_body=False)
+    return not isinstance(record, str) and (record.topic, record.queue_id, record.queue_offset) == (topic, queue_id, queue_offset)

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import NotInMemory
 from trmq.log.dispatch import TAGS_KEY_PREFIX
-from trmq.log.index_files import LostUnit
 from trmq.log.key_index import QUERY_MAX, KeyIndex
+from trmq.log.lost_units import LostUnit
 from trmq.log.reading import FRONT_SIZE, UNIT, UNIT_SIZE, Pull, PullStatus, record_front
 from trmq.log.time_search import Boundary
 from trmq.log.time_search import offset_by_time as search_time

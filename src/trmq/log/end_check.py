@@ -1,0 +1,42 @@
+"""Zeros in a queue's last file: its end, or a sector that the disk has lost?
+
+After a crash nothing else says how far a queue reached (`queue_ends`). Taken for the end, they would hide all messages behind them, and
+new ones would get their queue offsets. Remains may lie behind a true end, too, so a unit there counts only if the log has its record.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import attrs
+
+from trmq.log.commit_log import CommitLog
+from trmq.log.index_files import CorruptIndex
+from trmq.log.queue_ends import REMEDY
+from trmq.log.queue_index import UNIT, UNIT_SIZE, QueueIndex
+from trmq.log.reused_offsets import is_message
+
+LOOK_UNITS = 420
+"""A little more than two pages."""
+
+
+@attrs.frozen
+class EndCheck:
+    """The units of records below log offset `durable` were synced. `deleted` is what `read_deleted_topics` says."""
+
+    log: CommitLog
+    durable: int
+    deleted: Mapping[str, int]
+
+    def __call__(self, queue: QueueIndex, topic: str, queue_id: int) -> None:
+        """For a queue that was just read. Raises `CorruptIndex` if it goes on behind what looks like its end."""
+        raw = queue.behind_end(LOOK_UNITS)
+        if raw == bytes(len(raw)):
+            return
+        first = (len(raw) - len(raw[UNIT_SIZE:].lstrip(b"\0"))) // UNIT_SIZE
+        begin = max(queue.end_phy, self.deleted.get(topic, 0))
+        for number in range(first, len(raw) // UNIT_SIZE)[:2]:  # the first may be lost in part
+            phy, size, _ = UNIT.unpack_from(raw, number * UNIT_SIZE)
+            offset = queue.max_offset + number
+            if begin <= phy < phy + size <= self.durable and is_message(self.log, phy, size, topic, queue_id, offset):
+                raise CorruptIndex(f"queue {queue.folder}: its file has lost unit {queue.max_offset}, and goes on with {offset}; {REMEDY}")
