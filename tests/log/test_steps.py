@@ -6,11 +6,12 @@ import attrs
 import pytest
 import trio
 
-from log.store_world import BORN, SMALL, Machine, put, serving
+from log.store_world import BORN, SMALL, Machine, everything, put, serving
 from log.test_cleaner import LongestRow
 from trmq.host import Held
 from trmq.log import Store
 from trmq.log.checksums import read_groups
+from trmq.log.entries import DISPATCHED_AT_ONCE, without
 from trmq.log.follower import Follower
 from trmq.log.patience import loaded
 from trmq.log.queue_index import QueueIndex
@@ -157,3 +158,23 @@ async def test_a_slave_that_is_far_behind_does_not_wait_for_the_disk(autojump_cl
         assert not machine.disk.struck["cold-read"]
         assert service.store.indexes.ends() == {("T", 0): (0, 5)}
     assert sum(len(checks) for _, _, checks in read_groups(machine.disk, 0)) == 5
+
+
+async def test_a_deletion_does_not_go_through_all_that_waits_for_dispatch(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with serving(Machine(), WIDE) as service:
+        store, seen = service.store, [0]
+        monkeypatch.setattr("trmq.log.store.without", lambda gone, entries: seen.append(len(entries)) or without(gone, entries))
+        store.confirm_limit = 0
+        for number in range(3 * DISPATCHED_AT_ONCE):
+            put(service, "T", number % 2, b"")
+        store.commit()
+        store.delete_queue("T", 0)
+        store.delete_topic("T")
+        put(service, "T", 0, b"next life")
+        store.confirm_limit = None
+        store.commit()
+        while store.confirm < store.max_phy:
+            await trio.lowlevel.checkpoint()
+        assert max(seen) <= DISPATCHED_AT_ONCE
+    async with serving(service.host, WIDE) as service:
+        assert everything(service) == {("T", 0): [b"next life"]}

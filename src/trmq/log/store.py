@@ -83,6 +83,8 @@ class Store(Reader):
         self._held: tuple[list[Entry], list[tuple[Queue, int]]] = [], []
         """What the system keeps waiting, and the next offsets of its queues without it."""
         self._waiting: deque[Entry] = deque()  # committed, above confirm
+        self._gone: set[Queue] = set()  # deleted, while entries below `_gone_end` may still name them
+        self._gone_end = 0
         self._group_ms = 0  # store time of the records in `_batch`
         self._store_v6 = len(config.store_host) == 20
 
@@ -298,6 +300,10 @@ class Store(Reader):
         self.set_confirm(self.log.max_phy, 1 << 62)
 
     def _dispatch(self, entries: list[Entry]) -> None:
+        if self._gone:
+            entries = without(self._gone, entries)
+            if self.confirm >= self._gone_end:
+                self._gone.clear()
         index = self.index
         touched: dict[Queue, None] = {}
         keyed: list[Indexed] = []
@@ -381,14 +387,15 @@ class Store(Reader):
 
     def delete_queue(self, topic: str, queue_id: int) -> None:
         """Remove one queue of a topic that keeps others."""
-        self._forget([key for key in self._queues if key == (topic, queue_id)])
+        self._forget([(topic, queue_id)])
         self.indexes.remove_queue(topic, queue_id)
 
     def _forget(self, keys: Iterable[tuple[str, int]]) -> None:
-        gone = {self._queues.pop(key) for key in keys}
-        self._waiting = deque(without(gone, self._waiting))
-        self._batch = without(gone, self._batch)
-        self._held = without(gone, self._held[0]), self._held[1]
+        for key in keys:
+            queue = self._queues.pop(key, None)
+            if queue is not None and queue.next_offset > queue.index.max_offset:
+                self._gone.add(queue)
+                self._gone_end = self.log.next_phy
 
     def statistics(self) -> StoreStatistics:
         return StoreStatistics(
