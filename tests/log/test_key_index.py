@@ -430,3 +430,17 @@ def test_a_file_that_expires_before_its_turn_is_not_made_again(work):
     index.delete_below(300)
     list(steps)
     assert disk.paths() == index.paths
+
+
+@pytest.mark.parametrize("work", ["write-back", "query"])
+def test_keys_that_come_meanwhile_are_not_waited_for(work):
+    """They may come faster than they are put, for as long as a producer likes."""
+    disk, many = SimDisk(), ["a"] * KEYS_A_STEP
+    index = index_on(disk, entries=100_000)
+    index.put_all([("T", keys, phy, BEGIN) for phy, keys in enumerate([many, many, many, ["b"]])])
+    steps = []
+    for step in index.candidates("T", "b", 0, 1 << 60) if work == "query" else index.write_back():
+        steps.append(step)
+        assert len(steps) < 10
+        index.put_all([("T", many, 10 * len(steps) + number, BEGIN) for number in range(3)])
+    assert 3 in (steps if work == "query" else find(index_on(disk, entries=100_000), "b"))

@@ -170,6 +170,14 @@ class KeyIndex:
                 self._disk.memory_only = memory_only
         return bool(waiting)
 
+    def _catch_up(self) -> Iterator[None]:
+        """Put the keys that wait now, with pauses. Those that come meanwhile may never end."""
+        self.put_more()
+        for _ in range(0, self.keys_waiting, KEYS_A_STEP):
+            yield None
+            if not self.put_more():
+                return
+
     def _put_all(self, records: Sequence[Indexed]) -> None:
         file = self._files[-1] if self._files else None
         if file is not None and records[0][2] > self._end and min(records[0][3], records[-1][3]) >= file.begin_ms - SECOND_MS:
@@ -225,8 +233,7 @@ class KeyIndex:
         """As `query`, one after the other and without end: to fill up after sorting out hash collisions. Each offset comes once. None says
         that nothing was found for a while: time for others, who may put and delete between any two steps. A damaged chain ends the search
         in its file and is noted in `problems`. With `Disk.memory_only` it yields what has to be loaded before it is asked for the next."""
-        while self.put_more():
-            yield None
+        yield from self._catch_up()
         wanted = key_hash(topic, key)
         last = -1
         for file in self._kept(self._files[::-1]):
@@ -325,7 +332,7 @@ class KeyIndex:
         is exhausted, everything put before the call is durable. Puts may go on in between.
 
         Raises `DiskFull` or `DiskFailed`; nothing is forgotten then. The same if the caller gives up between two steps."""
-        while self.put_more():
+        for _ in self._catch_up():
             yield ToSync([], [])
         for file in self._kept([file for file in self._files if file.dirty]):
             self._names_changed |= not file.made  # it is made now
