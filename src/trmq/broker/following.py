@@ -137,11 +137,14 @@ class Following:
         return encode_response(command, ResponseCode.SUCCESS)
 
     async def _copy_tables(self) -> None:
+        since = trio.current_time()  # all were asked for, or none could be
         while True:
             period = APACHE_PERIOD_S if self._joining.apache or not self._joining.master else PERIOD_S
-            with trio.move_on_after(period) as waited:
+            with trio.move_on_at(since + period) as waited:
                 await self._bell.wait()
             self._bell = trio.Event()
+            if waited.cancelled_caught:
+                since = trio.current_time()
             if self.slave.lead is None:
                 continue
             if not self._joining.master:  # only its HA port answered, which may have been a matter of a moment
@@ -158,6 +161,8 @@ class Following:
                 except (TrmqError, OSError) as error:
                     logger.info("%s was not copied from %s: %s", path, self._joining.master, error)
             copied.set()
+            if len(due) == len(TABLES):
+                since = trio.current_time()
 
     async def _copy(self, path: str) -> None:
         broker = self._broker
