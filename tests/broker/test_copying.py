@@ -22,3 +22,37 @@ async def test_a_table_that_was_not_given_is_asked_for_again_while_others_change
             await trio.sleep(5)
             master.handlers = usual
         assert "T" in two.lab.brokers["a1"].topics
+
+
+async def test_a_slave_that_is_always_behind_takes_the_offsets_whose_log_it_has(autojump_clock: MockClock) -> None:
+    async with pair(broker_role="ASYNC_MASTER", slave={"ha_housekeeping_interval": 60_000}) as two:
+        client, slave = await two.client(), two.lab.brokers["a1"]
+        await client.heartbeat()
+        await put(client)
+        await trio.sleep(1)
+        two.lab.world.host("broker-a1").disk.hold = lambda: 11.0
+        size = slave.store.max_phy
+        for offset in range(2, 55):
+            await put(client)
+            await client.commit("g", "T", 0, offset)
+            await trio.sleep(2)
+            assert offset - 32 <= (slave.offsets.query("g", "T", 0) or 0) <= slave.store.max_phy // size
+        two.lab.world.host("broker-a1").disk.hold = lambda: 0.0
+
+
+async def test_offsets_that_waited_for_the_log_do_not_outlive_their_topic(autojump_clock: MockClock) -> None:
+    async with pair() as two:
+        client, master, slave = await two.client(), two.lab.brokers["a"], two.lab.brokers["a1"]
+        master.handlers[RequestCode.GET_ALL_CONSUMER_OFFSET] = lambda _, __, command: encode_response(
+            command, OK, {"maxPhyOffset": str(master.store.max_phy + 1)}, body=b"".join(master.offsets.pieces())
+        )
+        await client.heartbeat()
+        await put(client)
+        await client.commit("g", "T", 0, 1)
+        await trio.sleep(25)
+        assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == OK
+        for _ in range(60):
+            if "T" in slave.deleted.table:
+                await put(client)
+            await trio.sleep(1)
+            assert slave.offsets.query("g", "T", 0) is None

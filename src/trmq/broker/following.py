@@ -4,6 +4,7 @@
     hand back commits that clients made here while the master was away, as far as they are ahead of the master's
 
 Offsets and delay progress are taken over only when the log has come as far as the master's was when it told them (apache/rocketmq #4771).
+A slave that is always behind keeps some of them until then.
 Since when groups are there is taken at once: a slave that is still copying would take them for new, and have them begin at its end.
 
 Source: reference "ha" section 3; `SlaveSynchronize`, `DefaultHAClient`. Upholds P-META-1, P-META-2, P-HA-1.
@@ -15,7 +16,7 @@ import logging
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
@@ -39,12 +40,15 @@ from .turns import finished
 if TYPE_CHECKING:
     from trmq.broker.service import Broker
 
+T = TypeVar("T")
 logger = logging.getLogger("trmq.replica")
 
 TABLE_S = 60.0
 """A master that has much to do makes the text of a large table in many short steps."""
 APACHE_PERIOD_S, PERIOD_S = 10.0, 60.0
 WAIT_FOR_LOG_S = 10.0
+EARLY_MAX = 4
+"""Tables of one kind that are kept until their log is here."""
 TABLE_BYTES_MAX = 1 << 30
 """A master sends each table in one frame, also one of 100,000 topics."""
 TABLES = (topics.PATH, groups.PATH, offsets.PATH, delay.PATH)
@@ -71,6 +75,9 @@ class Following:
         """Of the table that the master is asked for."""
         self._of_this_log = trio.CancelScope()
         """Of copying offsets or delay progress. They may wait for the log, and mean nothing in that of the next master."""
+        self._early_offsets: list[tuple[int, OffsetsAndResets]] = []
+        self._early_delay: list[tuple[int, bytes]] = []
+        """What came before its log, oldest first, and where that ends."""
         self._anew = True
         self._swept = False
         self._former: set[str] = set()
@@ -104,6 +111,7 @@ class Following:
         if self.slave.lead is not None:
             self._joining.was_master = False
             self._of_this_log.cancel()
+            self._early_offsets, self._early_delay = [], []
             self._broker.offsets.heard = {}
             self._broker.nursery.start_soon(self._note_role)
             self._due.update(dict.fromkeys(TABLES))
@@ -177,8 +185,9 @@ class Following:
 
     async def _copy_delay(self) -> None:
         answer = await self._ask(RequestCode.GET_ALL_DELAY_OFFSET)
-        if await self._log_is_there(answer):
-            self._broker.delay.replace(bytes(answer.body))
+        text = await self._newest_with_log(answer, bytes(answer.body), self._early_delay)
+        if text is not None:
+            self._broker.delay.replace(text)
             self._broker.metadata.mark(delay.PATH)
 
     async def _copy_topics(self) -> int:
@@ -234,6 +243,7 @@ class Following:
                 for queue_id in range(broker.topics.table[name].read_queue_nums if name in broker.topics else 0):
                     broker.holds.arrived(name, queue_id, 0)
             remove_offsets()
+            self._early_offsets.clear()
             self._former |= late.keys()
             self._due[offsets.PATH] = None  # of their next life
             self._bell.set()
@@ -255,10 +265,11 @@ class Following:
         broker = self._broker
         answer = await self._ask(RequestCode.GET_ALL_CONSUMER_OFFSET, {offsets.WITH_RESETS: "true"})
         anew = self._anew
-        found = await finished(decode_table(answer.body, OffsetsAndResets))
-        broker.offsets.heard = found.offset_table
-        await finished(broker.offsets.follow_beginnings(found))
-        if not await self._log_is_there(answer):
+        newest = await finished(decode_table(answer.body, OffsetsAndResets))
+        broker.offsets.heard = newest.offset_table
+        await finished(broker.offsets.follow_beginnings(newest))
+        found = await self._newest_with_log(answer, newest, self._early_offsets)
+        if found is None:
             return
         ahead: dict[str, dict[int, int]] = {}
         broker.offsets.follow_resets(found.resets if broker.replication.link_is_up else {})  # the master may be gone by now
@@ -269,6 +280,8 @@ class Following:
         for key, queues in ahead.items():
             topic, _, group = key.rpartition("@")
             for queue_id, offset in queues.items():
+                if newest.offset_table.get(key, {}).get(queue_id, -1) < found.offset_table.get(key, {}).get(queue_id, -1):
+                    continue  # the group was set back since
                 fields = {
                     "consumerGroup": group, "topic": topic, "queueId": str(queue_id), "commitOffset": str(offset), "onlyForward": "true",
                     **broker.deleted.known(topic, group, broker.store.min_phy),
@@ -291,15 +304,21 @@ class Following:
                 return await conn.request(code, fields, timeout=timeout_s)
         raise ConnectionLost("this slave does not follow it any more", definite=True)
 
-    async def _log_is_there(self, answer: Command) -> bool:
-        """Whether the log has come as far as the master's was when it answered; waits for it a while."""
+    async def _newest_with_log(self, answer: Command, table: T, early: list[tuple[int, T]]) -> T | None:
+        """The answer's `table` if the log comes as far as the master's was then; waits for it a while. Else the newest of `early` for which
+        it has, if any. Those that are still ahead stay there."""
         if self._joining.apache:  # it does not say so in the answer, but its log has not become shorter since
             _, end = ends_of(await self._ask(RequestCode.GET_BROKER_RUNTIME_INFO), self._joining.master)
         else:
             try:
                 end = int(answer.ext.get(MAX_PHY, "0"))
             except ValueError:
-                return False
+                return None
         with trio.move_on_after(WAIT_FOR_LOG_S):
             await self._broker.store_service.written.reach(end)
-        return self._broker.store.max_phy >= end
+        early.append((end, table))
+        found = None
+        while early and early[0][0] <= self._broker.store.max_phy:
+            _, found = early.pop(0)
+        del early[EARLY_MAX:]
+        return found
