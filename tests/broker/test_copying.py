@@ -5,6 +5,8 @@ from __future__ import annotations
 import trio
 from trio.testing import MockClock
 
+from broker.harness import running
+from broker.test_large_requests import short_steps
 from broker.test_replication import OK, pair, put
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import encode_response
@@ -56,3 +58,13 @@ async def test_offsets_that_waited_for_the_log_do_not_outlive_their_topic(autoju
                 await put(client)
             await trio.sleep(1)
             assert slave.offsets.query("g", "T", 0) is None
+
+
+async def test_many_deletions_are_noted_by_turns() -> None:
+    async with running(broker_role="SLAVE", broker_id=1, ha_master_address="10.9.9.9:10912") as lab:
+        following, deleted = lab.broker.replication.following, {f"T{number}": 1 for number in range(10_000)}
+        assert following is not None
+        with short_steps():
+            async with following._taking_topics:
+                await following._forget(deleted)
+        assert lab.broker.deleted.table == deleted

@@ -16,6 +16,7 @@ import logging
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, TypeVar
 
 import trio
@@ -47,6 +48,7 @@ TABLE_S = 60.0
 """A master that has much to do makes the text of a large table in many short steps."""
 APACHE_PERIOD_S, PERIOD_S = 10.0, 60.0
 WAIT_FOR_LOG_S = 10.0
+DELETIONS_A_STEP = 1_000
 EARLY_MAX = 4
 """Tables of one kind that are kept until their log is here."""
 TABLE_BYTES_MAX = 1 << 30
@@ -224,8 +226,8 @@ class Following:
         As at the master, their offsets are gone from the disk before anything else of it is: should this slave be killed and become the
         master, they would hide what is sent to the next life."""
         broker = self._broker
-        table, store = broker.deleted.table, broker.store
-        late = {name: end for name, end in deleted.items() if end > max(table.get(name, 0), store.min_phy)}
+        table, store, low = broker.deleted.table, broker.store, broker.store.min_phy
+        late = {name: end for name, end in deleted.items() if end > low and end > table.get(name, 0)}
         if late:
             broker.offsets.unwritten.update(late)
             try:
@@ -235,23 +237,30 @@ class Following:
                     for name in store.indexes.of_topics(late):
                         remove_former_lives(store, {name: late[name]})
                         await trio.lowlevel.checkpoint()
-                remove_offsets = await finished(broker.offsets.removal(of_any(late)))
+                await self._note_deleted(late)
             finally:  # who asked for a cleaning may be gone: else those of their next life would never be written
                 broker.offsets.unwritten.difference_update(late)
-            for name, end in late.items():
-                broker.deleted.heard(name, end, broker.now_ms())
-                for queue_id in range(broker.topics.table[name].read_queue_nums if name in broker.topics else 0):
-                    broker.holds.arrived(name, queue_id, 0)
-            remove_offsets()
-            self._early_offsets.clear()
-            self._former |= late.keys()
-            self._due[offsets.PATH] = None  # of their next life
-            self._bell.set()
         if self._former:  # the follower builds none of them any more
             remove_former_lives(store, {name: table[name] for name in self._former & table.keys()})
             self._former.clear()
         broker.deleted.expire(store.min_phy)
         return bool(late)
+
+    async def _note_deleted(self, deleted: Mapping[str, int]) -> None:
+        """Some at a time, each in one step with the removal of its offsets."""
+        broker, rest = self._broker, iter(deleted.items())
+        while some := dict(islice(rest, DELETIONS_A_STEP)):
+            await trio.lowlevel.checkpoint()
+            remove_offsets = await finished(broker.offsets.removal(of_any(some)))
+            for name, end in some.items():
+                broker.deleted.heard(name, end, broker.now_ms())
+            for name, queue_id in broker.holds.holds.queues_of(some):
+                broker.holds.arrived(name, queue_id, 0)
+            remove_offsets()
+            self._early_offsets.clear()
+            self._former |= some.keys()
+            self._due[offsets.PATH] = None  # of their next life
+            self._bell.set()
 
     async def clean_unused(self) -> None:
         """Remove the queues of topics that the master does not have. Raises `TrmqError` if it cannot be asked."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from itertools import count, islice
 from typing import Generic, TypeVar
 
@@ -97,6 +97,10 @@ class Holds(Generic[C, R]):
             return False
         self.arrived[key] = None
         return True
+
+    def queues_of(self, topics: Container[str]) -> list[QueueKey]:
+        """Those of their queues at which somebody waits."""
+        return [key for key in self._by_queue if key[0] in topics]
 
     def take_arrived(self) -> list[Hold[C, R]]:
         """The holds of the queues marked since the last call. They stay held; `forget` the ones that get an answer."""
