@@ -8,6 +8,7 @@ from trio.testing import MockClock
 from broker.harness import running
 from broker.test_large_requests import short_steps
 from broker.test_replication import OK, pair, put
+from trmq.broker.spare_offsets import make_room
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import encode_response
 
@@ -68,3 +69,14 @@ async def test_many_deletions_are_noted_by_turns() -> None:
             async with following._taking_topics:
                 await following._forget(deleted)
         assert lab.broker.deleted.table == deleted
+
+
+async def test_room_for_offsets_is_made_by_turns(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        for queue_id in range(6_000):
+            lab.broker.store.indexes.get_or_create("T", queue_id).max_offset = 1
+        lab.broker.offsets.table = {f"T@g{number}": dict.fromkeys(range(100), 0) for number in range(100)}
+        with short_steps(5_000), trio.move_on_after(0.01):
+            await make_room(lab.broker)
+        lab.broker.store.delete_topic("T")
+        assert list(lab.broker.offsets.table.values()) == [{0: 0}] * 100

@@ -237,7 +237,7 @@ def test_no_offset_is_forgotten_of_a_group_that_may_still_need_it() -> None:
     for group, offsets in (("behind", (5, 9)), ("living", (5, 5)), ("gone", (5, 5))):
         for queue, offset in enumerate(offsets):
             table.commit(group, "T", queue, offset)
-    assert run(table.forget_expired({("T", 0): 5, ("T", 1): 5}, {"living"})) == 1
+    assert run(table.forget_expired(lambda queue: 5, {"living"})) == 1
     assert table.table == {"T@behind": {0: 5, 1: 9}, "T@living": {0: 5, 1: 5}, "T@gone": {0: 5}}
 
 

@@ -16,7 +16,7 @@ Source: reference "store" section 9, "client_behaviour" section 13; `ConsumerOff
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Container, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Generator, Iterable, Iterator
 from typing import Any, TypeVar
 
 import msgspec
@@ -143,20 +143,22 @@ class OffsetTable:
         self._room -= count
         return True
 
-    def forget_expired(self, begins: Mapping[tuple[str, int], int], living: Container[str]) -> Steps[int]:
+    def forget_expired(self, begin_of: Callable[[tuple[str, int]], int], living: Container[str]) -> Steps[int]:
         """Of each group without members, and of each topic of which all that it handled has expired, forget all offsets but one; how many.
 
         Were only some of its queues behind their beginning, it would pass over what is left in the others when it is back."""
-        forgotten = 0
-        for count, (key, queues) in enumerate(list(self.table.items()), 1):
+        forgotten = looks = 0
+        for key in list(self.table):
+            looks += 1 + len(queues := self.table.get(key, {}))
             topic, _, group = key.rpartition("@")
             idle = group not in living and key not in self.resets
-            if idle and all(offset <= begins.get((topic, queue_id), 0) for queue_id, offset in queues.items()):
+            if idle and all(offset <= begin_of((topic, queue_id)) for queue_id, offset in queues.items()):
                 for queue_id in list(queues)[1:]:
                     del queues[queue_id]
                     self.began.pop(key, None)  # it goes on with all that is left, also with what is older than the group
                     forgotten += 1
-            if not count % KEYS_MAX:
+            if looks >= LARGE_QUEUES:
+                looks = 0
                 yield
         if forgotten:
             self.dirty = True

@@ -26,9 +26,8 @@ PAUSE_S = 60.0
 
 async def make_room(broker: Broker) -> None:
     """Started when there is none; returns when it may be started again."""
-    begins = {queue: low for queue, (low, _) in broker.store.indexes.ends().items()}
     try:
-        forgotten = await finished(broker.offsets.forget_expired(begins, broker.clients.consumers))
+        forgotten = await finished(broker.offsets.forget_expired(broker.store.indexes.begin_of, broker.clients.consumers))
         if forgotten:
             logger.info("%d consumer offsets were forgotten: the messages behind them have expired", forgotten)
         await trio.sleep(PAUSE_S)
