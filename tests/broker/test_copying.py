@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 from trio.testing import MockClock
 
 from broker.harness import running
 from broker.test_large_requests import short_steps
 from broker.test_replication import OK, pair, put
+from trmq.broker import neighbours
 from trmq.broker.spare_offsets import make_room
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import encode_response
@@ -80,3 +82,21 @@ async def test_room_for_offsets_is_made_by_turns(autojump_clock: MockClock) -> N
             await make_room(lab.broker)
         lab.broker.store.delete_topic("T")
         assert list(lab.broker.offsets.table.values()) == [{0: 0}] * 100
+
+
+@pytest.mark.parametrize("count", [10_000, 300_000])
+async def test_what_neighbours_answer_is_read_in_short_steps(count: int, autojump_clock: MockClock) -> None:
+    """Whoever registers an address at a name server has brokers ask there."""
+    async with pair() as two:
+        master, slave = two.lab.brokers["a"], two.lab.brokers["a1"]
+        table = b"{table:{%b}}" % b",".join([b'1:"x"'] * 10_000)
+        said: dict[int, bytes] = {
+            RequestCode.GET_BROKER_CONFIG: b"a\n" * count + b"brokerName=a\nbrokerId=0\n", RequestCode.GET_BROKER_RUNTIME_INFO: table,
+            RequestCode.GET_BROKER_CLUSTER_INFO: table,
+        }  # fmt: skip
+        master.handlers |= dict.fromkeys(said, lambda _, __, command: encode_response(command, OK, body=said[command.code]))
+        address = master.registration.broker_addr
+        with short_steps():
+            assert await neighbours.is_master(slave.remoting, slave.config, address) == (count == 10_000)
+            assert await neighbours._reign(slave.remoting, address) == -1
+            await neighbours.cluster_info(slave.remoting, address)

@@ -8,23 +8,28 @@ Source: reference "namesrv" sections 2 to 4; Apache starts and lets the registra
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import trio
 
 from trmq.config import BrokerConfig
-from trmq.config.properties import parse_properties
 from trmq.errors import ConfigError, RemoteProtocolError, TrmqError
 from trmq.host import Host
 from trmq.remoting import RemotingClient
-from trmq.wire.bodies import BrokerMemberGroup, ClusterInfo, KVTable, decode_body
+from trmq.wire.bodies import BrokerMemberGroup, ClusterInfo, KVTable, decode_in_steps
 from trmq.wire.codes import RequestCode, ResponseCode
+
+from .turns import finished
 
 if TYPE_CHECKING:
     from .service import Broker
 
 ASK_S = 1.0
+ABOUT_BYTES_MAX = 512 << 10
+"""Of a broker's configuration or runtime info. Anybody can register an address, and is then asked for them."""
+DESCRIBING = re.compile(r"^(brokerClusterName|brokerName|brokerId|mappedFileSizeCommitLog)=([^\r\n]*)", re.MULTILINE)
 
 
 async def refuse_a_double(host: Host, config: BrokerConfig, own: str | None) -> None:
@@ -63,20 +68,23 @@ async def cluster_info(client: RemotingClient, name_server: str) -> ClusterInfo 
     """Everything a name server knows of brokers; None if it does not answer."""
     try:
         answer = await client.request(name_server, RequestCode.GET_BROKER_CLUSTER_INFO, timeout=ASK_S)
-        return decode_body(answer.body, ClusterInfo) if answer.code == ResponseCode.SUCCESS else None
+        return await finished(decode_in_steps(answer.body, ClusterInfo)) if answer.code == ResponseCode.SUCCESS else None
     except (TrmqError, OSError):
         return None
 
 
 async def broker_config(client: RemotingClient, address: str) -> dict[str, str]:
-    """The configuration a broker answers with; {} if nobody answers there."""
+    """The keys of `DESCRIBING` in the configuration that a broker answers with; {} if nobody answers there."""
+    return dict(DESCRIBING.findall((await _about(client, address, RequestCode.GET_BROKER_CONFIG)).decode("utf-8", "replace")))
+
+
+async def _about(client: RemotingClient, address: str, code: int) -> bytes:
+    """What a broker says of itself; empty if none answers there."""
     try:
-        answer = await client.request(address, RequestCode.GET_BROKER_CONFIG, timeout=ASK_S)
+        answer = await client.request(address, code, timeout=ASK_S)
     except (TrmqError, OSError):
-        return {}
-    if answer.code != ResponseCode.SUCCESS:
-        return {}
-    return {entry.key: entry.value for entry in parse_properties(bytes(answer.body).decode("utf-8", "replace"))}
+        return b""
+    return bytes(answer.body) if answer.code == ResponseCode.SUCCESS and len(answer.body) <= ABOUT_BYTES_MAX else b""
 
 
 async def slaves_registered(client: RemotingClient, config: BrokerConfig, name_servers: Sequence[str]) -> dict[int, str] | None:
@@ -86,11 +94,11 @@ async def slaves_registered(client: RemotingClient, config: BrokerConfig, name_s
     for name_server in name_servers:
         try:
             answer = await client.request(name_server, RequestCode.GET_BROKER_MEMBER_GROUP, fields, timeout=ASK_S)
-            group = decode_body(answer.body, BrokerMemberGroup).broker_member_group if answer.code == ResponseCode.SUCCESS else None
+            body = await finished(decode_in_steps(answer.body, BrokerMemberGroup)) if answer.code == ResponseCode.SUCCESS else None
         except (TrmqError, OSError, RemoteProtocolError):
             continue
         found = found or {}
-        if group is not None:
+        if body is not None and (group := body.broker_member_group) is not None:
             found.update((broker_id, address) for broker_id, address in group.broker_addrs.items() if broker_id != 0)
     return found
 
@@ -125,7 +133,7 @@ async def vacant(broker: Broker) -> bool:
 async def _reign(client: RemotingClient, address: str) -> int:
     """The state version of the master at an address; -1 if nobody answers there, or an Apache broker does."""
     try:
-        answer = await client.request(address, RequestCode.GET_BROKER_RUNTIME_INFO, timeout=ASK_S)
-        return int(decode_body(answer.body, KVTable).table.get("haReign", "-1")) if answer.code == ResponseCode.SUCCESS else -1
-    except (TrmqError, OSError, ValueError):
+        info = await finished(decode_in_steps(await _about(client, address, RequestCode.GET_BROKER_RUNTIME_INFO), KVTable))
+        return int(info.table.get("haReign", "-1"))
+    except (RemoteProtocolError, ValueError):
         return -1
