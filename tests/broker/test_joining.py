@@ -12,7 +12,8 @@ from broker.harness import bodies
 from broker.test_following import as_apaches
 from broker.test_replication import NO_SLAVE, OK, pair, put
 from trmq.broker.same_log import Records
-from trmq.replica.master import TOKEN_LIFE_S
+from trmq.replica.master import SLAVES_MAX
+from trmq.replica.tokens import TOKEN_LIFE_S
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import encode_response
 from trmq.wire.headers.replica import Join
@@ -165,3 +166,20 @@ async def test_a_cleaning_that_was_given_up_keeps_no_offsets_from_the_disk(autoj
         await client.commit("g", "T", 0, 1)
         await trio.sleep(20)
         assert b"T@g" in disk.peek("config/consumerOffset.json")
+
+
+async def test_strangers_who_ask_to_join_keep_no_slave_out(autojump_clock: MockClock) -> None:
+    """Neither before it asks, nor on its way to the HA port."""
+    async with pair(slaves=0) as two:
+        master, stranger = two.lab.brokers["a"], await two.client(name="stranger")
+        assert master.replication.master is not None
+        for broker_id in range(2, 3 * SLAVES_MAX):
+            join = Join(
+                cluster_name=master.config.broker_cluster_name, broker_name="a", broker_id=broker_id, broker_addr="x:1", store_id="s",
+                segment_size=master.store.log.segment_size, min_offset=0, max_offset=0, tail_size=0, tail_digest="",
+            )  # fmt: skip
+            await (await two.client() if broker_id == 2 else stranger).ask(RequestCode.TRMQ_JOIN, join)
+        await two.slave()
+        assert (await put(await two.client())).code == OK
+        admitted = sorted(who.broker_id for who in master.replication.master.admitted())
+        assert (admitted[:2], len(admitted)) == ([1, 2], SLAVES_MAX)

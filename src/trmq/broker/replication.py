@@ -256,7 +256,7 @@ class Replication:
     def admit(self, conn: Connection, who: SlaveIdentity) -> int:
         """`Master.admit`. Each slave is told over the connection that it asked on last, so there are no more of these than slaves."""
         assert self.master is not None
-        token = self.master.admit(who)
+        token = self.master.admit(who, conn.peer[0])
         others = self.master.admitted() - {who}
         self.joined = {known: slave for known, slave in self.joined.items() if slave in others} | {conn: who}
         return token

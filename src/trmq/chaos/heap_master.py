@@ -14,7 +14,7 @@ from trmq.errors import DiskFailed, DiskFull
 from trmq.replica import ack
 from trmq.replica.ack import Holders
 from trmq.replica.consent import Verdict, consent
-from trmq.replica.master import TOKEN_LIFE_S
+from trmq.replica.tokens import TOKEN_LIFE_S
 from trmq.replica.transfer import APACHE_BATCH_BYTES, BATCH_BYTES, REPORT, MasterEnd, PeerRefused, encode_header
 from trmq.wire.codes import ResponseCode
 

@@ -28,6 +28,7 @@ from trmq.log import StoreService
 from trmq.nursery import first_cause
 from trmq.replica.ack import Holders
 from trmq.replica.rate import Rate
+from trmq.replica.tokens import Tokens
 from trmq.replica.transfer import APACHE_BATCH_BYTES, BATCH_BYTES, MasterEnd, PeerRefused, encode_header
 from trmq.watermark import Watermark
 
@@ -45,7 +46,6 @@ STALLED_SILENCES = 3
 slave has. Not sooner, since a large message takes long on a slow line."""
 COPY_BYTES_MAX = 64 * 1024
 """A slice up to this size leaves together with its header, copied; a larger one is sent from the mapped log as it is."""
-TOKEN_LIFE_S = 30.0
 READ_BYTES = 4096
 
 
@@ -264,7 +264,7 @@ class Master:
         self._moved = moved
         self._feeds: dict[_Feed, None] = {}
         self._numbers = 0
-        self._tokens: dict[int, tuple[float, SlaveIdentity]] = {}
+        self._tokens: Tokens[SlaveIdentity] = Tokens()
         self._dismissed = ""
         service.written.watch(self._push)
         service.cleaner.needs.append(self.needed_from)
@@ -333,23 +333,21 @@ class Master:
 
     def admitted(self) -> set[SlaveIdentity]:
         """The slaves that have a token, connected or on their way."""
-        return {who for _, who in self._tokens.values()} | {feed.who for feed in self._feeds if feed.who is not None}
+        return self._tokens.expected(trio.current_time()) | {feed.who for feed in self._feeds if feed.who is not None}
 
-    def admit(self, who: SlaveIdentity) -> int:
-        """A token for a slave that was found to be right: the first word it says on the HA port. Raises `PeerRefused` when too many ask."""
-        now = trio.current_time()
-        self._tokens = {token: (until, one) for token, (until, one) in self._tokens.items() if until > now and one != who}
-        if len(self._tokens) + sum(feed.who is not None for feed in self._feeds) >= SLAVES_MAX:
+    def admit(self, who: SlaveIdentity, ip: str) -> int:
+        """A token for a slave that was found to be right: the first word it says on the HA port. Raises `PeerRefused` at the limit."""
+        room = SLAVES_MAX - sum(feed.who is not None for feed in self._feeds)
+        if room <= 0:
             raise PeerRefused(f"{SLAVES_MAX} slaves follow this master already, the limit")
         token = -1 - self.host.random.getrandbits(62)
-        self._tokens[token] = (now + TOKEN_LIFE_S, who)
+        self._tokens.give(token, who, ip, trio.current_time(), room)
         return token
 
     def take_token(self, token: int, feed: _Feed) -> SlaveIdentity:
-        found = self._tokens.pop(token, None)
-        if found is None or found[0] < trio.current_time():
+        who = self._tokens.take(token, trio.current_time())
+        if who is None:
             raise PeerRefused(f"it sent {token}, which is no offset and no token of ours")
-        who = found[1]
         for other in list(self._feeds):
             if other is not feed and other.broker_id == who.broker_id:
                 other.drop(f"id {who.broker_id} has connected again from {feed.peer[0]}:{feed.peer[1]}")
@@ -361,8 +359,7 @@ class Master:
     @property
     def _expecting(self) -> bool:
         """A slave was admitted and has not connected yet."""
-        now = trio.current_time()
-        return any(until > now for until, _ in self._tokens.values())
+        return bool(self._tokens.expected(trio.current_time()))
 
     def why_token(self) -> str:
         """Why a peer that shows no token is not let in."""
