@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import json
+import os
 from datetime import datetime
 from pathlib import Path
 
@@ -123,3 +125,24 @@ def test_a_running_broker_and_a_master_that_is_meant(tmp_path: Path) -> None:
 
 def test_no_store(tmp_path: Path) -> None:
     assert "is no store" in trmq("store", "resync", tmp_path, "--yes").sentence
+
+
+@pytest.mark.parametrize("link", [False, True])
+def test_a_commit_log_that_is_a_mount_point_stays_on_its_disk(link: bool, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    mount, original = store / "commitlog", os.rename
+    if link:
+        mount = mount.rename(store.with_name("disk"))
+        (store / "commitlog").symlink_to(mount)
+    (mount / "lost+found").mkdir()
+
+    def rename(old: str, new: str) -> None:
+        if Path(old).is_relative_to(mount) != Path(new).is_relative_to(mount):
+            raise OSError(errno.EBUSY if Path(old) == mount else errno.EXDEV, "a mount point")
+        original(old, new)
+
+    monkeypatch.setattr(os, "rename", rename)
+    monkeypatch.setattr(os, "replace", rename)
+    carry_out(RealDisk(store), look(store, "commitlog", datetime(2026, 1, 1)))
+    assert names(mount) == {"aside-20260101-000000/files/00000000000000000000"}
+    assert (mount / "lost+found").exists()
+    assert look(store, "commitlog", datetime(2026, 1, 2)).moves == ()

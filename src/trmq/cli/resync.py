@@ -8,10 +8,12 @@ earlier, and may hold the only copy of a message. The commit log moves last: wha
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import shutil
 import sys
+from contextlib import suppress
 from datetime import datetime
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -32,6 +34,8 @@ TAILS = "trmq/tail-*.log"
 STAY = (ROLE, updates.PATH, TAILS)
 PARTS = ("trmq", "consumequeue", "index", "checkpoint", "abort")
 """In this order, then the commit log."""
+NO_WAY_OUT = (errno.EBUSY, errno.EXDEV, errno.EACCES, errno.EROFS)
+"""What a mount point says to being moved or left, and the folder above it to a new one."""
 
 
 @attrs.frozen
@@ -87,7 +91,7 @@ def resync_store(store: Path, *, yes: bool = False, master_too: bool = False, co
         carry_out(disk, found)
     finally:
         disk.unlock("lock")
-    print(f"done; the old log is in {folder / found.aside}")
+    print(f"done; {'the old log' if (folder / found.aside / commit_log).exists() else 'the rest'} is in {folder / found.aside}")
     return 0
 
 
@@ -101,7 +105,7 @@ def look(folder: Path, commit_log: str, now: datetime) -> Plan:
             moves += [name for name in names if not any(fnmatchcase(name, pattern) for pattern in STAY)]
         elif (folder / part).exists():
             moves.append(part)
-    if (folder / commit_log).is_dir() and any((folder / commit_log).iterdir()):
+    if (folder / commit_log).is_dir() and contents(folder / commit_log):
         moves.append(commit_log)
     size = sum(on_disk(folder / move) for move in moves)
     free = shutil.disk_usage(folder / commit_log if commit_log in moves else folder).free
@@ -167,21 +171,39 @@ def confirmed() -> bool:
 
 
 def carry_out(disk: RealDisk, found: Plan) -> None:
-    """Move everything, the names durable before the next part goes. A commit log behind a symbolic link stays on its disk."""
+    """Move everything, the names durable before the next part goes. A part that has a disk of its own stays on it."""
     for move in found.moves:
         place = found.store / move
-        if place.is_symlink() and place.is_dir():
-            set_contents_aside(place.resolve(), found.aside)
-        else:
-            disk.rename(move, f"{found.aside}/{move}")
-            for folder in (f"{found.aside}/{move}".rpartition("/")[0], move.rpartition("/")[0], ""):
-                trio.run(disk.sync_directory, folder)
+        try:
+            if place.is_symlink() and place.is_dir():
+                place = place.resolve()
+                set_contents_aside(place, place.with_name(f"{place.name}-{found.aside}"))
+            else:
+                disk.rename(move, f"{found.aside}/{move}")
+                for folder in (f"{found.aside}/{move}".rpartition("/")[0], move.rpartition("/")[0], ""):
+                    trio.run(disk.sync_directory, folder)
+        except OSError as error:
+            if error.errno not in NO_WAY_OUT or not place.is_dir():
+                raise
+            set_contents_aside(place, place / found.aside / "files")  # so deep that no start takes them for queues
 
 
-def set_contents_aside(folder: Path, aside: str) -> None:
-    """Move what is in `folder` to a new folder beside it."""
-    beside = folder.with_name(f"{folder.name}-{aside}")
-    beside.mkdir()
-    for each in sorted(folder.iterdir()):
-        each.rename(beside / each.name)
-    print(f"{folder} is on another disk: its files are in {beside}")
+def contents(folder: Path) -> list[Path]:
+    """Without what belongs to its file system, or was set aside in it."""
+    return [each for each in sorted(folder.iterdir()) if each.name != "lost+found" and not (each / "files").is_dir()]
+
+
+def set_contents_aside(folder: Path, target: Path) -> None:
+    """Move what is in `folder` to a new folder, durably."""
+    moving = contents(folder)
+    target.mkdir(parents=True)
+    try:
+        for each in moving:
+            each.rename(target / each.name)
+    except OSError:
+        with suppress(OSError):  # unless some are there
+            target.rmdir()
+        raise
+    for changed in (target, target.parent, folder):
+        trio.run(RealDisk(changed).sync_directory, "")
+    print(f"{folder} is on another disk: its files are in {target}")
