@@ -100,3 +100,24 @@ async def test_what_neighbours_answer_is_read_in_short_steps(count: int, autojum
             assert await neighbours.is_master(slave.remoting, slave.config, address) == (count == 10_000)
             assert await neighbours._reign(slave.remoting, address) == -1
             await neighbours.cluster_info(slave.remoting, address)
+
+
+@pytest.mark.parametrize("count", [2, 5])
+async def test_offsets_of_a_former_life_that_a_killed_slave_still_has_hide_nothing(count: int, autojump_clock: MockClock) -> None:
+    """Its disk is slower than the master is patient, so the log has the next life before the file is without them."""
+    async with pair() as two:
+        client = await two.client()
+        await client.heartbeat()
+        for topic in ("T", "other"):
+            for _ in range(3):
+                await client.send(topic)
+            await client.commit("g", topic, 0, 3)
+        await trio.sleep(20)
+        two.lab.world.host("broker-a1").disk.latency = lambda op, path: 1.5 if op == "sync" else 0.0
+        assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == OK
+        for topic in ("T", "other") * count:
+            assert (await client.send(topic)).code == OK
+        two.lab.crash("a")
+        two.lab.crash("a1")
+        new = await two.slave(broker_role="SYNC_MASTER", broker_id=0)
+        assert [new.offsets.query("g", topic, 0) for topic in ("T", "other")] == [0, 3]

@@ -13,7 +13,7 @@ Source: reference "ha" section 3; `SlaveSynchronize`, `DefaultHAClient`. Upholds
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -91,6 +91,7 @@ class Following:
             broker.offsets.kept = {}
             broker.offsets.follow_resets({})  # of the time when it was the master
         broker.registration.on_master = self.slave.try_sooner
+        broker.metadata.register(offsets.PATH, self._offsets_text)
 
     async def run(self, nursery: trio.Nursery) -> None:
         """Follow and copy until cancelled. Raises `Cut`."""
@@ -107,6 +108,14 @@ class Following:
         return lead
 
     # --- tables
+
+    def _offsets_text(self) -> Iterator[bytes]:
+        """A slave's file also says of how long a log it speaks, see `loading`."""
+        last = b""
+        for piece in self._broker.offsets.encode():
+            yield last
+            last = piece
+        yield last.removesuffix(b"}") + b',"logEnd":%d}' % self._broker.store.max_phy
 
     def _link_changed(self) -> None:
         self._anew = True

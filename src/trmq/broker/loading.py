@@ -7,6 +7,9 @@ after their messages (`metadata`); those of Apache and of earlier versions are c
 A queue that is not there at all begins at 0 again, whoever wrote the offsets: its messages had expired before a slave copied the log, or
 before the queues were built again. The same holds for the levels of delayed messages.
 
+A slave gets the next life of a deleted topic whether or not its file is rid of the former one's offsets. So that file says where the log
+ended: of a queue that began behind that, nothing had been consumed.
+
 Source: `BrokerController#initializeMetadata`; reference "store" section 9.
 """
 
@@ -99,6 +102,9 @@ async def _lower_offsets(broker: Broker, *, only_missing: bool) -> None:
         ends = dict.fromkeys(store.queues(), (0, 1 << 63))
     else:
         ends = store.indexes.ends()  # after a clean stop this knows them all, and no queue has to be opened
+    written_at = broker.offsets.log_end
+    if written_at is not None and written_at < store.max_phy:
+        ends |= {key: (0, 0) for key in store.indexes.ends() if _began_behind(store, *key, written_at)}  # those that recovery has met
 
     def end_of(topic: str, queue_id: int) -> int | None:
         known = ends.get((topic, queue_id))
@@ -121,6 +127,13 @@ def _tell_of_unserved(broker: Broker) -> None:
             "Apache's broker kept messages in %s that it may still have had to deliver: this one does not, since transactions, timers and "
             "pop consumption are not there yet; if they are needed, start Apache's again and let it finish", ", ".join(found),
         )  # fmt: skip
+
+
+def _began_behind(store: Store, topic: str, queue_id: int, phy: int) -> bool:
+    with suppress(*UNUSABLE):
+        queue = store.queue(topic, queue_id)
+        return queue is not None and not queue.holds_below(1, phy)
+    return False
 
 
 def _end_of(store: Store, topic: str, queue_id: int) -> int | None:

@@ -87,6 +87,7 @@ class OffsetTable:
         """A slave's: the master's table, of a log that may not be here yet. In memory only."""
         self.began: dict[str, int] = {}
         """Since when (ms) groups consume topics; see `since_ms`."""
+        self.log_end: int | None = None  # as the file said
 
     def commit(self, group: str, topic: str, queue_id: int, offset: int, *, hand_back: bool = True) -> bool:
         """Remember that `group` consumed up to `offset` (exclusive); False, and nothing changed, while a reset is pending. `hand_back`: a
@@ -368,7 +369,7 @@ class OffsetTable:
         """Take over the text of the file (None: there is none). Raises `RemoteProtocolError` naming what is wrong."""
         if data is not None:
             found = decode_offsets(data)
-            self.table, self.resets, self.began = found.offset_table, found.resets, found.began
+            self.table, self.resets, self.began, self.log_end = found.offset_table, found.resets, found.began, found.log_end
             self.version = found.data_version or self.version
             self._at_start = sum(map(len, self.table.values()))
 

@@ -68,6 +68,8 @@ class OffsetsAndResets(ConsumerOffsetWrapper):
 
     resets: dict[str, dict[int, int]] = field(default_factory=dict)
     began: dict[str, int] = field(default_factory=dict)
+    log_end: int | None = None
+    """In a slave's file: where its log ended when that was written."""
 
 
 class DelayOffsetWrapper(Body):
