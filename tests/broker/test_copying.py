@@ -121,3 +121,14 @@ async def test_offsets_of_a_former_life_that_a_killed_slave_still_has_hide_nothi
         two.lab.crash("a1")
         new = await two.slave(broker_role="SYNC_MASTER", broker_id=0)
         assert [new.offsets.query("g", topic, 0) for topic in ("T", "other")] == [0, 3]
+
+
+async def test_a_slave_does_not_sort_all_queues_to_learn_their_topics(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """That is one step, of 60 ms for 100,000 queues."""
+    async with pair() as two:
+        slave = two.lab.brokers["a1"]
+        assert slave.replication.following is not None
+        slave.replication.following._swept = False
+        with monkeypatch.context() as patch:
+            patch.delattr(type(slave.store.indexes), "keys")
+            await slave.replication.following.clean_unused()

@@ -219,7 +219,7 @@ class Following:
         if known and not self._joining.apache:  # a master that was killed may have forgotten one that has only delayed messages yet
             known = set(broker.store.indexes.of_topics(known))
         if not self._swept and not self._joining.apache:  # queues of topics that were deleted before deletions were written down
-            known.update(topic for topic, _ in broker.store.queues())
+            known.update(broker.store.indexes.topics())
             self._swept = True
         known -= broker.topics.system
         deleted = dict.fromkeys(known.difference(found.topic_config_table), end)  # an Apache master says no more than that
@@ -276,7 +276,7 @@ class Following:
         if self.slave.lead is None or not self._joining.master:
             raise RemoteProtocolError("this slave follows no master now, which has to say what topics there are: try again later")
         end, broker = await self._copy_topics(), self._broker
-        found = {topic for topic, _ in broker.store.queues()}
+        found = broker.store.indexes.topics()
         await self._forget({topic: end for topic in found - broker.topics.table.keys() if not broker.deleted.covers(topic, end - 1)})
 
     async def _copy_offsets(self) -> None:

@@ -137,6 +137,10 @@ class QueueIndexSet:
         """Every known (topic, queue id), sorted."""
         return sorted([*self._closed, *self._open])
 
+    def topics(self) -> set[str]:
+        """Those that have queues."""
+        return {topic for topic, _ in chain(self._closed, self._open)}
+
     def of_topic(self, topic: str) -> list[tuple[str, int]]:
         return sorted(key for key in chain(self._closed, self._open) if key[0] == topic)
 

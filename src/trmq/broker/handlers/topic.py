@@ -213,7 +213,7 @@ def clean_unused_topic(broker: Broker, conn: Connection, command: Command) -> An
             return encode_response(command, ResponseCode.SUCCESS)
 
         return Job(clean)
-    found = sorted({topic for topic, _ in broker.store.queues()})
+    found = sorted(broker.store.indexes.topics())
     names = [topic for topic in found if topic not in broker.topics and not reserved(broker, topic)]
     return _deletion(broker, command, names, unused=True)
 
