@@ -106,8 +106,8 @@ def bench(cluster: Cluster | Pair, *options: str) -> list[dict[str, Any]]:
     """Run the generator; one dictionary per measured window."""
     command = [
         "java", "-Xms256m", "-Xmx1g", "-XX:+UseG1GC", "-XX:+ExitOnOutOfMemoryError", f"-Duser.home={cluster.folder}",
-        "-Drocketmq.log.level=error", "-cp", f"{classes()}:{jvm.jars()}/*", "Bench", "--ns", cluster.name_server, "--scenario", *options,
-        "--pids", pids(cluster),
+        "-Drocketmq.log.level=error", "-cp", f"{classes()}:{jvm.jars()}/*", "Bench", "--ns", cluster.name_server, "--pids", pids(cluster),
+        "--scenario", *options,
     ]  # fmt: skip
     done = subprocess.run(command, capture_output=True, text=True)
     lines = [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
