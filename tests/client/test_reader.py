@@ -300,3 +300,14 @@ async def test_a_new_queue_is_begun_once_although_another_one_fails(autojump_clo
         monkeypatch.setattr(reader, "min_offset", min_offset)
         assert [len(await reader.getmany()) for _ in range(2)] == [1, 0]
         assert len(reader.queues()) == 3
+
+
+async def test_a_reader_leaves_a_reset_to_the_consumers_of_its_group(autojump_clock: Clock) -> None:
+    async with twenty_old() as (mq, other), mq.consumer("T", group="g", prefetch_messages=5) as consumer:
+        await take(consumer, 10)  # its cache is still full, so it does not pull
+        await other.admin.reset_offset("g", "T", to_ms=0)
+        async with other.reader("T", group="g") as reader:
+            assert len(await reader.getmany(timeout=1)) == 20
+        await take(consumer, 1)
+        while (await take(consumer, 1))[0].offset:
+            pass

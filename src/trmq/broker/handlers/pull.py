@@ -303,6 +303,9 @@ def _told_of_reset(broker: Broker, command: Command, header: PullMessage, offset
     group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
     if not broker.offsets.reset_pending(group, topic, queue_id):
         return None
+    known = broker.clients.consumers.get(group)
+    if header.own_place and known is not None and known.members and topic in known.subscriptions:
+        return None  # a reset is taken once: not by a reader, while a member has to hear of it
     if broker.is_slave:
         return _moved_answer(broker, command, header, offset, OFFSET_RESET, RETRY)
     broker.store.queue(topic, queue_id)  # if the disk has to be waited for, all of this runs again: before the reset is taken
