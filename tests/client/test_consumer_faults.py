@@ -25,6 +25,7 @@ from trmq.remoting import Answer, Connection, Job
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.headers.pull import LAST_READ
+from trmq.wire.trail import Trail
 
 from .lab import Lab, own, pair, running, take
 
@@ -884,11 +885,20 @@ async def test_taking_many_queues_does_not_compare_each_with_each(autojump_clock
             assert len(compared) < 10 * 128
 
 
+@pytest.mark.parametrize("failures", [0, 1])
 @pytest.mark.parametrize("orderly", [False, True])
 async def test_a_group_goes_back_when_the_broker_returns_that_knows_since_when_it_is_there(
-    orderly: bool, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch,
+    orderly: bool, failures: int, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Until then it cannot be told from a new one, and reads what is new."""
+    """Until then it cannot be told from a new one, and reads what is new. `failures`: of the commit that takes it back."""
+    store, errors = BrokerOffsets.store, [trmq.RequestTimeout("no answer")] * failures
+
+    async def failing(self: BrokerOffsets, queue: trmq.MessageQueue, place: int, trail: Trail | None = None) -> None:
+        if trail is None and errors:
+            raise errors.pop()
+        await store(self, queue, place, trail)
+
+    monkeypatch.setattr(BrokerOffsets, "store", failing)
     async with running() as lab, lab.connect() as mq, mq.producer() as producer:
         await fill(mq, 1)
         async with mq.consumer("T", group="g") as consumer:
@@ -903,6 +913,7 @@ async def test_a_group_goes_back_when_the_broker_returns_that_knows_since_when_i
         async with lab.connect("service") as service, service.consumer("T", group="g", orderly=orderly) as consumer:
             await producer.send("T", "new", queue=at_b)
             assert [message.body for message in await take(consumer, 1)] == [b"new"]
+            await trio.sleep(10 * failures)  # the broker has an offset by then
             await lab.start_broker("a")
             assert [message.offset for message in await take(consumer, 7) if message.queue == at_b] == [0, 1, 2, 3]
             await trio.sleep(100)

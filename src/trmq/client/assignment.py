@@ -189,11 +189,7 @@ class Assignment:
         """Whether all are ours now. Each broker's queues are pulled as soon as that one has answered."""
         free = by_broker(queue for queue in queues if queue not in self._leaving)
         there = [name for name in free if self._answers(topic, name)]
-
-        async def take(name: str) -> bool:
-            return await self._take_of_one(topic, free[name])
-
-        taken, failures = await ask_each(there, take)
+        taken, failures = await ask_each(there, lambda name: self._take_of_one(topic, free[name]))
         for name, error in failures.items():
             logger.info("queues of %s at broker %s not taken yet: %s", topic, name, error)
         return sum(len(free[name]) for name in there if taken.get(name)) == len(queues)
@@ -301,12 +297,13 @@ class Assignment:
             self._leaving[cell.queue] = cell
         return cells
 
-    async def go_on(self, cell: Cell, offset: int) -> None:
-        """Store where its group goes on; then the queue may be taken again."""
+    async def go_on(self, cell: Cell, offset: int) -> bool:
+        """Store where its group goes on; then the queue may be taken again. Whether it was stored."""
         with self._until_gone(cell):
             async with self._committing[cell.queue.broker_name]:
-                await self._offsets.commit({cell.queue: offset}, confirmed=True)
+                stored = await self._offsets.commit({cell.queue: offset}, confirmed=True)
             await _idle(cell)
+        return cell.queue in stored
 
     async def go_on_after(self, cell: Cell, end: int) -> None:
         """The broker's log ends at `end`, below what was read of it: it lost its last messages, or all. What it has stored since then is

@@ -33,12 +33,14 @@ from .offsets import Offsets
 from .options import ConsumerOptions, FromWhere
 
 if TYPE_CHECKING:
-    from .assignment import Assignment
+    from .assignment import Assignment, Cell
 
 logger = logging.getLogger("trmq.client")
 
 CLOCKS_APART_MS = 60_000
 """So far the clocks of a group's brokers, and of its consumers, may differ without a message being passed over."""
+REVIEW_PAUSE = 1.0
+"""Seconds after a commit failed that was to take a queue back: each try starts a round, and each round would start a try."""
 
 
 class Beginnings:
@@ -88,6 +90,13 @@ class Beginnings:
     async def _review(self, topic: str, assignment: Assignment, nursery: trio.Nursery) -> None:
         since_ms = self._since_ms[topic] = await self._offsets.since_ms(topic)
         begun = self._begun[topic]
+
+        async def go_back(cell: Cell, place: int, before: tuple[int, int]) -> None:
+            if not await assignment.go_on(cell, place):
+                await trio.sleep(REVIEW_PAUSE)
+                if cell.queue in begun:  # nobody has moved it meanwhile: the next round tries again
+                    begun[cell.queue] = before
+
         for queue, (began, for_ms) in list(begun.items()):
             if since_ms is None or since_ms >= for_ms or queue not in assignment.cells:
                 continue
@@ -98,7 +107,7 @@ class Beginnings:
                 if place < began:
                     logger.warning("%s was begun at %d, but its group is older than was known: it goes back to %d", queue, began, place)
                     for cell in assignment.set_aside({queue: place}):
-                        nursery.start_soon(assignment.go_on, cell, place)
+                        nursery.start_soon(go_back, cell, place, (began, for_ms))
                 begun[queue] = min(place, began), since_ms
 
     async def _of_this_life(self, queue: MessageQueue, stored: int) -> int:
