@@ -16,7 +16,7 @@ from .lab import Lab, own, take
 
 
 @asynccontextmanager
-async def one_wanted() -> AsyncIterator[tuple[Lab, trmq.Producer]]:
+async def one_stored(tag: str = "Aa") -> AsyncIterator[tuple[Lab, trmq.Producer]]:
     """It is on the disk; what follows is flushed late."""
     async with trio.open_nursery() as nursery:
         lab = Lab(World(1), nursery)
@@ -24,7 +24,7 @@ async def one_wanted() -> AsyncIterator[tuple[Lab, trmq.Producer]]:
         await lab.start_broker(flush_interval_commit_log=20_000)
         async with lab.connect("other") as other, other.producer() as producer:
             await other.admin.create_topic("T", queues=1)
-            await producer.send("T", "old", tag="Aa")
+            await producer.send("T", "old", tag=tag)
             yield lab, producer
         nursery.cancel_scope.cancel()
 
@@ -42,7 +42,7 @@ async def lose_and_store_more(lab: Lab, producer: trmq.Producer) -> None:
 
 
 async def test_every_reader_gets_them_once(autojump_clock: trio.testing.MockClock) -> None:
-    async with one_wanted() as (lab, producer), lab.connect() as mq, mq.reader("T", filter="Aa") as one, mq.reader("T", filter="Aa") as two:
+    async with one_stored() as (lab, producer), lab.connect() as mq, mq.reader("T", filter="Aa") as one, mq.reader("T", filter="Aa") as two:
         await trio.sleep(30)
         await producer.send_batch("T", ["unwanted"] * 20)
         assert len(await one.getmany()) == len(await two.getmany()) == 1
@@ -53,7 +53,7 @@ async def test_every_reader_gets_them_once(autojump_clock: trio.testing.MockCloc
 
 @pytest.mark.parametrize("tag", ["none", "BB"], ids=["another hash", "the same hash"])
 async def test_a_reader_that_wants_none_of_them_comes_to_the_end(tag: str, autojump_clock: trio.testing.MockClock) -> None:
-    async with one_wanted() as (lab, producer), lab.connect() as mq, mq.reader("T", filter=tag) as reader:
+    async with one_stored() as (lab, producer), lab.connect() as mq, mq.reader("T", filter=tag) as reader:
         await reader.getmany()
         await trio.sleep(30)
         await producer.send_batch("T", ["unwanted"] * 20)
@@ -64,11 +64,13 @@ async def test_a_reader_that_wants_none_of_them_comes_to_the_end(tag: str, autoj
         assert reader.position(reader.queues()[0]) == 29
 
 
-async def test_a_broadcasting_member_gets_them(autojump_clock: trio.testing.MockClock) -> None:
-    async with one_wanted() as (lab, producer), lab.connect() as mq:
+@pytest.mark.parametrize("has_read", [True, False])
+async def test_a_broadcasting_member_gets_them(has_read: bool, autojump_clock: trio.testing.MockClock) -> None:
+    async with one_stored("Aa" if has_read else "unwanted") as (lab, producer), lab.connect() as mq:
         member = mq.consumer("T", group="g", filter="Aa", from_where="first", broadcasting=True)
         async with member as consumer:
-            await take(consumer, 1)
+            if has_read:
+                await take(consumer, 1)
             await trio.sleep(29.9)  # its held pull is about to end
             await producer.send_batch("T", ["unwanted"] * 20)
             while consumer.assignment.cells[own(consumer, "T")[0]].pull_offset < 21:

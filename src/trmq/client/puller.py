@@ -13,11 +13,12 @@ Source: `DefaultMQPushConsumerImpl#pullMessage`; reference "client behaviour" se
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from typing import Protocol
 
 import trio
 
-from trmq.errors import ConnectionLost, CorruptRecord, RemoteProtocolError, RequestTimeout, TrmqError
+from trmq.errors import ConnectionLost, CorruptRecord, RemoteProtocolError, RemoteRefused, RequestTimeout, TrmqError
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.pull import PullMessageResponse
@@ -27,9 +28,10 @@ from .filters import Subscription
 from .instance import Instance
 from .members import Choice
 from .messages import decode_pulled
+from .options import ConsumerOptions
 from .process_queue import ProcessQueue
 from .routes import MASTER
-from .source import ERROR_DELAY, Source
+from .source import ERROR_DELAY, Source, mark_place
 from .standstill import Standstill
 
 logger = logging.getLogger("trmq.client")
@@ -55,6 +57,7 @@ class PullFor(Owner, Protocol):
 
     group: str
     instance: Instance
+    options: ConsumerOptions
     pull_batch: int
     commits_with_pull: bool
     standstill: Standstill
@@ -134,7 +137,7 @@ class Puller:
         elif code in NOTHING:
             told = self._take_hints(answer)
             filtered = bool(self._subscription.tags) and code != ResponseCode.PULL_OFFSET_MOVED
-            cell.add((), source.next_offset(choice, position, told, filtered=filtered))
+            await self._pass_over(source.next_offset(choice, position, told, filtered=filtered))
             await source.breathe(choice, started, moved=cell.pull_offset > position)
         elif code == ResponseCode.FLOW_CONTROL:
             await trio.sleep(FLOW_CONTROL_DELAY)
@@ -142,6 +145,14 @@ class Puller:
             level = logging.DEBUG if code == last_code else logging.INFO  # a topic that is gone is asked for every second
             logger.log(level, "pull of %s refused by %s: %s (code %d)", cell.queue, choice.address, answer.remark, code)
             await self._refused(choice, answer, started)
+
+    async def _pass_over(self, to: int) -> None:
+        """Go on behind what the filter left out. That may yet be lost, and who keeps its offsets itself is sent back by its trail alone."""
+        cell = self._cell
+        if to > cell.pull_offset and self._consumer.options.broadcasting and not cell.trail.text(1):
+            with suppress(RemoteRefused):
+                await mark_place(self._instance, cell.queue, to, cell.trail)
+        cell.add((), to)
 
     async def _refused(self, choice: Choice, answer: Command, started: float) -> None:
         code = answer.code

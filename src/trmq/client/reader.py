@@ -34,12 +34,10 @@ from .process_queue import by_broker
 from .routes import MASTER, TopicRoute
 from .search import LATE, Search
 from .side_by_side import ask_each, ask_together
-from .source import Source
+from .source import READER_GROUP, Source, mark_place
 
 logger = logging.getLogger("trmq.client")
 
-READER_GROUP = "TOOLS_CONSUMER"
-"""Readers without a group pull as this one, which every broker knows. Its offsets would be shared by all of them."""
 ANSWER = 3.0
 """Seconds that a broker has to say what a queue holds."""
 SUSPEND, SUBSCRIPTION = 2, 4
@@ -149,15 +147,11 @@ class Reader:
         self._chosen.pop(queue, None)
 
     async def _trail_to(self, queue: MessageQueue, offset: int) -> Trail:
-        """For a position to which nothing was read: the message before it, if that can be had, tells of which log it is."""
+        """For a position to which nothing was read; empty if it cannot be marked."""
         trail = Trail()
         if offset > 0:
-            look = {"consumerGroup": READER_GROUP, "subscription": "*", LAST_READ: "", OFFSET_CHOSEN: "true"}
-            fields = self._fields(queue, offset - 1, 1, 0) | look
             with suppress(TrmqError):
-                answer = await self._instance.ask_group(queue.topic, queue.broker_name, RequestCode.PULL_MESSAGE, fields)
-                for message in decode_pulled(answer.body, queue, Received, offset - 1, offset)[0]:
-                    trail.add(message.offset, message.phy_offset, message.store_ms)
+                await mark_place(self._instance, queue, offset, trail)
         return trail
 
     async def seek_to_beginning(self, *queues: MessageQueue) -> None:

@@ -20,12 +20,16 @@ from trmq.errors import ConnectionLost, RequestTimeout
 from trmq.message import MessageQueue
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
+from trmq.wire.headers.pull import LAST_READ, OFFSET_CHOSEN, OWN_PLACE, PULL_SUBSCRIPTION
 from trmq.wire.trail import Trail
 
 from .instance import Instance
 from .members import Choice
+from .messages import Received, decode_pulled
 from .routes import MASTER
 
+READER_GROUP = "TOOLS_CONSUMER"
+"""Readers without a group pull as this one, which every broker knows. Its offsets would be shared by all of them."""
 ERROR_DELAY = 1.0
 REFUSED = 10.0
 """How long a member that refused is left alone if anybody else can be asked."""
@@ -127,3 +131,16 @@ class Source:
             self._refused[choice.address] = trio.current_time()
         await trio.sleep(min(ERROR_DELAY, IDLE_DELAY * self._idle))
         return True
+
+
+async def mark_place(instance: Instance, queue: MessageQueue, offset: int, trail: Trail) -> None:
+    """For a place to which nothing was read: the message before it tells of which log it is. Raises `TrmqError` if that cannot be had."""
+    fields = {
+        "consumerGroup": READER_GROUP, "topic": queue.topic, "queueId": str(queue.queue_id), "bname": queue.broker_name,
+        "queueOffset": str(offset - 1), "maxMsgNums": "1", "sysFlag": str(PULL_SUBSCRIPTION), "commitOffset": "0",
+        "suspendTimeoutMillis": "0", "subscription": "*", "subVersion": "0", "expressionType": "TAG",
+        LAST_READ: "", OFFSET_CHOSEN: "true", OWN_PLACE: "true",
+    }
+    answer = await instance.ask_group(queue.topic, queue.broker_name, RequestCode.PULL_MESSAGE, fields)
+    for message in decode_pulled(answer.body, queue, Received, offset - 1, offset)[0]:
+        trail.add(message.offset, message.phy_offset, message.store_ms)
