@@ -12,6 +12,7 @@ from trmq.message import MessageQueue
 from trmq.sim.world import World
 
 from .lab import Lab, running, take
+from .test_reader import make_again, twenty_old
 
 Clock = trio.testing.MockClock
 A, B = MessageQueue("T", "b", 0), MessageQueue("T", "b", 1)
@@ -206,3 +207,23 @@ async def test_who_never_read_from_a_queue_gets_all_of_its_next_life(count: int,
         lab.crash()
         await lab.start_broker()
         assert [await one_life(lab), await one_life(lab)] == [list(range(count)), []]
+
+
+@pytest.mark.parametrize("wanted", ["new", "*"])
+async def test_a_next_life_is_noticed_at_a_broker_that_ignores_what_was_read(
+    wanted: str, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """As Apache's do."""
+    monkeypatch.setattr("trmq.broker.handlers.pull.sound_offset", lambda broker, conn, group, topic, queue_id, offset, **_: offset)
+    async with twenty_old() as (mq, other):
+
+        async def life() -> int:
+            with trio.move_on_after(20):
+                async with mq.consumer("T", group="g", filter=wanted, from_where="first", broadcasting=True) as consumer:
+                    async for message in consumer:
+                        await message.ack()
+            return consumer.acked_count
+
+        await life()
+        await make_again(other, 25)
+        assert [await life(), await life()] == [25, 0]

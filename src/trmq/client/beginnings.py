@@ -27,6 +27,7 @@ import trio
 from trmq.errors import TrmqError
 from trmq.message import RETRY_PREFIX, MessageQueue
 from trmq.wire.codes import RequestCode
+from trmq.wire.trail import newest_ms
 
 from .instance import Instance
 from .offsets import Offsets
@@ -115,7 +116,8 @@ class Beginnings:
         noted_ms = self._offsets.unproven_ms(queue)
         if noted_ms is None or not stored:
             return stored
-        since = await self.since(queue, noted_ms - CLOCKS_APART_MS)
+        read_ms = newest_ms(self._offsets.trail(queue).text(1))
+        since = await self.since(queue, max(noted_ms - CLOCKS_APART_MS, read_ms + 1))
         if since >= stored or since > await self._ask(queue, RequestCode.GET_MIN_OFFSET):
             return stored
         return since if since < await self._ask(queue, RequestCode.GET_MAX_OFFSET) else stored  # a slave may have nothing yet

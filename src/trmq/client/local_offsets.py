@@ -6,8 +6,8 @@ and so on for members beside it. Content `{"offsetTable":{<MessageQueue>:offset}
 long as it lives.
 
 A file may outlive the messages that its offsets count: a topic is deleted and made again, a disk is lost. So it has what was read as well
-(`trmq.wire.trail`), by which trmq's brokers see that, and send the member back. Of a queue from which nothing was read, the time tells at
-which its offset was noted (`beginnings`).
+(`trmq.wire.trail`), by which trmq's brokers see that, and send the member back. Apache's do not, and of some queues nothing was read: so
+it also has the time at which each offset was noted (`beginnings`).
 
 Members have no names, so one that starts cannot know which file was its own. Of those that lived at the same time it begins where the one
 that was furthest behind stopped, and so do those that start after it: each gets everything, some of it twice. A file to which nobody came
@@ -263,8 +263,7 @@ class LocalOffsets:
         return Trail(self._trails.get(name_of(queue), ""))
 
     def unproven_ms(self, queue: MessageQueue) -> int | None:
-        name = name_of(queue)
-        return None if queue in self._committed or self._trails.get(name) else self._noted.get(name)
+        return None if queue in self._committed else self._noted.get(name_of(queue))
 
     async def begin(self, queue: MessageQueue, since_ms: int | None) -> int | None:
         return None  # its broker knows nothing of this member

@@ -42,7 +42,7 @@ class Offsets(Protocol):
         ...
 
     def unproven_ms(self, queue: MessageQueue) -> int | None:
-        """When the offset was stored, if nothing else tells whether it is of a former life of its queue."""
+        """When the offset was stored, if it may be of a former life of its queue."""
         ...
 
     async def begin(self, queue: MessageQueue, since_ms: int | None) -> int | None:
