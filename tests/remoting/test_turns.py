@@ -182,3 +182,30 @@ async def test_the_first_reads_of_many_senders_do_not_fill_the_memory(autojump_c
             bench.nursery.start_soon(client.send, frame)
         await trio.sleep(10)
         assert (len(bench.service.seen), bench.service.ended) == (40, [])
+
+
+async def test_a_sender_that_waits_is_not_closed_for_having_read_a_large_answer(autojump_clock: MockClock) -> None:
+    """A program's producers and consumers share one connection."""
+    over = trio.Event()
+
+    def handle(conn: Connection, command: Command) -> bytes:
+        if not over.is_set():
+            raise Held(over.wait)
+        return encode_response(command, 0)
+
+    budget: Budget[Connection] = Budget(bytes_max=16 * MIB)
+    async with serving(Echo(code10=handle), budget=budget) as bench:
+        clients = [await bench.dial() for _ in range(6)]
+        await clients[0].send(request(1, bytes(4 * MIB)))
+        await trio.sleep(1)
+        bench.service.conns[0].post(request(1, bytes(2 * MIB)))
+        await clients[0].answers(1)
+        for client in clients[1:]:
+            bench.nursery.start_soon(client.send, request(1, bytes(4 * MIB)))
+        await trio.sleep(10)
+        assert bench.service.ended == []
+        over.set()
+        for client in clients:
+            await client.answers(1)
+        await trio.sleep(1)
+        assert budget.bytes_held == 0

@@ -72,6 +72,15 @@ class Budget(Generic[C]):
         self._lacked.pop(conn, None)
         self._in_hand.discard(conn)
         self._end_turn(conn)
+        self._tell()
+
+    def renew(self, conn: C) -> None:
+        """The peer of `conn` has taken something: what it holds is young again. A turn that it has, or waits for, stays its own."""
+        if conn in self._held:
+            self._held[conn] = self._held.pop(conn)
+        self._tell()
+
+    def _tell(self) -> None:
         waiting, self._waiting = self._waiting, []
         for tell in waiting:
             tell()

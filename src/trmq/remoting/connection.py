@@ -342,7 +342,7 @@ class Connection:
                     self.used = True
                     self.heard += 1  # the transport was full: it takes more because the peer's machine took something
                     self._unsent -= len(piece)
-                    self._hub.budget.release(self)  # it reads: what it holds is young again
+                    self._hub.budget.renew(self)
                 rest = self._take()
             self._sending = False  # only now: whatever followed half a frame, the peer would take for its rest
         finally:
