@@ -209,3 +209,22 @@ async def test_a_sender_that_waits_is_not_closed_for_having_read_a_large_answer(
             await client.answers(1)
         await trio.sleep(1)
         assert budget.bytes_held == 0
+
+
+async def test_who_sends_one_large_frame_after_the_other_does_not_keep_the_turn(autojump_clock: MockClock) -> None:
+    budget: Budget[Connection] = Budget(bytes_max=2 * MIB)
+    frame = request(1, bytes(400_000), oneway=True)
+    async with serving(Echo(), budget=budget) as bench:
+        hoarder, eager, client = [await bench.dial() for _ in range(3)]
+        await hoarder.send(request(1, bytes(MIB))[:-1])
+        await trio.sleep(2)
+        await eager.send(frame[:1000])
+        await trio.sleep(0.1)
+        bench.nursery.start_soon(client.send, request(1, b"x" * 400_000, oneway=True))
+        for _ in range(10):
+            await eager.send(frame[1000:-1])
+            await trio.sleep(0.1)
+            await eager.send(frame[-1:], frame[:1000])
+        await trio.sleep(5)
+        assert [body[:1] for body in bench.service.seen].index(b"x") == 1
+        assert bench.service.ended == []

@@ -40,6 +40,8 @@ class Budget(Generic[C]):
         self.bytes_held = 0
         self.ahead_bytes = READ_BYTES
         """What a read may bring of frames that have not begun. Nobody can be held back before that, so all share a quarter."""
+        self.firsts: dict[C, int] = {}
+        """Of each port: who has waited longest for a turn, and the bytes that its frame lacks."""
         self._places: set[C] = set()
         self._held: dict[C, int] = {}  # in the order in which they began to hold something
         self._held_back: dict[C, int] = {}  # the same of those that wait for a turn
@@ -114,6 +116,13 @@ class Budget(Generic[C]):
         self.waits_for_peer(conn)
         return True
 
+    def serve_firsts(self, now: float) -> None:
+        """Let the `firsts` go on for which there is room. Before anybody else asks: who ends a frame begins its next in the same step."""
+        for conn, to_come in list(self.firsts.items()):
+            if self.go_on(conn, to_come, now):
+                del self.firsts[conn]
+                self._tell()
+
     def _has_room(self, conn: C, to_come: int) -> bool:
         """For one more turn. The only one may take it from those who hoard; if that is not enough, requests in hand are waited for."""
         if self._turns:
@@ -145,7 +154,7 @@ class Budget(Generic[C]):
         self._to_come -= self._turns.pop(conn, (0, 0.0))[0]
 
     def when_released(self, tell: Callable[[], None]) -> None:
-        """Call `tell` once, when some memory has been given back."""
+        """Call `tell` once, when some memory has been given back, or one of the `firsts` may go on."""
         self._waiting.append(tell)
 
     # --- places
@@ -174,6 +183,7 @@ class Budget(Generic[C]):
         self._places.discard(conn)
         self._share()
         self._silent.pop(conn, None)
+        self.firsts.pop(conn, None)
         self.release(conn)
 
     def _share(self) -> None:

@@ -129,15 +129,21 @@ class Hub:
     async def turn_to_read(self, conn: Connection, to_come: int) -> None:
         """Wait, if memory is short, until the rest of a large frame may be read, of which `to_come` bytes are missing. The time that passes
         is not the peer's."""
-        if self.budget.go_on(conn, to_come, trio.current_time()):
+        budget = self.budget
+        if budget.firsts:
+            budget.serve_firsts(trio.current_time())
+        if budget.go_on(conn, to_come, trio.current_time()):
             return
         conn.partial_since = 0.0
         async with self._line:
-            while not self.budget.go_on(conn, to_come, trio.current_time()):
+            budget.firsts[conn] = to_come
+            budget.serve_firsts(trio.current_time())
+            while conn in budget.firsts:
                 released = trio.Event()
-                self.budget.when_released(released.set)
+                budget.when_released(released.set)
                 with trio.move_on_after(TURN_S):
                     await released.wait()
+                budget.serve_firsts(trio.current_time())
         conn.partial_since = trio.current_time()
         conn.used = True
 
