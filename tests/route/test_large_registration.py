@@ -279,3 +279,11 @@ def test_static_topics_are_neither_countless_nor_padded_with_lists(compressed: b
         data = dumps({"topicConfigSerializeWrapper": {"topicQueueMappingInfoMap": mappings}}, quoted_keys=False)
     with pytest.raises(RemoteProtocolError, match=r"at most (5000 static topics|1000 lists)"):
         decode_registration(data, compressed=compressed)
+
+
+def test_a_slave_that_becomes_the_master_with_nothing_new_has_all_its_topics_taken() -> None:
+    registry = Registry()
+    registry.register(MEMBER._replace(broker_id=1), topics(1), 0, acting_master=True)
+    assert perms(registry) == {4}
+    register(registry, topics(1))
+    assert perms(registry) == {6}

@@ -42,7 +42,7 @@ def registration_parts(
     if len(table) <= TOPICS_A_PART or (registry.config.delete_topic_with_broker_registration and len(table) < PART):
         yield body
         return
-    known, names = not registry.version_changed(member, body.data_version), list(table)
+    known, names = registry.has_id(member) and not registry.version_changed(member, body.data_version), list(table)
     for first in range(0, len(names), TOPICS_A_PART):
         some = {name: table[name] for name in names[first : first + TOPICS_A_PART]}
         if first + TOPICS_A_PART >= len(names):

@@ -91,7 +91,7 @@ class Registry:
     ) -> Registered:  # fmt: skip
         """Take in a broker and, if they count, its topics. `acting_master` None marks a broker older than 5.0; `whole`: no part."""
         group = self._groups.get(member.broker_name)
-        if (group is None or member.broker_id not in group.broker_addrs) and len(body.topic_config_table) == 1:
+        if not self.has_id(member) and len(body.topic_config_table) == 1:
             # An increment that came before the first full registration: taken in, the broker would be known by one topic only.
             return Registered("register broker failed: the first registration must list all topics of the broker, at least two")
         if former := self.former(member):
@@ -347,6 +347,10 @@ class Registry:
     def cluster_info(self) -> ClusterInfo:
         groups = {name: msgspec.structs.replace(group, broker_addrs=dict(group.broker_addrs)) for name, group in self._groups.items()}
         return ClusterInfo(groups, {cluster: list(names) for cluster, names in self._clusters.items()})
+
+    def has_id(self, member: Member) -> bool:
+        """Whether somebody in its group has its id."""
+        return member.broker_name in self._groups and member.broker_id in self._groups[member.broker_name].broker_addrs
 
     def has_members(self, broker_name: str, count: int) -> bool:
         """Whether a group has so many."""
