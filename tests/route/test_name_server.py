@@ -345,3 +345,16 @@ async def test_the_numbers_of_a_topic_have_32_bits(autojump_clock: trio.testing.
 def test_a_broker_takes_no_topic_beyond_32_bits_for_which_name_servers_would_refuse_it() -> None:
     with pytest.raises(RemoteProtocolError, match="topicSysFlag"):
         check_config(MagicMock(), TopicConfig("T", topic_sys_flag=1 << 31))
+
+
+async def test_a_broker_that_was_refused_halfway_has_a_deadline(
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("trmq.route.room.TOPICS_MAX", 1000)
+    async with lab() as at:
+        body = encode_body(registration(*(f"T{n:04}" for n in range(1002))))
+        answer = await at.ask(RequestCode.REGISTER_BROKER, FULL | {"heartbeatTimeoutMillis": "10000"}, body)
+        assert answer.code == ResponseCode.SYSTEM_BUSY
+        assert await at.routed("T0000")
+        await trio.sleep(11)
+        assert not await at.routed("T0000")

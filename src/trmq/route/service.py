@@ -216,6 +216,7 @@ class NameServer:
             )  # fmt: skip
             if done.refused is not None:
                 return encode_response(command, ResponseCode.SYSTEM_ERROR, remark=done.refused)
+            self._watch.until(now + (timeout if timeout is not None else self.config.broker_timeout_ms) / 1000)
             if done.notice is not None:
                 self._tell([done.notice])
             if isinstance(done.replaced, Connection):  # it asks again at once, and is told
@@ -227,8 +228,6 @@ class NameServer:
             log.info("broker %s at %s is not its master any more, which is at %s", member.broker_name, member.address, done.master_address)
         elif new:
             log.info("broker %s (id %d) at %s registered", member.broker_name, member.broker_id, member.address)
-        expiry = now + (timeout if timeout is not None else self.config.broker_timeout_ms) / 1000
-        self._watch.until(expiry)
         told = headers.RegisterBrokerResponse(ha_server_addr=done.ha_address, master_addr=done.master_address)
         body = (yield from self.kv.body(ORDER_TOPICS)) if self.config.return_order_topic_config_to_broker else b""
         return encode_response(command, ResponseCode.SUCCESS, told, body=body)
