@@ -358,3 +358,21 @@ async def test_a_broker_that_was_refused_halfway_has_a_deadline(
         assert await at.routed("T0000")
         await trio.sleep(11)
         assert not await at.routed("T0000")
+
+
+@pytest.mark.parametrize("code", [RequestCode.REGISTER_BROKER, RequestCode.GET_BROKER_CLUSTER_INFO])
+async def test_a_broker_whose_request_waits_in_line_is_not_taken_for_silent(autojump_clock: trio.testing.MockClock, code: int) -> None:
+    """Its heartbeats wait behind that request."""
+    fields, body = FULL | {"heartbeatTimeoutMillis": "10000"}, encode_body(registration(*(f"T{n}" for n in range(200))))
+    async with lab() as at:
+        await at.ask(RequestCode.REGISTER_BROKER, fields, body)
+        (conn,) = at.server.registry.links
+        assert isinstance(conn, Connection)
+        async with conn._hub._works[code]:
+            await at.client.oneway(at.address, code, fields, body)
+            for _ in range(35):
+                await at.client.oneway(at.address, RequestCode.BROKER_HEARTBEAT, FULL)
+                await trio.sleep(1)
+        assert await at.routed("T0")
+        await trio.sleep(11)
+        assert not await at.routed("T0")

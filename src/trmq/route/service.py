@@ -125,7 +125,8 @@ class NameServer:
             raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
         answer = handler(conn, command)
         while isinstance(answer, Generator):
-            answer = yield from answer
+            with self._watch.not_listening(conn):
+                answer = yield from answer
         return answer
 
     def finish(self, conn: Connection, deferred: list[Deferred]) -> Iterable[bytes]:

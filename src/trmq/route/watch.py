@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 
 import trio
 
@@ -31,6 +32,7 @@ class Watch:
         self._ended: list[Connection] = []
         """Connections whose brokers are not all forgotten yet."""
         self._left: dict[str, Steps[None]] = {}
+        self._unheard: set[Connection] = set()
         registry.later = self._go_on
 
     def _go_on(self, broker_name: str, steps: Steps[None]) -> None:
@@ -45,6 +47,15 @@ class Watch:
         if conn in self._registry.links:
             self._ended.append(conn)
             self._sooner.set()
+
+    @contextmanager
+    def not_listening(self, conn: Connection) -> Iterator[None]:
+        """A request of `conn` is done in steps, perhaps after many others. Heartbeats wait behind it: that is no silence of its brokers."""
+        self._unheard.add(conn)
+        try:
+            yield
+        finally:
+            self._unheard.discard(conn)
 
     def until(self, expiry: float) -> None:
         """Some broker may have been silent for too long then."""
@@ -73,7 +84,11 @@ class Watch:
             self._until = math.inf if expiry is None else expiry
             with trio.move_on_at(self._until):
                 await self._sooner.wait()
-            gone, notices = self._registry.expire(trio.current_time())
+            now = trio.current_time()
+            for link in self._registry.links.keys() & self._unheard:
+                for cluster, address in self._registry.links[link]:
+                    self._registry.heartbeat(cluster, address, now)
+            gone, notices = self._registry.expire(now)
             for live in gone:
                 log.warning("broker %s at %s was silent for %g s: removed", live.member.broker_name, live.member.address, live.timeout)
                 if isinstance(live.link, Connection):
