@@ -211,7 +211,12 @@ class DiskLog:
             size = self.size_at(at)
             raw = self.read(at, size)
             if int.from_bytes(raw[4:8], "big") != MAGIC_BLANK:
-                message = decode_record(raw, check_crc=False)
+                try:
+                    message = decode_record(raw, check_crc=False)
+                except CorruptRecord:
+                    if at + size < end:
+                        raise
+                    break  # half of the last write, and no start has cut it off
                 queue = (message.topic, message.queue_id)
                 found.append(Stored(message.properties.get("UNIQ_KEY", "?"), queue, message.queue_offset, at, size, zlib.crc32(raw)))
             at += size
