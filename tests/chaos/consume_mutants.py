@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import attrs
+from msgspec.structs import replace
 
 from chaos.mutants import MUTANTS, Patch, mutant
 from property.mutants import wrap
@@ -122,7 +123,7 @@ def beyond_the_end_waits(patch: Patch) -> None:
 
     def look(original: Any, broker: Any, header: Any, subscription: Any, offset: int) -> Any:
         pull, code = original(broker, header, subscription, offset)
-        return (pull._replace(next_offset=offset), pull_handler.EMPTY) if offset > pull.max_offset else (pull, code)
+        return (replace(pull, next_offset=offset), pull_handler.EMPTY) if offset > pull.max_offset else (pull, code)
 
     wrap(patch, pull_handler, "look", look)
 

@@ -21,6 +21,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING
 
 import trio
+from msgspec.structs import replace
 
 from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError
 from trmq.log import Pull, PullStatus, Store
@@ -132,7 +133,7 @@ def without_deleted(pull: Pull, deleted: DeletedTopics) -> Pull:
     if sum(map(len, kept)) == pull.size:
         return pull
     status = pull.status if kept else PullStatus.NO_MATCHED_MESSAGE
-    return pull._replace(status=status, slices=kept, size=sum(map(len, kept)), count=len(kept))
+    return replace(pull, status=status, slices=kept, size=sum(map(len, kept)), count=len(kept))
 
 
 async def delete_topics(broker: Broker, names: Iterable[str], *, unused: bool = False) -> None:

@@ -181,7 +181,7 @@ class HoldDriver(Generic[C, R]):
         """Run the pulls again that arrivals were marked for while `quiet`, or leave them to the driver if they are many."""
         if not self.holds.arrived:
             return
-        if self.holds.count_arrived() > AT_ONCE_MAX:
+        if len(self.holds) > AT_ONCE_MAX and self.holds.count_arrived() > AT_ONCE_MAX:
             self._bell.set()
         else:
             arrived = self.holds.take_arrived()

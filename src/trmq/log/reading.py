@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import enum
 import struct
-from typing import NamedTuple
 
 import attrs
 import msgspec
@@ -31,7 +30,7 @@ class PullStatus(enum.StrEnum):
     NO_MESSAGE_IN_QUEUE = "NO_MESSAGE_IN_QUEUE"
 
 
-class Pull(NamedTuple):
+class Pull(msgspec.Struct, frozen=True, gc=False):
     """`slices` are whole records, neighbours merged; `size` their bytes, `count` their number; offsets are queue offsets.
     `last_phy` is where the last scanned record lies, -1 if none was."""
 
@@ -41,7 +40,7 @@ class Pull(NamedTuple):
     max_offset: int
     slices: list[memoryview]
     size: int
-    count: int  # type: ignore[assignment]  # hides tuple.count, which nobody needs here
+    count: int
     last_phy: int
 
 

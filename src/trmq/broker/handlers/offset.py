@@ -129,6 +129,9 @@ def sound_offset(
     `early`: this may come before a consumer has introduced itself, as its commits do, and pulls of Lite consumers.
     `own_place`: it does not go on from what its group has committed."""
     queue = broker.store.find_queue(topic, queue_id)
+    served = queue is not None and (group, queue.number) in conn.state["learned"].served
+    if served and not trail:  # nearly every pull
+        return offset
     same, differs = compared(broker, queue, trail) if trail and queue is not None else Compared(0, None)
     if offset <= same:
         return offset
@@ -138,7 +141,7 @@ def sound_offset(
         if on_its_own and queue.index.holds_below(same, guard.own_from):
             return min(offset, guard.parting(queue, same))  # a filter took it further, maybe in the other log: no harm to look again
     if queue is None or differs is None:
-        if not in_doubt(broker, topic):
+        if served or not in_doubt(broker, topic):
             return offset
         return max(same, _guessed(broker, conn, group, topic, queue_id, offset, early=early, own_place=own_place))
     committed = committed_here(broker, group, topic, queue_id, queue.index.max_offset)
@@ -158,8 +161,6 @@ def _guessed(
 ) -> int:
     """The same for a consumer that does not say what it has read."""
     guard, learned, queue = broker.offsets.guard, conn.state["learned"], broker.store.find_queue(topic, queue_id)
-    if queue is not None and (group, queue.number) in learned.served:
-        return offset
     known, deleted_ms = broker.clients.consumers.get(group), broker.deleted.seen.get(topic, 0)
     if known is not None and known.broadcasting and not deleted_ms:
         return offset  # it keeps its offsets itself, and this broker cannot know what another member had

@@ -14,8 +14,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-import msgspec
 import trio
+from msgspec.structs import replace
 
 from trmq.broker.cold import waits_for_the_disk
 from trmq.broker.deletion import without_deleted
@@ -64,9 +64,8 @@ CODES = {
 }
 """The last two are MOVED when the pull asked for another offset than 0: its consumer knows a queue that no longer is."""
 
-NOT_HERE = frozenset({
-    PullStatus.OFFSET_OVERFLOW_BADLY, PullStatus.OFFSET_TOO_SMALL, PullStatus.NO_MATCHED_LOGIC_QUEUE, PullStatus.NO_MESSAGE_IN_QUEUE,
-})
+NO_QUEUE = frozenset({PullStatus.NO_MATCHED_LOGIC_QUEUE, PullStatus.NO_MESSAGE_IN_QUEUE})
+NOT_HERE = NO_QUEUE | {PullStatus.OFFSET_OVERFLOW_BADLY, PullStatus.OFFSET_TOO_SMALL}
 """What only a master may correct: a slave may lack what it asked for, and must not move a consumer because of that."""
 ELSEWHERE_MS = 1_000
 """How long a slave holds a pull that only its master can answer, before it says so: a client that does not find the master asks again."""
@@ -146,11 +145,6 @@ def _commit(broker: Broker, conn: Connection, command: Command, header: PullMess
     group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
     committed = believed_commit(broker, conn, group, topic, queue_id, header.commit_offset, header.last_read)
     store_commit(broker, conn, header, committed)
-
-
-def _shows(conn: Connection, header: PullMessage) -> bool:
-    """Whether this consumer says what it has read, when it is asked to."""
-    return header.consumer_group in conn.state["learned"].shows
 
 
 def _goes_on(broker: Broker, header: PullMessage) -> bool:
@@ -246,11 +240,11 @@ def look(broker: Broker, header: PullMessage, subscription: Subscription, offset
     if pull.count:
         return pull, FOUND
     if broker.is_slave and pull.status in NOT_HERE and (offset or pull.status is PullStatus.OFFSET_TOO_SMALL):
-        return pull._replace(next_offset=offset), RETRY if broker.replication.link_is_up else EMPTY
+        return replace(pull, next_offset=offset), RETRY if broker.replication.link_is_up else EMPTY
     if broker.is_slave and pull.status is PullStatus.NO_MATCHED_MESSAGE and subscription.tags is None:
         return pull, EMPTY  # retries of deleted topics: its consumer does not take a slave's word for that, and waits for the next
     if pull.status is PullStatus.OFFSET_OVERFLOW_BADLY:  # it has read another log: what it knows of this one ends where we began
-        pull = pull._replace(next_offset=_parting(broker, header))
+        pull = replace(pull, next_offset=_parting(broker, header))
     return pull, code_of(pull, offset)
 
 
@@ -278,13 +272,13 @@ def suggestion(broker: Broker, header: PullMessage, pull: Pull) -> int:
 
 
 def code_of(pull: Pull, offset: int) -> int:
-    if offset and pull.status in (PullStatus.NO_MATCHED_LOGIC_QUEUE, PullStatus.NO_MESSAGE_IN_QUEUE):
+    if offset and pull.status in NO_QUEUE:
         return MOVED
     return CODES[pull.status]
 
 
 def answer(broker: Broker, conn: Connection, command: Command, header: PullMessage, pull: Pull, code: int) -> bytes:
-    if _shows(conn, header) or in_doubt(broker, header.topic):
+    if header.consumer_group in conn.state["learned"].shows or in_doubt(broker, header.topic):
         goes_on_here(broker, conn, header.consumer_group, header.topic, header.queue_id)
     broker.offsets.commit_pull(header.consumer_group, header.topic, header.queue_id, pull.next_offset)
     if pull.count:
@@ -335,7 +329,7 @@ def _hold(broker: Broker, conn: Connection, command: Command, header: PullMessag
         wait_ms = min(wait_ms, ELSEWHERE_MS)
     deadline = trio.current_time() + wait_ms / 1000
     lean = Command(command.code, command.opaque, command.flag, command.language, command.version, serialize=command.serialize)
-    header = msgspec.structs.replace(header, last_read=None, proxy_froward_client_id=None)
+    header = replace(header, last_read=None, proxy_froward_client_id=None)
     request = lean, header, broker.deleted.seen.get(header.topic, 0)
     weight = 1 + len(header.subscription or "") // CHARS_A_HOLD
     return broker.holds.hold(Hold(conn, (header.topic, header.queue_id), header.queue_offset, deadline, request, weight))
@@ -389,8 +383,7 @@ def _run_again(broker: Broker, hold: Hold[Connection, HeldPull], *, final: bool)
             return None  # it may be made again
         hold.request = command, header, last_ms
     subscription = check(broker, header)
-    reset = _told_of_reset(broker, command, header, hold.offset, held=True)
-    if reset is not None:
+    if broker.offsets.resets and (reset := _told_of_reset(broker, command, header, hold.offset, held=True)) is not None:
         return reset
     while True:
         pull, code = look(broker, header, subscription, hold.offset)
