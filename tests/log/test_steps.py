@@ -178,3 +178,19 @@ async def test_a_deletion_does_not_go_through_all_that_waits_for_dispatch(autoju
         assert max(seen) <= DISPATCHED_AT_ONCE
     async with serving(service.host, WIDE) as service:
         assert everything(service) == {("T", 0): [b"next life"]}
+
+
+async def test_a_pull_reads_more_units_than_it_wants_only_among_expired_ones(
+    autojump_clock: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with serving(Machine()) as service:
+        store, asked, units = service.store, [], QueueIndex.units
+        for _ in range(30):
+            put(service, "T", 0, b"", TAGS="t")  # ten in a segment
+        store.commit()
+        await service.flush()
+        store.log.drop_first()
+        assert store.pull("T", 0, 0, 4, 1 << 20).next_offset == 14
+        monkeypatch.setattr(QueueIndex, "units", lambda queue, offset, count: asked.append(count) or units(queue, offset, count))
+        assert store.pull("T", 0, 10, 4, 1 << 20).count == 4
+        assert asked == [4]

@@ -85,8 +85,9 @@ class Reader:
             return Pull(PullStatus.OFFSET_OVERFLOW_ONE, offset, low, high, [], 0, 0, -1)
         if offset > high:
             return Pull(PullStatus.OFFSET_OVERFLOW_BADLY, high, low, high, [], 0, 0, -1)
-        scan = max(FILTER_SCAN_BYTES_MAX, max_messages * UNIT_SIZE) // UNIT_SIZE
-        units = index.units(offset, max_messages if tags is None and self.log.min_phy == 0 else scan)
+        units = index.units(offset, max_messages) if tags is None else None
+        if units is None or int.from_bytes(units[:8]) < self.log.min_phy:  # some may be passed over
+            units = index.units(offset, max(FILTER_SCAN_BYTES_MAX // UNIT_SIZE, max_messages))
         if not units:
             return Pull(PullStatus.OFFSET_FOUND_NULL, offset, low, high, [], 0, 0, -1)
         return self._gather(index, units, offset, max_messages, max_bytes, tags)
