@@ -75,3 +75,24 @@ async def test_after_a_crash_they_are_not_taken_for_the_end(sector: int, in_use:
             else:
                 with pytest.raises(CorruptIndex, match=REMEDY):
                     put(service, "T", 0, b"would get an offset that was given out")
+
+
+@pytest.mark.parametrize("in_use", [False, True])
+async def test_nor_if_the_units_next_to_them_have_expired(in_use: bool, autojump_clock: object) -> None:
+    machine, config = Machine(), attrs.evolve(CONFIG, queue_units=1000, delete_batch_max=60)
+    async with serving(machine, config, close=False) as service:
+        for _ in range(700):
+            put(service, "T", 0, b"", TAGS="t")
+        service.store.commit()
+        await service.flush()
+        await service.checkpoint_now()
+        await service.clean_expired(0, at_once=True)
+        put(service, "T" if in_use else "U", 0, b"")
+        service.store.commit()
+    machine.disk.rot(f"consumequeue/T/0/{0:020d}", 512, bytes(512))
+    async with serving(machine, config) as service:
+        if in_use:
+            assert service.store.pull("T", 0, 600, 200, 1 << 20).count == 101
+        else:
+            with pytest.raises(CorruptIndex, match=REMEDY):
+                put(service, "T", 0, b"would get an offset that was given out")

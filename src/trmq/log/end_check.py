@@ -11,7 +11,7 @@ from collections.abc import Mapping
 import attrs
 
 from trmq.log.commit_log import CommitLog
-from trmq.log.index_files import CorruptIndex
+from trmq.log.index_files import CorruptIndex, first_true, valid_prefix
 from trmq.log.queue_ends import REMEDY
 from trmq.log.queue_index import UNIT, UNIT_SIZE, QueueIndex
 from trmq.log.reused_offsets import is_message
@@ -27,6 +27,7 @@ class EndCheck:
     log: CommitLog
     durable: int
     deleted: Mapping[str, int]
+    units_per_file: int
 
     def __call__(self, queue: QueueIndex, topic: str, queue_id: int) -> None:
         """For a queue that was just read. Raises `CorruptIndex` if it goes on behind what looks like its end."""
@@ -34,9 +35,15 @@ class EndCheck:
         if raw == bytes(len(raw)):
             return
         first = (len(raw) - len(raw[UNIT_SIZE:].lstrip(b"\0"))) // UNIT_SIZE
-        begin = max(queue.end_phy, self.deleted.get(topic, 0))
-        for number in range(first, len(raw) // UNIT_SIZE)[:2]:  # the first may be lost in part
-            phy, size, _ = UNIT.unpack_from(raw, number * UNIT_SIZE)
+        begin = max(queue.end_phy, self.deleted.get(topic, 0), self.log.min_phy)
+
+        def place(number: int) -> tuple[int, ...]:
+            unit = queue.behind_end(1, number)
+            return UNIT.unpack(unit)[:2] if valid_prefix(unit) else (begin, 0)
+
+        kept = first_true(first + 1, self.units_per_file, lambda number: place(number)[0] >= begin)
+        for number in (first, kept):  # the first may be lost in part, or its record has expired
+            phy, size = place(number)
             offset = queue.max_offset + number
             if begin <= phy < phy + size <= self.durable and is_message(self.log, phy, size, topic, queue_id, offset):
                 raise CorruptIndex(f"queue {queue.folder}: its file has lost unit {queue.max_offset}, and goes on with {offset}; {REMEDY}")

@@ -167,11 +167,11 @@ class QueueIndex:
     def _phy(self, offset: int) -> int:
         return int.from_bytes(bytes(self.units(offset, 1))[:8], "big")
 
-    def behind_end(self, count: int) -> bytes:
-        """What the file holds where the next `count` units will be."""
+    def behind_end(self, count: int, skip: int = 0) -> bytes:
+        """What the file holds where the next `count` units will be, after `skip` others."""
         at = self.max_offset % self._per_file
         start = self.max_offset - at
-        return bytes(self._file(start).read_at(at * UNIT_SIZE, count * UNIT_SIZE)) if start in self._starts else b""
+        return bytes(self._file(start).read_at((at + skip) * UNIT_SIZE, count * UNIT_SIZE)) if start in self._starts else b""
 
     # --- write back
 

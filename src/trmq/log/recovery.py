@@ -126,7 +126,7 @@ class _Recovery(Slices):
         self.log.open.durable = 1 << 62  # it is only read until `_finish`
         self.indexes = QueueIndexSet(disk, QUEUE_FOLDER, config.queue_units, open_files_max=min(config.open_files_max, disk.files_max // 4))
         self.indexes.load(clean=not (self.foreign and self.dirty_stop))
-        self.indexes.check_end = EndCheck(self.log, self.marks.queues, self.deleted)
+        self.indexes.check_end = EndCheck(self.log, self.marks.queues, self.deleted, config.queue_units)
         self.index = self._load_index() if config.index_enabled else None
         if not segments:
             return self._new()
