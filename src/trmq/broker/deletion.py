@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
@@ -27,6 +28,7 @@ from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError
 from trmq.log import Pull, PullStatus, Store
 from trmq.log.deleted_topics import PATH, DeletedTopicsFile
 from trmq.log.index_files import UNUSABLE
+from trmq.log.patience import loaded
 from trmq.message import RETRY_TOPIC
 from trmq.record import decode_record
 from trmq.wire.bodies import body_pieces
@@ -42,6 +44,8 @@ if TYPE_CHECKING:
 __all__ = ["PATH", "WITH_DELETED", "DeletedTopics", "delete_topics", "end_with_log", "remove_former_lives"]
 FORGET_S = 15.0
 """How long a deletion waits for a table of offsets without those of its topics."""
+QUEUES_A_STEP = 16
+"""Queues that are opened or removed before others get their turn."""
 GROUP = "@"
 """Stands before the name of a group whose offsets were deleted. No topic has it in its name."""
 TOPIC_DELETED, GROUP_DELETED = "topicDeleted", "groupDeleted"
@@ -212,14 +216,23 @@ async def end_with_log(broker: Broker) -> None:
         broker.metadata.mark(PATH)
 
 
-def remove_former_lives(store: Store, deleted: Mapping[str, int]) -> None:
-    """Remove what queues hold of a former life of their topic, and those queues that hold nothing else."""
+async def remove_former_lives(store: Store, deleted: Mapping[str, int]) -> None:
+    """Remove what queues hold of a former life of their topic, and those queues that hold nothing else. By turns, so a slave may index
+    the next life meanwhile: what goes is judged in the step in which it goes."""
     for topic, ids in store.indexes.of_topics(deleted).items():
-        former = [queue_id for queue_id in ids if _is_former(store, topic, queue_id, deleted[topic])]
-        if len(former) == len(ids):
+        is_former = partial(_is_former, store, topic, end=deleted[topic])
+        only_former = True
+        for number, queue_id in enumerate(ids):  # opens them
+            if not number % QUEUES_A_STEP:
+                await trio.lowlevel.checkpoint()
+            only_former &= await loaded(store.disk, partial(is_former, queue_id))
+        if only_former and all(is_former(queue_id) for _, queue_id in store.indexes.of_topic(topic)):
             store.delete_topic(topic)
-        else:
-            for queue_id in former:
+            continue
+        for number, queue_id in enumerate(ids):
+            if not number % QUEUES_A_STEP:
+                await trio.lowlevel.checkpoint()
+            if await loaded(store.disk, partial(is_former, queue_id)):
                 store.delete_queue(topic, queue_id)
 
 

@@ -242,16 +242,18 @@ class Following:
             try:
                 broker.metadata.mark(offsets.PATH)
                 await broker.metadata.saved()
-                with suppress(DiskFull):  # by turns, as there may be thousands; what is left or comes meanwhile goes below
-                    for name in store.indexes.of_topics(late):
-                        remove_former_lives(store, {name: late[name]})
-                        await trio.lowlevel.checkpoint()
+                with suppress(DiskFull):  # what is left or comes meanwhile goes below
+                    await remove_former_lives(store, late)
                 await self._note_deleted(late)
             finally:  # who asked for a cleaning may be gone: else those of their next life would never be written
                 broker.offsets.unwritten.difference_update(late)
         if self._former:  # the follower builds none of them any more
-            remove_former_lives(store, {name: table[name] for name in self._former & table.keys()})
-            self._former.clear()
+            former, self._former = self._former, set()
+            try:
+                await remove_former_lives(store, {name: table[name] for name in former & table.keys()})
+            except BaseException:
+                self._former |= former
+                raise
         broker.deleted.expire(store.min_phy)
         return bool(late)
 

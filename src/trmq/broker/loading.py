@@ -59,7 +59,7 @@ async def load_tables(broker: Broker) -> None:
     broker.deleted.expire(broker.store.min_phy)
     await end_with_log(broker)
     if broker.deleted.table:
-        remove_former_lives(broker.store, broker.deleted.table)
+        await remove_former_lives(broker.store, broker.deleted.table)
     if not broker.is_slave:
         _adopt_queues(broker)
     if known is None or not broker.is_slave or broker.store_service.report.how not in ("clean", "new"):
