@@ -217,3 +217,18 @@ def test_a_subscription_that_stays_counts_on(monkeypatch: pytest.MonkeyPatch) ->
         clients.register_consumer(ConsumerData("h", subscription_data_set=large), member("a"))
     clients.register_consumer(data(("T", 3)), member("a"))
     assert clients.register_consumer(ConsumerData("h", subscription_data_set=large), member("a"))
+
+
+def test_members_with_long_names_count_as_several(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(registry, "MEMBERS_MAX", 5)
+    clients: Clients[str] = Clients()
+    renamed = Member("b", "x" * 1000, "JAVA", 493, 0.0)
+    for _ in range(2):
+        clients.register_producer("x" * 1000, member("a"))
+        clients.register_producer("p", member("b"))
+    for one in member("c"), renamed:
+        with pytest.raises(RemoteProtocolError, match="the limit"):
+            clients.register_producer("p", one)
+    clients.drop("a")
+    for one in member("c"), renamed:
+        clients.register_producer("p", one)

@@ -101,3 +101,16 @@ def test_who_locks_nothing_leaves_nothing() -> None:
     locks = QueueLocks()
     locks.lock("g", [], "a", 0)
     assert not locks._groups
+
+
+def test_locks_with_long_names_count_as_several(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trmq.broker.locks.LOCKS_MAX", 9)
+    locks, long, later = QueueLocks(), "x" * 1000, QUEUE_LOCK_MS + 1
+    assert locks.lock("g", [Q0, Q1, Q2], long, 0) == locks.lock("g", [Q0, Q1, Q2], long, 0) == [Q0, Q1]
+    assert locks.lock(long, [Q0], "a", 0) == locks.lock("g", [MessageQueue(long, "b", 0), MessageQueue("T", long, 0)], "a", 0) == []
+    assert locks.lock("g", [Q2], "a", 0) == [Q2]
+    locks.unlock("g", [Q1], long)
+    assert locks.lock("g", [Q2], long, later) == [Q2]
+    assert locks.lock("h", [Q0, Q1], long, 2 * later) == [Q0, Q1]  # a refusal has the expired ones swept
+    locks.unlock("h", [Q0, Q1], long)
+    assert locks._count == 0

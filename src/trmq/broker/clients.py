@@ -38,6 +38,8 @@ GROUPS_MAX = 5_000
 """Groups of one connection."""
 MEMBERS_MAX = 300_000
 """Members of all groups together; each takes half a KiB."""
+CHARS_A_MEMBER = 256
+"""A member counts once more for so many characters of its id and its group's name."""
 WEIGHT_MAX, GROUP_WEIGHT_MAX = 1_000_000, 60_000
 """What all groups subscribe to, and one of them, as `weight` counts it."""
 GROUP_TOPICS_MAX = 5_000
@@ -163,7 +165,7 @@ class Clients(Generic[C]):
         self.expiry_s = expiry_s
         self.producers: dict[str, dict[C, Member[C]]] = {}
         self.consumers: dict[str, ConsumerGroup[C]] = {}
-        self._groups: dict[C, dict[tuple[str, str], None]] = {}  # connection -> ("p" or "c", group)
+        self._groups: dict[C, dict[tuple[str, str], int]] = {}  # connection -> ("p" or "c", group) -> for how many members it counts
         self._heard: dict[C, float] = {}
         self._members = 0
         self._weight = 0
@@ -188,13 +190,14 @@ class Clients(Generic[C]):
 
     def _join(self, member: Member[C], entry: tuple[str, str]) -> None:
         groups = self._groups.get(member.conn, {})
-        if entry not in groups:
-            if len(groups) >= GROUPS_MAX:
+        counts = 1 + (len(member.client_id) + len(entry[1])) // CHARS_A_MEMBER
+        if more := counts - groups.get(entry, 0):
+            if entry not in groups and len(groups) >= GROUPS_MAX:
                 raise RemoteProtocolError(f"a client may be in {GROUPS_MAX} groups at most", ResponseCode.INVALID_PARAMETER)
-            if self._members >= MEMBERS_MAX:
+            if self._members + more > MEMBERS_MAX:
                 raise RemoteProtocolError(f"all groups together have {MEMBERS_MAX} members, the limit", ResponseCode.SYSTEM_BUSY)
-            self._members += 1
-            groups[entry] = None
+            self._members += more
+            groups[entry] = counts
             self._groups[member.conn] = groups
         self._heard[member.conn] = member.heard
 
@@ -273,7 +276,6 @@ class Clients(Generic[C]):
     def _forget(self, conn: C, entry: tuple[str, str]) -> None:
         groups = self._groups.get(conn, {})
         if entry in groups:
-            del groups[entry]
-            self._members -= 1
+            self._members -= groups.pop(entry)
             if not groups:
                 del self._groups[conn], self._heard[conn]

@@ -19,6 +19,8 @@ from trmq.message import QUEUE_LOCK_MS, MessageQueue
 
 LOCKS_MAX = 200_000
 """Locks of all groups together."""
+CHARS_A_LOCK = 256
+"""A lock counts once more for so many characters of its names."""
 SWEPT_AT_ONCE = 5_000
 SWEEP_MS = 10_000
 """The least time between two sweeps."""
@@ -28,6 +30,8 @@ SWEEP_MS = 10_000
 class QueueLock:
     client_id: str
     taken_ms: int
+    weight: int
+    """For how many it counts."""
     wanted: bool = False
     """Another member has asked for it in vain."""
 
@@ -51,17 +55,18 @@ class QueueLocks:
         for queue in queues:
             held = table.get(queue)
             if held is None:
-                if self._count >= LOCKS_MAX:
-                    continue
-                self._count += 1
-                table[queue] = QueueLock(client_id, now_ms)
-            elif held.client_id == client_id or self._expired(held, now_ms):
-                held.client_id, held.taken_ms = client_id, now_ms
-                del table[queue]
-                table[queue] = held  # the last one
-            else:
+                held = QueueLock(client_id, now_ms, 0)
+            elif held.client_id != client_id and not self._expired(held, now_ms):
                 held.wanted = True
                 continue
+            weight = 1 + (len(group) + len(client_id) + len(queue.topic) + len(queue.broker_name)) // CHARS_A_LOCK
+            if self._count + weight - held.weight > LOCKS_MAX:
+                self._sweep_at = min(self._sweep_at, self._count)
+                continue
+            self._count += weight - held.weight
+            held.client_id, held.taken_ms, held.weight = client_id, now_ms, weight
+            table.pop(queue, None)
+            table[queue] = held  # the last one
             taken.append(queue)
         if table:
             self._groups[group] = table
@@ -74,7 +79,7 @@ class QueueLocks:
             held = table.get(queue)
             if held is not None and held.client_id == client_id:
                 del table[queue]
-                self._count -= 1
+                self._count -= held.weight
                 wanted = wanted or held.wanted
         if not table:
             self._groups.pop(group, None)
@@ -87,11 +92,10 @@ class QueueLocks:
             table = self._groups.pop(group)
             late = takewhile(lambda held: self._expired(held[1], now_ms), table.items())
             for queue, _ in list(islice(late, SWEPT_AT_ONCE - (before - self._count))):
-                del table[queue]
-                self._count -= 1
+                self._count -= table.pop(queue).weight
             if table:
                 self._groups[group] = table  # the last one
-            if before - self._count == SWEPT_AT_ONCE:
+            if before - self._count >= SWEPT_AT_ONCE:
                 self._sweep_at = 0  # go on with the next request
                 return
         self._swept_ms = now_ms
