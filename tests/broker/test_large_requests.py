@@ -24,7 +24,16 @@ from trmq.route.answers import encode_route
 from trmq.route.registry import Registry
 from trmq.route.values import Member
 from trmq.sim.world import World
-from trmq.wire.bodies import BrokerData, QueueData, TopicConfig, TopicConfigSerializeWrapper, TopicRouteData, decode_table, encode_body
+from trmq.wire.bodies import (
+    BrokerData,
+    QueueData,
+    TopicConfig,
+    TopicConfigSerializeWrapper,
+    TopicRouteData,
+    base,
+    decode_table,
+    encode_body,
+)
 from trmq.wire.codes import VERSION, RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.fastjson import run
@@ -324,3 +333,18 @@ async def test_many_counts_are_taken_up_in_steps_after_a_quiet_time(autojump_clo
             stats.stored(1, 0)
             await wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
+
+
+async def test_the_time_spans_of_many_queues_are_encoded_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
+    encode, counts = base._encode, []
+
+    def counting(value: Any, quoted_keys: bool) -> bytes:
+        counts.append((text := encode(value, quoted_keys)).count(b"delayTime"))
+        return text
+
+    async with running() as lab:
+        lab.broker.topics.create("T", 1_000)
+        monkeypatch.setattr(base, "_encode", counting)
+        answer = await (await lab.client()).ask(RequestCode.QUERY_CONSUME_TIME_SPAN, {"topic": "T", "group": "g"})
+    assert len(json.loads(answer.body)["consumeTimeSpanSet"]) == sum(counts) == 1_000
+    assert max(counts) <= base.MEMBERS_MAX

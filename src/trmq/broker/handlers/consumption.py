@@ -25,7 +25,6 @@ from trmq.wire.bodies.report import (
     ConsumeStats,
     ConsumeStatsList,
     OffsetWrapper,
-    QueryConsumeTimeSpanBody,
     QueryCorrectionOffsetBody,
     QuerySubscriptionResponseBody,
     QueueTimeSpan,
@@ -248,13 +247,14 @@ def _time_span(broker: Broker, group: str, topic: str, queue_id: int) -> QueueTi
 def consume_time_span(broker: Broker, conn: Connection, command: Command) -> Steps:
     """Per queue: when its first and last messages came, up to when the group has consumed, and how late it is. Times are ms."""
     header = command.header(QueryConsumeTimeSpan)
-    body = QueryConsumeTimeSpanBody()
+    spans = []
     for queue_id in range(_known_topic(broker, header.topic).write_queue_nums):
         span = yield from patiently(broker.host.disk, partial(_time_span, broker, header.group, header.topic, queue_id))
-        body.consume_time_span_set.append(span)
+        spans.append(span)
         if queue_id % QUEUES_A_STEP == QUEUES_A_STEP - 1:
             yield
-    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(body))
+    listed = yield from encode_in_steps(spans)  # within `QueryConsumeTimeSpanBody` the list would be one piece
+    return encode_response(command, ResponseCode.SUCCESS, body=b'{"consumeTimeSpanSet":%b}' % listed)
 
 
 def correction_offset(broker: Broker, conn: Connection, command: Command) -> Steps:
