@@ -183,3 +183,31 @@ async def test_strangers_who_ask_to_join_keep_no_slave_out(autojump_clock: MockC
         assert (await put(await two.client())).code == OK
         admitted = sorted(who.broker_id for who in master.replication.master.admitted())
         assert (admitted[:2], len(admitted)) == ([1, 2], SLAVES_MAX)
+
+
+@pytest.mark.parametrize(("killed_after_s", "follows_first"), [(5, False), (100, True)])
+async def test_a_slow_slave_takes_no_offset_into_a_next_life(killed_after_s: int, follows_first: bool, autojump_clock: MockClock) -> None:
+    """It copies the log while its file still has the offsets of the deleted topic."""
+    async with pair() as two:
+        client, disk = await two.client(), two.lab.world.host("broker-a1").disk
+        await client.heartbeat()
+        for topic in "TU":
+            await client.send(topic)
+            await client.pull(topic)
+            await client.commit("g", topic, 0, 1)
+        await trio.sleep(15)
+        disk.latency = lambda op, path: 200.0 if op == "sync" and "consumerOffset" in path else 0.0
+        assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == OK
+        for topic in "TU":
+            assert (await client.send(topic, b"new")).code == OK
+        await trio.sleep(killed_after_s)
+        two.lab.crash("a")
+        two.lab.crash("a1")
+        disk.latency = 0.0
+        if follows_first:
+            (await two.slave()).stop()
+            await trio.sleep(5)
+            two.lab.crash("a1")
+        master = await two.slave(1, broker_role="SYNC_MASTER", broker_id=0)
+        for topic in "TU":
+            assert bodies(await (await two.client("a1")).pull(topic, master.offsets.query("g", topic, 0) or 0)) == [b"new"]

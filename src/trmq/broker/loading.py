@@ -96,17 +96,17 @@ async def _take_over(broker: Broker) -> None:
 
 async def _lower_offsets(broker: Broker, *, only_missing: bool) -> None:
     """Have no offset behind the end of its queue; what changes is durable when it returns. `only_missing`: those of queues that are there
-    are right, and no queue is opened."""
+    are right, and no queue is opened unless the log has grown since a slave wrote them."""
     store = broker.store
     if only_missing:
         ends = dict.fromkeys(store.queues(), (0, 1 << 63))
     else:
         ends = store.indexes.ends()  # after a clean stop this knows them all, and no queue has to be opened
     written_at = broker.offsets.log_end
-    if written_at is not None and written_at < store.max_phy:
-        ends |= {key: (0, 0) for key in store.indexes.ends() if _began_behind(store, *key, written_at)}  # those that recovery has met
 
     def end_of(topic: str, queue_id: int) -> int | None:
+        if written_at is not None and written_at < store.max_phy and _began_behind(store, topic, queue_id, written_at):
+            return 0
         known = ends.get((topic, queue_id))
         return _end_of(store, topic, queue_id) if known is None else known[1]
 
