@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import re
 import threading
 from datetime import datetime
@@ -156,3 +157,15 @@ def test_a_full_pipe_that_does_not_block_is_waited_for(monkeypatch: pytest.Monke
     monkeypatch.setattr("select.select", pipe.wait)
     log_output.standard_error()(b"line\n")
     assert [call[0] for call in pipe.method_calls] == ["write", "write", "wait", "write"]
+
+
+def test_a_log_file_may_be_a_pipe() -> None:
+    """As /dev/stdout is in a container. It is never full."""
+    reading, writing = os.pipe()
+    with open(reading, "rb") as reader:
+        with open(writing, "wb"):
+            write = RotatingFile(Path(f"/dev/fd/{writing}"), bytes_max=5)
+        write(b"one\n")
+        write(b"two\n")
+        write.close()
+        assert reader.read() == b"one\ntwo\n"

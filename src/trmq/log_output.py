@@ -154,7 +154,7 @@ class JsonFormatter(logging.Formatter):
 
 
 class RotatingFile:
-    """A log file that is renamed to NAME.1 when it is full; the oldest one goes."""
+    """A log file that is renamed to NAME.1 when it is full; the oldest one goes. A pipe or a terminal is only written to."""
 
     def __init__(self, path: Path, bytes_max: int = FILE_BYTES_MAX, files_max: int = FILES_MAX) -> None:
         self._path, self._bytes_max, self._files_max = path, bytes_max, files_max
@@ -164,7 +164,7 @@ class RotatingFile:
     def __call__(self, data: bytes) -> None:
         if self._file.closed:  # there was no descriptor for a new one
             self._file = FileIO(self._path, "ab")
-        if self._file.tell() and self._file.tell() + len(data) > self._bytes_max:
+        if self._file.seekable() and self._file.tell() and self._file.tell() + len(data) > self._bytes_max:
             self._rotate()
         self._file.write(data)
 
