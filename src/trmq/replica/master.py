@@ -27,6 +27,7 @@ from trmq.host import Address, Host, NotInMemory
 from trmq.log import StoreService
 from trmq.nursery import first_cause
 from trmq.replica.ack import Holders
+from trmq.replica.news import News
 from trmq.replica.rate import Rate
 from trmq.replica.tokens import Tokens
 from trmq.replica.transfer import APACHE_BATCH_BYTES, BATCH_BYTES, MasterEnd, PeerRefused, encode_header
@@ -259,6 +260,7 @@ class Master:
         self.refused = 0
         """Peers that were dropped because they could not be right."""
         self.last_refusal = ""
+        self._news = News()
         self._held: dict[int, Watermark] = {}
         self._changed = changed
         self._moved = moved
@@ -405,7 +407,8 @@ class Master:
             self._ended_by(feed, group)
         finally:
             self._forget(feed)
-        logger.info("slave %s is gone: %s", feed.name, feed.reason or "shut down")
+        if feed.end.next_offset >= 0:  # it was said to follow
+            logger.info("slave %s is gone: %s", feed.name, feed.reason or "shut down")
 
     def _ended_by(self, feed: _Feed, group: BaseExceptionGroup[BaseException]) -> None:
         """A peer takes only its own connection down; anything else than its doing is raised again."""
@@ -416,14 +419,14 @@ class Master:
         assert refused is not None
         error = first_cause(refused)
         if isinstance(error, PeerRefused):
-            self.refuse(feed.name, str(error))
+            self.refuse(feed.peer[0] if feed.who is None else f"{feed.who.address} (id {feed.broker_id})", str(error))
         feed.reason = feed.reason or str(error)
 
     def refuse(self, name: str, reason: str) -> None:
         """Count and log a peer that cannot be right, at the HA port or before it came there."""
         self.refused += 1
         sentence = f"HA peer {name} refused: {reason}"
-        if sentence != self.last_refusal:  # once, not for each of its attempts
+        if self._news.is_new(sentence, trio.current_time()):
             logger.warning("%s", sentence)
         self.last_refusal = sentence
 

@@ -29,6 +29,7 @@ from trmq.log.patience import loaded
 from trmq.log.scan import look_torn
 from trmq.nursery import first_cause
 from trmq.replica.ack import EVERYTHING
+from trmq.replica.news import News
 from trmq.replica.rate import Rate
 from trmq.replica.transfer import REPORT, SlaveEnd, encode_report
 
@@ -96,6 +97,7 @@ class Slave:
         self.host = host
         self.lead: Lead | None = None
         self.problem = "not connected yet"
+        self._news = News()
         self._service = service
         self._follower = follower
         self._find = find
@@ -176,7 +178,7 @@ class Slave:
         self._link.cancel()
 
     def _trouble(self, sentence: str) -> None:
-        if sentence != self.problem:
+        if sentence != self.problem and self._news.is_new(sentence, trio.current_time()):
             logger.warning("not following a master: %s", sentence)
         self.problem = sentence
 
@@ -226,7 +228,7 @@ class Slave:
         else:
             self._report()
         self.lead = lead
-        self.problem = ""
+        self.problem, self._news = "", News()
         logger.info("following %s from offset %s", lead.name, self._follower.end)
         self._changed()
 
