@@ -57,6 +57,10 @@ class AckBoard(Generic[T]):
         return late
 
     @property
+    def oldest(self) -> T | None:
+        return self._entries[0][2] if self._entries else None
+
+    @property
     def next_end(self) -> int | None:
         return self._entries[0][0] if self._entries else None
 
@@ -92,6 +96,14 @@ class AckDriver(Generic[T]):
         elif self._idle:
             self._idle = False
             self._bell.set()
+
+    @property
+    def oldest(self) -> T | None:
+        """No slot before this one is still to be settled."""
+        if not self._rest:
+            return self.board.oldest
+        ready, late, _ = self._rest[0]
+        return (ready or late)[0]
 
     def _reached(self, mark: int) -> None:
         ready = self.board.advance(mark)

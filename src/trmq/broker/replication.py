@@ -140,6 +140,7 @@ class Replication:
             broker.host, broker.store_service, heartbeat_s=config.ha_send_heartbeat_interval / 1000,
             silence_s=config.ha_housekeeping_interval / 1000, batch_bytes=config.ha_transfer_batch_size,
             from_last_file=config.sync_from_last_file, token_required=config.ha_token_required, changed=self._look_again, moved=self._show,
+            answered=broker.waiting.answered,
         )
         self.master.allow({} if config.namesrv_addresses else None)  # until the name servers have been asked
         try:

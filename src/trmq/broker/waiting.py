@@ -20,6 +20,8 @@ from trmq.wire.codes import ResponseCode
 from .acks import AckDriver
 from .stored import Stored
 
+LOOK_S = 0.02
+
 
 class Sent(msgspec.Struct, frozen=True, eq=False):
     """What one connection stored in one read batch and waits for: `began` is when it was appended (Trio's clock), `need` how many holders
@@ -59,6 +61,15 @@ class Waiting:
     def add_slaves(self, sent: Sent) -> None:
         """Wait for the slaves alone."""
         self._driver(sent.need).add(sent.answers[-1].end, sent.began + self._slave_timeout_s, sent)
+
+    async def answered(self, end: int) -> None:
+        """Return when no record up to `end` waits any more. It looks now and then, since telling it would cost each send something."""
+        while self._waits_up_to(end):  # noqa: ASYNC110
+            await trio.sleep(LOOK_S)
+
+    def _waits_up_to(self, end: int) -> bool:
+        oldest = (driver.oldest for driver in (self.flush, *self._slaves.values()))
+        return any(sent is not None and sent.answers[0].end <= end for sent in oldest)
 
     def __len__(self) -> int:
         return len(self.flush.board) + sum(len(driver.board) for driver in self._slaves.values())

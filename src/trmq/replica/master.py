@@ -17,7 +17,7 @@ Source: reference "ha" section 1; `DefaultHAService`, `DefaultHAConnection`. Uph
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 
 import attrs
 import trio
@@ -95,6 +95,8 @@ class _Feed:
         """`next_offset` when retention asked last."""
         self.rate = Rate(trio.current_time())
         self.rest: list[memoryview] = []
+        self.skipped = 0
+        """Where a new slave begins, until nothing before that waits for holders: its reports would pass for that, too."""
 
     @property
     def broker_id(self) -> int | None:
@@ -146,6 +148,7 @@ class _Feed:
         last = owner.from_last_file if self.who is None else self.who.from_last_file
         log = owner.store.log
         start = self.end.begin(log.min_phy, log.max_phy, log.segment_size, last_segment=last)
+        self.skipped = 0 if self.end.requested else start
         logger.info("slave %s follows from offset %d of %d", self.name, start, log.max_phy)
         self.bell.set()
 
@@ -214,6 +217,9 @@ class _Feed:
         """Send what a commit could not: to a slave that is behind, or slow. Says something when there was nothing to say for long."""
         beat = self.owner.heartbeat_s
         while True:
+            if self.skipped:
+                await self.owner.answered(self.skipped)
+                self.skipped = 0
             rest, self.rest = self.rest, []
             for part in rest:
                 await self.stream.send_all(part)
@@ -242,12 +248,12 @@ class _Feed:
 
 class Master:
     """Serves the HA port. `changed` is called when a slave came or went, `moved` whenever what the slaves hold may have changed, after the
-    answers that waited for it have left."""
+    answers that waited for it have left. `answered(end)` returns when no answer waits for the log up to there."""
 
     def __init__(
         self, host: Host, service: StoreService, *, heartbeat_s: float = 5.0, silence_s: float = 20.0, batch_bytes: int | None = None,
         from_last_file: bool = False, token_required: bool = False, changed: Callable[[], None] = lambda: None,
-        moved: Callable[[], None] = lambda: None,
+        moved: Callable[[], None] = lambda: None, answered: Callable[[int], Awaitable[None]],
     ) -> None:
         self.host = host
         self.store = service.store
@@ -256,6 +262,7 @@ class Master:
         self.batch_bytes = batch_bytes
         self.from_last_file = from_last_file
         self.token_required = token_required
+        self.answered = answered
         self.holders = Holders()
         self.refused = 0
         """Peers that were dropped because they could not be right."""
