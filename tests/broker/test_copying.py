@@ -132,3 +132,30 @@ async def test_a_slave_does_not_sort_all_queues_to_learn_their_topics(autojump_c
         with monkeypatch.context() as patch:
             patch.delattr(type(slave.store.indexes), "keys")
             await slave.replication.following.clean_unused()
+
+
+@pytest.mark.parametrize("stopped", [False, True])
+async def test_offsets_hide_nothing_of_a_next_life_that_only_the_log_told_of(stopped: bool, autojump_clock: MockClock) -> None:
+    """The connection for tables had ended, and the master died before the slave asked again."""
+    async with pair() as two:
+        client = await two.client()
+        await client.heartbeat()
+        for topic in ("T", "other"):
+            for _ in range(3):
+                await client.send(topic)
+            await client.commit("g", topic, 0, 3)
+        await trio.sleep(20)
+        for conn in list(two.lab.brokers["a"].replication.joined):
+            conn.close_soon("reset")
+        assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == OK
+        for topic in ("T", "other") * 5:
+            assert (await client.send(topic)).code == OK
+        two.lab.crash("a")
+        await (await two.client("a1")).commit("g", "other", 0, 4)
+        await trio.sleep(100)
+        if stopped:
+            two.lab.brokers["a1"].stop()
+            await trio.sleep(10)
+        two.lab.crash("a1")
+        new = await two.slave(broker_role="SYNC_MASTER", broker_id=0)
+        assert [new.offsets.query("g", topic, 0) or 0 for topic in ("T", "other")] == [0, 4]

@@ -80,6 +80,8 @@ class Following:
         self._early_offsets: list[tuple[int, OffsetsAndResets]] = []
         self._early_delay: list[tuple[int, bytes]] = []
         """What came before its log, oldest first, and where that ends."""
+        self._offsets_end = broker.store.max_phy
+        """The offsets know of all deletions below this log offset."""
         self._anew = True
         self._swept = False
         self._former: set[str] = set()
@@ -110,12 +112,14 @@ class Following:
     # --- tables
 
     def _offsets_text(self) -> Iterator[bytes]:
-        """A slave's file also says of how long a log it speaks, see `loading`."""
-        last = b""
+        """A slave's file also says of how long a log it speaks, see `loading`: of none with a next life that its offsets may not know."""
+        last, end = b"", min(self._offsets_end, self._broker.store.max_phy)  # it may have been cut since
         for piece in self._broker.offsets.encode():
             yield last
             last = piece
-        yield last.removesuffix(b"}") + b',"logEnd":%d}' % self._broker.store.max_phy
+        if self.follower.reborn_at < end:
+            end = max(end, self._broker.store.confirm)
+        yield last.removesuffix(b"}") + b',"logEnd":%d}' % end
 
     def _link_changed(self) -> None:
         self._anew = True
@@ -196,7 +200,7 @@ class Following:
 
     async def _copy_delay(self) -> None:
         answer = await self._ask(RequestCode.GET_ALL_DELAY_OFFSET)
-        text = await self._newest_with_log(answer, bytes(answer.body), self._early_delay)
+        _, text = await self._newest_with_log(answer, bytes(answer.body), self._early_delay)
         if text is not None:
             self._broker.delay.replace(text)
             self._broker.metadata.mark(delay.PATH)
@@ -288,7 +292,7 @@ class Following:
         newest = await finished(decode_table(answer.body, OffsetsAndResets))
         broker.offsets.heard = newest.offset_table
         await finished(broker.offsets.follow_beginnings(newest))
-        found = await self._newest_with_log(answer, newest, self._early_offsets)
+        end, found = await self._newest_with_log(answer, newest, self._early_offsets)
         if found is None:
             return
         ahead: dict[str, dict[int, int]] = {}
@@ -296,7 +300,7 @@ class Following:
         for part in broker.offsets.follow(found.offset_table, anew=anew):
             ahead |= part
             await trio.lowlevel.checkpoint()
-        self._anew = False
+        self._anew, self._offsets_end = False, end
         for key, queues in ahead.items():
             topic, _, group = key.rpartition("@")
             for queue_id, offset in queues.items():
@@ -324,21 +328,21 @@ class Following:
                 return await conn.request(code, fields, timeout=timeout_s)
         raise ConnectionLost("this slave does not follow it any more", definite=True)
 
-    async def _newest_with_log(self, answer: Command, table: T, early: list[tuple[int, T]]) -> T | None:
+    async def _newest_with_log(self, answer: Command, table: T, early: list[tuple[int, T]]) -> tuple[int, T | None]:
         """The answer's `table` if the log comes as far as the master's was then; waits for it a while. Else the newest of `early` for which
-        it has, if any. Those that are still ahead stay there."""
+        it has, if any. Those that are still ahead stay there. Before it: where its log ends."""
         if self._joining.apache:  # it does not say so in the answer, but its log has not become shorter since
             _, end = ends_of(await self._ask(RequestCode.GET_BROKER_RUNTIME_INFO), self._joining.master)
         else:
             try:
                 end = int(answer.ext.get(MAX_PHY, "0"))
             except ValueError:
-                return None
+                return 0, None
         with trio.move_on_after(WAIT_FOR_LOG_S):
             await self._broker.store_service.written.reach(end)
         early.append((end, table))
         found = None
         while early and early[0][0] <= self._broker.store.max_phy:
-            _, found = early.pop(0)
+            end, found = early.pop(0)
         del early[EARLY_MAX:]
-        return found
+        return end, found

@@ -96,7 +96,7 @@ async def _take_over(broker: Broker) -> None:
 
 async def _lower_offsets(broker: Broker, *, only_missing: bool) -> None:
     """Have no offset behind the end of its queue; what changes is durable when it returns. `only_missing`: those of queues that are there
-    are right, and no queue is opened unless the log has grown since a slave wrote them."""
+    are right, and no queue is opened, unless a slave's file is older than its log."""
     store = broker.store
     if only_missing:
         ends = dict.fromkeys(store.queues(), (0, 1 << 63))

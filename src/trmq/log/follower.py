@@ -102,6 +102,8 @@ class Follower:
         assert not store.behind or store.flushed == store.confirm
         self.store = store
         self._former = former
+        self.reborn_at = -1
+        """The log offset at which a queue that had messages last began at 0 again: its topic was deleted."""
         store.follows = True
         store.before_marks = self.witness
         self._checks: list[int] = []  # of records dispatched that have no checksum in the file yet: those in [_checks_from, _checks_end)
@@ -362,6 +364,8 @@ class Follower:
             if queue is None:
                 continue
             if run.first < queue.index.max_offset:
+                if not run.first and run.phy >= queue.index.end_phy:
+                    self.reborn_at = max(self.reborn_at, run.phy)
                 make_way(self.store.log, queue.index, queue.topic, queue.queue_id, run.first, run.phy)
             queue.index.extend(run.first, run.phy, run.end, b"".join(run.units))
             queue.next_offset = queue.committed_next = queue.index.max_offset
