@@ -17,9 +17,9 @@ from trmq.message import MessageQueue
 from trmq.wire import bodies, headers
 from trmq.wire.batch import decode_batch, encode_batch
 from trmq.wire.bodies import decode_body, encode_body, report
-from trmq.wire.bodies.base import MEMBERS_MAX
+from trmq.wire.bodies.base import MEMBERS_MAX, decode_table
 from trmq.wire.codes import LANGUAGES, RequestCode, ResponseCode
-from trmq.wire.fastjson import ObjectKey, dumps, loads, read_in_steps
+from trmq.wire.fastjson import ObjectKey, dumps, loads, read_in_steps, run
 from trmq.wire.names import check_group, check_topic, dlq_topic, is_system_group, is_system_topic, retry_topic
 from trmq.wire.registration import decode_registration, encode_registration
 from trmq.wire.unique_key import UniqueKeys, month_start_ms, time_of
@@ -342,3 +342,9 @@ def test_an_object_as_a_key_is_small_and_has_no_such_key(text: str) -> None:
 
 def test_objects_as_keys_cannot_be_chosen_to_have_one_hash() -> None:
     assert len(set(map(hash, loads("{{a:-1}:1,{a:-2}:1}")))) == 2
+
+
+@pytest.mark.parametrize("table", [b'{{1:1,"1":"a"}:1}', b'{{a:{1:1,"1":"a"}}:1}', b"[" * 100_000], ids=["twice", "within", "deep"])
+def test_a_spiteful_answer_raises_only_what_a_broker_expects(table: bytes) -> None:
+    with pytest.raises(RemoteProtocolError):
+        run(decode_table(b'{"table":%b}' % table, bodies.KVTable))

@@ -202,12 +202,12 @@ def _object_key(members: dict[Any, Any]) -> Any:
         topic, broker, queue_id = members["topic"], members["brokerName"], members["queueId"]
         if isinstance(topic, str) and isinstance(broker, str) and isinstance(queue_id, int):
             return MessageQueue(topic, broker, queue_id)
-    return ObjectKey(tuple(sorted((str(name), _hashable(value)) for name, value in members.items())))
+    return _hashable(members)
 
 
 def _hashable(value: Any) -> Any:
     if isinstance(value, dict):
-        return ObjectKey(tuple(sorted((str(name), _hashable(inner)) for name, inner in value.items())))
+        return ObjectKey(tuple(sorted({str(name): _hashable(inner) for name, inner in value.items()}.items())))
     return tuple(map(_hashable, value)) if isinstance(value, list) else value
 
 

@@ -94,7 +94,7 @@ def decode_table(data: bytes, kind: type[T]) -> Steps[T]:
             elif text is not None:
                 found[field.name] = _decoder(field.type).decode(text)
         return kind(**found)
-    except (ValueError, TypeError):
+    except (ValueError, TypeError, RecursionError):
         pass  # another one's dialect
     other = yield from decode_in_steps(data, kind)
     return other
