@@ -228,3 +228,27 @@ async def test_who_sends_one_large_frame_after_the_other_does_not_keep_the_turn(
         await trio.sleep(5)
         assert [body[:1] for body in bench.service.seen].index(b"x") == 1
         assert bench.service.ended == []
+
+
+@pytest.mark.parametrize("posted", [False, True])
+async def test_an_answer_counts_whole_until_its_end_is_taken(autojump_clock: MockClock, posted: bool) -> None:
+    """Its last bytes keep all of it in memory."""
+
+    def handle(conn: Connection, command: Command) -> Answer:
+        answer = encode_response(command, 0, body=bytes(4 * MIB))
+        if not posted:
+            return answer
+        conn.post(answer)
+        return None
+
+    budget: Budget[Connection] = Budget()
+    async with serving(Echo(code10=handle), budget=budget) as bench:
+        client = await bench.dial()
+        await client.send(request(1))
+        while client.decoder.pending < 4 * MIB - 200_000:
+            client.decoder.feed(await client.stream.receive_some())
+        await wait_all_tasks_blocked()
+        assert budget.bytes_held >= 4 * MIB
+        await client.answers(1)
+        await wait_all_tasks_blocked()
+        assert budget.bytes_held == 0

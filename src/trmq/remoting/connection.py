@@ -69,7 +69,7 @@ class Connection:
         self._spoke = False  # it has sent a whole request
         self._in_hand = 0  # bytes of the requests that are being answered
         self._counted = 0  # bytes that the budget knows of
-        self._unsent = 0  # bytes that a writer waits with, besides the outbox
+        self._unsent = 0  # bytes of the frames that a writer has, besides the outbox: they stay whole until the last is sent
         self._sending = False  # somebody is inside the stream's send_all, or was interrupted there
         self._drained: trio.Event | None = None
         self._line: trio.lowlevel.ParkingLot | None = None  # of requests that wait for room in the outbox; made when needed
@@ -321,6 +321,7 @@ class Connection:
         for number, chunk in enumerate(chunks):
             sent = self._hub.host.send_now(self._stream, chunk)
             if sent < len(chunk):
+                self._unsent = sum(map(len, frames))
                 return [memoryview(chunk)[sent:], *chunks[number + 1 :]]
         self.used = True
         return []
@@ -333,17 +334,17 @@ class Connection:
 
     async def write_rest(self, rest: list[Buffer]) -> None:
         """Wait until the transport has taken `rest` and all that is posted meanwhile."""
+        first = self._unsent  # the caller keeps these
         try:
             while rest:
-                self._unsent = sum(map(len, rest))
                 for piece in pieces(rest):
                     self.account()
                     await self._stream.send_all(piece)
                     self.used = True
                     self.heard += 1  # the transport was full: it takes more because the peer's machine took something
-                    self._unsent -= len(piece)
                     self._hub.budget.renew(self)
                 rest = self._take()
+                self._unsent = first + sum(map(len, rest))
             self._sending = False  # only now: whatever followed half a frame, the peer would take for its rest
         finally:
             self._unsent = 0
