@@ -42,6 +42,9 @@ TEXT_BYTES = 64
 """What a text takes in memory besides its characters."""
 
 _quote = msgspec.json.Encoder().encode
+_any_value = msgspec.json.Decoder(float_hook=str).decode
+_any_object = msgspec.json.Decoder(dict[str, Any], float_hook=str).decode
+"""Fractions stay texts: to read a header full of `1e308` would take half a second."""
 
 
 class Command(msgspec.Struct, gc=False, rename={"raw": "extFields", "fields": " fields", "body": " body", "serialize": " serialize"}):
@@ -97,7 +100,7 @@ def _tolerant_fields(raw: msgspec.Raw) -> dict[str, str]:
     if not bytes(raw):
         return {}
     try:
-        found = msgspec.json.decode(raw)
+        found = _any_value(raw)
     except (ValueError, RecursionError) as error:
         raise RemoteProtocolError(f"extFields cannot be read: {error}", ResponseCode.INVALID_PARAMETER) from None
     if found is None:
@@ -139,7 +142,7 @@ decode_header = msgspec.json.Decoder(Command).decode
 def decode_odd_header(header: bytes, complaint: str) -> Command:
     """The same for such a one, of which there is this `complaint`. Raises `RemoteProtocolError` (fatal) if it is none."""
     try:
-        found = msgspec.json.decode(header, type=dict[str, Any])
+        found = _any_object(header)
         language, remark = found.get("language"), found.get("remark")
         found["language"] = language if isinstance(language, str) and language in LANGUAGES else "OTHER"
         found["remark"] = remark if isinstance(remark, str) or remark is None else str(remark)

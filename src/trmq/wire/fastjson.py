@@ -43,11 +43,14 @@ class ObjectKey:
 
 _QUEUE_MEMBERS = {"brokerName", "queueId", "topic"}
 
+read_standard = msgspec.json.Decoder(float_hook=float).decode
+"""The value of standard JSON; raises `ValueError` for other. Python reads the fractions: msgspec takes twenty times as long for `1e308`."""
+
 
 def loads(data: bytes | bytearray | memoryview | str) -> Any:
     """The value of a JSON text. Raises `RemoteProtocolError` (INVALID_PARAMETER) with the place where it cannot be read."""
     try:
-        return msgspec.json.decode(data)
+        return read_standard(data)
     except (ValueError, RecursionError):
         pass
     return run(read_in_steps(data))

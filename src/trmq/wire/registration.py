@@ -32,7 +32,7 @@ from .bodies import (
 )
 from .bodies.base import dialect_in_steps, map_in_steps
 from .codes import VERSION, VERSION_TOPIC_QUEUE_MAPPING, ResponseCode
-from .fastjson import Steps, dumps, run
+from .fastjson import Steps, dumps, read_standard, run
 
 T = TypeVar("T")
 INFLATED_BYTES_MAX = 64 * 1024 * 1024
@@ -176,7 +176,7 @@ def _standard(data: bytes) -> Steps[RegisterBrokerBody]:
     mappings = yield from map_in_steps(raw.topic_queue_mapping_info_map, msgspec.Raw, PART_BYTES_MAX)
     for topic, info in mappings.items():
         _check_mapping(bytes(info), len(mappings))
-        wrapper.topic_queue_mapping_info_map[topic] = msgspec.json.decode(info)
+        wrapper.topic_queue_mapping_info_map[topic] = read_standard(info)
         yield
     return RegisterBrokerBody([], wrapper)
 

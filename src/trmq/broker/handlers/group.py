@@ -26,6 +26,7 @@ from trmq.wire.bodies import (
 )
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
+from trmq.wire.fastjson import read_standard
 from trmq.wire.headers import (
     DeleteSubscriptionGroup,
     GetAllSubscriptionGroup,
@@ -47,6 +48,9 @@ REPEATED_BYTES_MAX = 16 * 1024
 """What a group says that is only kept and repeated. Some hundred groups are written in one step."""
 VALUES_A_STEP = 2_000
 """Of that so many are checked before others get their turn."""
+FRACTIONS_MAX = 20_000
+"""Of one request: each takes up to a microsecond to read."""
+_AS_FRACTION = bytes.maketrans(b"123456789eE", b"000000000..")
 CONTAINERS_MAX = 100_000
 """Lists and objects of one request, which are made in one step. A group has three."""
 
@@ -78,6 +82,8 @@ def update_groups(broker: Broker, conn: Connection, command: Command) -> Steps:
 def _check_containers(body: bytes) -> None:
     if body.count(b"[") + body.count(b"{") > CONTAINERS_MAX:
         raise RemoteProtocolError(f"the body may have {CONTAINERS_MAX} lists and objects", ResponseCode.INVALID_PARAMETER)
+    if body.translate(_AS_FRACTION).count(b"0.") > FRACTIONS_MAX:
+        raise RemoteProtocolError(f"the body may have {FRACTIONS_MAX} numbers with a fraction or exponent", ResponseCode.INVALID_PARAMETER)
 
 
 def _repeated_values(config: SubscriptionGroupConfig) -> int:
@@ -124,7 +130,7 @@ def _numbers_fit(config: SubscriptionGroupConfig) -> bool:
 def _is_standard_json(text: bytes) -> bool:
     """Else the file of all groups would be none either, and the reader of the dialect does not take all that other groups may say."""
     try:
-        msgspec.json.decode(text)
+        read_standard(text)
     except ValueError:
         return False
     return True

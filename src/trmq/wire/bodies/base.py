@@ -212,7 +212,7 @@ _sorted_encoder = msgspec.json.Encoder(order="sorted")
 
 @cache
 def _decoder(kind: Any) -> msgspec.json.Decoder[Any]:
-    return msgspec.json.Decoder(kind, strict=False)
+    return msgspec.json.Decoder(kind, strict=False, float_hook=float)  # as `fastjson.read_standard`
 
 
 def _name(kind: Any) -> str:

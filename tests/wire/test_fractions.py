@@ -1,0 +1,33 @@
+"""msgspec takes 12 µs to read `1e308`, so it is not asked to. That is seen by `1e999`, which it would refuse."""
+
+from __future__ import annotations
+
+import math
+
+import msgspec
+import pytest
+
+from trmq.broker.handlers.group import _check_containers
+from trmq.errors import RemoteProtocolError
+from trmq.wire.bodies import SubscriptionGroupConfig
+from trmq.wire.bodies.base import map_in_steps
+from trmq.wire.command import decode_header, decode_odd_header
+from trmq.wire.fastjson import run
+
+
+def test_in_a_header_they_stay_texts() -> None:
+    header = b'{"code":1.0,"opaque":1,"extFields":{"x":1e999}}'
+    assert decode_odd_header(header, "").ext == {"x": "1e999"}
+    assert decode_header(header.replace(b"1.0", b"1")).ext == {"x": "1e999"}
+
+
+def test_in_a_body_python_reads_them() -> None:
+    found = run(map_in_steps(msgspec.Raw(b'{"g":{"groupName":"g","subscriptionDataSet":[1.5,1e999]}}'), SubscriptionGroupConfig))
+    assert found["g"].subscription_data_set == [1.5, math.inf]
+
+
+@pytest.mark.parametrize("number", [b"1e308,", b"7E-325,", b"0.5,"])
+def test_groups_come_with_few(number: bytes) -> None:
+    _check_containers(number * 20_000)
+    with pytest.raises(RemoteProtocolError, match="fraction"):
+        _check_containers(number * 20_001)
