@@ -123,3 +123,8 @@ def test_names_have_a_size_together(monkeypatch: pytest.MonkeyPatch) -> None:
     assert room.refusal(registry, member, (), topics(three)) is None
     registry.unregister([member])
     assert registry.names_bytes == 0
+
+
+@pytest.mark.parametrize(("name", "fits"), [("x" * 127, True), ("x" * 900, False), ("\x01" * 127, False)], ids=["usual", "long", "escaped"])
+def test_what_routes_repeat_of_a_broker_is_short(name: str, fits: bool) -> None:
+    assert (room.refusal(Registry(), Member(name, name, 0, name), (name, name), topics("T", "U")) is None) == fits

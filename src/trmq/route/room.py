@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+import msgspec
+
 from trmq.wire.bodies import TopicConfigSerializeWrapper
 
 from .registry import Registry
@@ -21,6 +23,8 @@ MAPPINGS_MAX = 5_000
 SPREAD_MAX = 256
 """Brokers of one static topic: its route repeats what each of them says."""
 NAME_CHARS_MAX = 1_000
+OWN_BYTES_MAX = 1_200
+"""A broker's own names and addresses together, as JSON: a route repeats those of all its brokers, and is made in one step."""
 NAMES_BYTES_MAX = 256 * 1024 * 1024
 """Of the topics of each broker, with its own name: ninety characters each when there are `QUEUES_MAX`."""
 
@@ -41,9 +45,12 @@ def refusal(registry: Registry, member: Member, texts: Iterable[str | None], bod
 
     What is known already is taken again however full the tables are."""
     topics, mappings = body.topic_config_table, body.topic_queue_mapping_info_map
-    longest = max((member.cluster, member.broker_name, member.address, *filter(None, texts), *topics, *mappings), key=len)
+    own = (member.cluster, member.broker_name, member.address, *filter(None, texts))
+    longest = max((*own, *topics, *mappings), key=len)
     if len(longest) > NAME_CHARS_MAX:
         return f"a name or address may have {NAME_CHARS_MAX} characters, {longest[:40]}... has {len(longest)}"
+    if len(msgspec.json.encode(own)) > OWN_BYTES_MAX:
+        return f"a broker's cluster, name, zone and addresses may have {OWN_BYTES_MAX} bytes together"
     for name, one in topics.items():
         numbers = one.read_queue_nums, one.write_queue_nums, one.perm, one.topic_sys_flag
         if min(numbers) < -(1 << 31) or max(numbers) >= 1 << 31:
