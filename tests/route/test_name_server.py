@@ -376,3 +376,31 @@ async def test_a_broker_whose_request_waits_in_line_is_not_taken_for_silent(auto
         assert await at.routed("T0")
         await trio.sleep(11)
         assert not await at.routed("T0")
+
+
+async def test_many_members_are_not_dialled_in_one_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    rounds = [0]
+
+    class Rounds(trio.abc.Instrument):
+        def before_io_wait(self, timeout: float) -> None:
+            rounds.append(0)
+
+    async def notify(*_: object) -> None:
+        rounds[-1] += 1
+
+    monkeypatch.setattr("trmq.route.service._notify", notify)
+    trio.lowlevel.add_instrument(Rounds())
+    async with lab() as at:
+        at.server._tell([Notice(0, "a:1", None, None, tuple(f"a:{port}" for port in range(100)))])
+        await trio.testing.wait_all_tasks_blocked()
+    assert sum(rounds) == 100
+    assert max(rounds) <= 10
+
+
+async def test_nothing_large_is_kept_of_what_a_member_says_to_a_notice(autojump_clock: trio.testing.MockClock) -> None:
+    async with lab() as at:
+        (listener,) = await at.world.host("c", "10.0.0.3").listen(("10.0.0.3", 1))
+        at.server._tell([Notice(0, "a:1", None, None, ("10.0.0.3:1",))])
+        stream = await listener.accept()
+        with pytest.raises(trio.BrokenResourceError):
+            await stream.send_all(encode_request(1, 1, body=bytes(1 << 20))[:-1])

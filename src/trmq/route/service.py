@@ -15,6 +15,7 @@ from __future__ import annotations
 import logging
 import math
 import zlib
+from collections import deque
 from collections.abc import Callable, Generator, Iterable, Mapping
 from posixpath import basename
 
@@ -53,7 +54,9 @@ log = logging.getLogger(__name__)
 
 STANDARD_JSON_VERSION = 401
 """V4_9_4: from here on clients read standard JSON; the form before has bare integer keys."""
-NOTICE_TIMEOUT_S = 0.3
+NOTICE_TIMEOUT_S, NOTICES_MAX = 0.3, 10_000
+NOTICE_LIMITS = Limits(frame_bytes_max=4096, outbox_bytes_max=64 * 1024)
+"""Anybody may register an address to be dialled, and no budget counts these connections. A broker says nothing on them."""
 FAQ = "https://rocketmq.apache.org/docs/bestPractice/06FAQ"
 AT_ONCE = frozenset({RequestCode.GET_ROUTEINFO_BY_TOPIC, RequestCode.BROKER_HEARTBEAT})
 """What clients and brokers ask for all the time, and what costs little whatever the tables hold."""
@@ -78,7 +81,7 @@ class NameServer:
         self._writing = trio.Lock()
         self._ready_at = -math.inf
         self._watch = Watch(self.registry, self._tell)
-        self._notices: list[Notice] = []
+        self._notices: deque[Notice] = deque(maxlen=NOTICES_MAX)
         self._notices_came = trio.Event()
         self._handlers = self._table()
         self._disk_error: DiskFailed | None = None
@@ -156,18 +159,19 @@ class NameServer:
     async def _tell_members(self) -> None:
         """Send request 905 to members of groups whose lowest id changed; nobody waits for it, and it may be lost."""
         async with trio.open_nursery() as nursery:
-            client = RemotingClient(self._host, nursery)
+            client = RemotingClient(self._host, nursery, limits=NOTICE_LIMITS)
             while True:
                 await self._notices_came.wait()
                 self._notices_came = trio.Event()
-                notices, self._notices = self._notices, []
-                for notice in notices:
+                while self._notices:
+                    notice = self._notices.popleft()
                     fields = headers.NotifyMinBrokerIdChange(
                         min_broker_id=notice.min_broker_id, min_broker_addr=notice.min_broker_address,
                         offline_broker_addr=notice.offline_address, ha_broker_addr=notice.ha_address,
                     )  # fmt: skip
                     for address in notice.recipients:
                         nursery.start_soon(_notify, client, address, fields)
+                        await trio.lowlevel.checkpoint()
 
     async def _persist(self, path: str, content: Callable[[], bytes]) -> None:
         """Replace a file so that a crash leaves the old or the new content; the newest content wins."""
