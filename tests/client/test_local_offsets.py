@@ -227,3 +227,20 @@ async def test_a_next_life_is_noticed_at_a_broker_that_ignores_what_was_read(
         await life()
         await make_again(other, 25)
         assert [await life(), await life()] == [25, 0]
+
+
+@pytest.mark.parametrize("commits", [0, 3])
+@pytest.mark.parametrize("seed", range(6))
+async def test_a_member_whose_machine_loses_power_gets_what_was_sent_meanwhile(seed: int, commits: int, autojump_clock: Clock) -> None:
+    async with running(seed=seed) as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        member = LocalOffsets(lab.world.host("one"), "g", topics=["T"])
+        await member.__aenter__()
+        for _ in range(commits):
+            sent = await producer.send("T", "read")
+            await trio.sleep(100)  # simulated: beyond the minute that comes again since clocks differ
+            await member.commit({sent.queue: sent.offset + 1}, confirmed=sent.offset == 0)
+        lab.world.host("one").crash("power")
+        await producer.send("T", "meanwhile")
+        async with lab.connect("one") as one, one.consumer("T", group="g", broadcasting=True) as back:
+            assert [message.body for message in await take(back, 1, within=5)] == [b"meanwhile"]

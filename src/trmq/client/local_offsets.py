@@ -3,7 +3,7 @@
 **Shape**: `<ip>@DEFAULT/<group>/offsets.json`, with `.bak` beside it, for a host with one member, as Java's client has it; `offsets.2.json`
 and so on for members beside it. Content `{"offsetTable":{<MessageQueue>:offset},"seenMs":...,"sinceMs":...,"beganMs":{topic:...},
 "lastRead":{"topic@broker@id":trail},"notedMs":{"topic@broker@id":...}}`, replaced as a whole. A member holds the lock of its file as
-long as it lives.
+long as it lives. A power cut may tear the file, so its `.bak` is only ever replaced by content that is on the disk.
 
 A file may outlive the messages that its offsets count: a topic is deleted and made again, a disk is lost. So it has what was read as well
 (`trmq.wire.trail`), by which trmq's brokers see that, and send the member back. Apache's do not, and of some queues nothing was read: so
@@ -23,6 +23,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Mapping
+from contextlib import closing
 from typing import TypeVar
 
 import attrs
@@ -68,6 +69,10 @@ class Progress:
     def lacks(self, queue: MessageQueue) -> bool:
         """Whether its member consumes the topic and never had this queue: it is behind all who have an offset there."""
         return queue.topic in self.began and queue not in self.table
+
+    def encode(self) -> bytes:
+        content = {"offsetTable": self.table, "seenMs": self.seen_ms, "sinceMs": self.since_ms, "beganMs": self.began}
+        return fastjson.dumps({**content, "lastRead": self.trails, "notedMs": self.noted}, quoted_keys=True)
 
     def known_at(self, now_ms: int) -> Progress:
         """Times that are still to come were written by a clock that was wrong: they say nothing about others."""
@@ -124,6 +129,7 @@ class LocalOffsets:
         self._noted: dict[str, int] = {}
         self._committed: set[MessageQueue] = set()  # in this life
         self._began_ms = self._since_ms = 0
+        self._backing_up = trio.Lock()
 
     def _path(self, number: int) -> str:
         return f"{self._folder}/offsets.json" if number == 1 else f"{self._folder}/offsets.{number}.json"
@@ -139,6 +145,8 @@ class LocalOffsets:
                 await trio.sleep(STARTING_S)
                 free = self._lock_free() or [self._lock_new()]
             self._take(free)
+            with trio.CancelScope(shield=True):  # or nobody would give its lock back
+                await self._back_up()
         except (ConfigError, LogError, OSError) as error:
             self._close()
             reason = error.__cause__ or error
@@ -244,17 +252,21 @@ class LocalOffsets:
 
     def _write(self, number: int, progress: Progress) -> None:
         path = self._path(number)
-        content = {"offsetTable": progress.table, "seenMs": progress.seen_ms, "sinceMs": progress.since_ms, "beganMs": progress.began}
-        data = fastjson.dumps({**content, "lastRead": progress.trails, "notedMs": progress.noted}, quoted_keys=True)
-        file = self._disk.open(path + ".tmp")
-        try:
+        with closing(self._disk.open(path + ".tmp")) as file:
             file.truncate(0)
-            file.write_at(0, data)
-        finally:
-            file.close()
-        if self._disk.exists(path):
-            self._disk.rename(path, path + ".bak")
+            file.write_at(0, progress.encode())
         self._disk.rename(path + ".tmp", path)
+
+    async def _back_up(self) -> None:
+        """Make our progress outlast a power cut: a member without any would begin anew, and miss what was sent meanwhile."""
+        path = self._path(self._number) + ".bak"
+        async with self._backing_up:
+            with closing(self._disk.open(path + ".tmp")) as file:
+                file.truncate(0)
+                file.write_at(0, self._progress().encode())
+                await file.sync()
+            self._disk.rename(path + ".tmp", path)
+            await self._disk.sync_directory(self._folder)
 
     async def read(self, queue: MessageQueue) -> int | None:
         return self._table.get(queue)
@@ -283,12 +295,7 @@ class LocalOffsets:
         path = self._path(self._number)
         try:
             self._write(self._number, self._progress())
-            if confirmed:
-                file = self._disk.open(path)
-                try:
-                    await file.sync()
-                finally:
-                    file.close()
+            await self._back_up()
         except (ConfigError, LogError) as error:
             logger.warning("the offset file %s was not written: %s", path, error)
             return set()
