@@ -267,7 +267,7 @@ async def test_what_its_group_has_committed_does_not_move_a_reader(count: int, c
         assert len(await reader.getmany()) == count
 
 
-@pytest.mark.parametrize("how", ["end", "time", "committed", "filter", "corrected"])
+@pytest.mark.parametrize("how", ["end", "time", "committed", "filter", "corrected", "offset"])
 async def test_a_position_to_which_nothing_was_read_is_not_taken_to_a_topic_made_again(how: str, autojump_clock: Clock) -> None:
     async with twenty_old() as (mq, other), mq.reader("T", group="g", filter="new" if how == "filter" else "*") as reader:
         (queue,) = reader.queues()
@@ -278,6 +278,8 @@ async def test_a_position_to_which_nothing_was_read_is_not_taken_to_a_topic_made
         elif how == "committed":
             await reader.commit({queue: 20})
             await reader.seek_to_committed()
+        elif how == "offset":
+            reader.seek(queue, 20)
         elif how == "corrected":
             await other.admin.reset_offset("g", "T", to_ms=-1)
         assert (await reader.getmany(), reader.position(queue)) == ([], 20)

@@ -58,7 +58,7 @@ class Reader:
         self._positions: dict[MessageQueue, int] = {}
         self._sources: dict[MessageQueue, Source] = {}
         self._chosen: dict[MessageQueue, int] = {}
-        """Offsets that the program named."""
+        """Offsets that the program named, until a broker has shown of which log they are."""
         self._trails: defaultdict[MessageQueue, Trail] = defaultdict(Trail)
         """What was returned on the way to each position: by it a broker sees whether the position is of its log."""
         self._turns = Turns()
@@ -232,6 +232,8 @@ class Reader:
             await Search(self, self._rotated(chosen or self.queues()), batch, deadline, all=not chosen).run(self._turns)
             self._positions |= batch.moved
             self._trails |= batch.trails
+            for queue in batch.trails:
+                self._chosen.pop(queue, None)
             for queue, last in batch.last.items():
                 self._trails[queue].add(last.offset, last.phy_offset, last.store_ms)
             if batch.messages or trio.current_time() >= deadline or not (self._positions and self.added()):
@@ -257,6 +259,9 @@ class Reader:
             source.trail = batch.trails.get(queue) or self._trails[queue]
             fields = self._fields(queue, position, 1 if damaged else batch.room, hold_ms)
             fields[LAST_READ] = source.trail.text(1)  # at least: readers share a group and a connection, and look alike to a broker
+            chosen = self._chosen.get(queue) == position and queue not in batch.trails
+            if chosen:
+                fields[OFFSET_CHOSEN] = "true"
             found = await self._ask(source, fields, hold_ms)
             if found is None:
                 return False
@@ -288,7 +293,7 @@ class Reader:
                 told = source.next_offset(choice, position, told, filtered=filtered)
             moved = told != position
             doubted = doubted or code == ResponseCode.PULL_OFFSET_MOVED  # then each step is shown, or it would be taken back again
-            if moved and (doubted or not fields[LAST_READ]):
+            if (moved and (doubted or not fields[LAST_READ])) or (chosen and told == header.max_offset):
                 batch.trails[queue] = await self._trail_to(queue, told)
             batch.moved[queue] = told
             if hold_ms:
@@ -333,10 +338,9 @@ class Reader:
         raise problem or ConnectionLost(f"no member of broker {source.queue.broker_name!r} answers", definite=True)
 
     def _fields(self, queue: MessageQueue, position: int, count: int, hold_ms: int) -> dict[str, str]:
-        chosen = {OFFSET_CHOSEN: "true"} if self._chosen.get(queue) == position else {}
         # what a broker has checked, or has told of a reset, counts for a group on a connection: not in a consumer's name
         group = READER_GROUP if self._group in self._instance.consumers else self._group
-        return chosen | {
+        return {
             "consumerGroup": group, "topic": queue.topic, "queueId": str(queue.queue_id), "queueOffset": str(position),
             "maxMsgNums": str(count), "sysFlag": str(SUBSCRIPTION | (SUSPEND if hold_ms else 0)), "commitOffset": "0",
             "suspendTimeoutMillis": str(hold_ms), "subscription": self._subscription.expression, "subVersion": "0", "expressionType": "TAG",
