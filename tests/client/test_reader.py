@@ -313,3 +313,10 @@ async def test_a_reader_leaves_a_reset_to_the_consumers_of_its_group(autojump_cl
         await take(consumer, 1)
         while (await take(consumer, 1))[0].offset:
             pass
+
+
+async def test_a_reset_to_where_a_reader_is_does_not_look_like_the_end(autojump_clock: Clock) -> None:
+    async with twenty_old() as (mq, _), mq.reader("T", group="g") as reader:
+        await mq.admin.reset_offset("g", "T", to_ms=0)
+        await reader.seek_to_committed()
+        assert len(await reader.getmany()) == 20

@@ -292,13 +292,14 @@ class Reader:
                 filtered = bool(self._subscription.tags) and code != ResponseCode.PULL_OFFSET_MOVED
                 told = source.next_offset(choice, position, told, filtered=filtered)
             moved = told != position
-            doubted = doubted or code == ResponseCode.PULL_OFFSET_MOVED  # then each step is shown, or it would be taken back again
+            corrected = code == ResponseCode.PULL_OFFSET_MOVED and not doubted  # a reset may name the very position: ask once more
+            doubted = doubted or corrected  # then each step is shown, or it would be taken back again
             if (moved and (doubted or not fields[LAST_READ])) or (chosen and told == header.max_offset):
                 batch.trails[queue] = await self._trail_to(queue, told)
             batch.moved[queue] = told
             if hold_ms:
                 await source.breathe(choice, started, moved=moved)
-            if not moved or code == ResponseCode.PULL_NOT_FOUND:
+            if not (moved or corrected) or code == ResponseCode.PULL_NOT_FOUND:
                 return True
         return True
 
