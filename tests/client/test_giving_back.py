@@ -96,3 +96,18 @@ async def test_a_separator_inside_a_value_ends_no_consumer(orderly: bool, autoju
         await trio.sleep(1)
         async with mq.reader("%DLQ%g") as reader:
             assert [dead.properties["row"] for dead in await reader.getmany()] == ["a\x01b"]
+
+
+async def test_dead_letters_of_an_orderly_consumer_do_not_multiply(autojump_clock: trio.testing.MockClock) -> None:
+    async with pair(broker_role="SYNC_MASTER", slave_timeout=500) as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        async with mq.consumer("T", group="g", orderly=True) as consumer:
+            await trio.sleep(5)
+            await producer.send("T", b"bad")
+            for delay, most, offset in (0.4, 2, 0), (0.0, 3, 1):
+                lab.world.net.delay = partial(between_brokers, delay)
+                with trio.move_on_after(25):
+                    async for message in consumer:
+                        await message.nack(delay_level=-1)
+                assert 1 <= await mq.admin.dead_letters("g") <= most
+                assert (await mq.admin.progress("g", "T"))[0].consumer_offset == offset

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
@@ -327,14 +327,21 @@ class Consumer:
 
     async def _give_back(self, message: Delivery, delay_level: int) -> None:
         """Concurrent nack: to the broker, else to the retry topic ourselves, else again from here after a while."""
-        if self._unconfirmed.take_turn(message.message_id, trio.current_time()):
-            if await self._send_back(message, delay_level) or await self._republish(message, delay_level):
-                self._unconfirmed.discard(message.message_id)
-                message.cell.finish(message)
-                return
-            self._unconfirmed.add(message.message_id, trio.current_time())
+        if await self._copy(message, delay_level, self._send_back, self._republish):
+            message.cell.finish(message)
+            return
         logger.warning("%r could not be given back; it is handed out again in %s s", message, LOCAL_RETRY)
         self._offer_later(message, LOCAL_RETRY)
+
+    async def _copy(self, message: Delivery, delay_level: int, *ways: Callable[[Delivery, int], Awaitable[bool]]) -> bool:
+        """Whether one of these ways made a copy that is safe. After a failure none is tried for a while."""
+        if self._unconfirmed.take_turn(message.message_id, trio.current_time()):
+            for way in ways:
+                if await way(message, delay_level):
+                    self._unconfirmed.discard(message.message_id)
+                    return True
+            self._unconfirmed.add(message.message_id, trio.current_time())
+        return False
 
     def _offer_later(self, message: Delivery, delay: float) -> None:
         """Once more, from here. An orderly queue waits for it; nothing of it is in the application's hand meanwhile."""
@@ -402,7 +409,7 @@ class Consumer:
 
     async def _bury(self, message: Delivery) -> None:
         """What cannot be sent from here (a body that cannot be unpacked) its broker copies as it is."""
-        if await self._republish(message, -1) or await self._send_back(message, -1):
+        if await self._copy(message, -1, self._republish, self._send_back):
             message.cell.finish(message)
             self._next(message.cell)
         else:
