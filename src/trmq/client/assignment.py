@@ -368,6 +368,8 @@ class Assignment:
 
     async def _commit(self, cells: Sequence[Cell], *, confirmed: bool) -> None:
         changed = [cell for cell in cells if not cell.dropped and cell.commit_offset != cell.committed]
+        if not confirmed:  # the next one comes soon, and other brokers wait: nobody is asked who is known to be silent
+            changed = [cell for cell in changed if self.is_ours(cell) or self._answers(cell.queue.topic, cell.queue.broker_name)]
         try:
             await ask_together([cell for cell in changed if not self.is_ours(cell)], self.look_again)
         except TrmqError as error:
