@@ -11,6 +11,7 @@ import attrs
 import pytest
 import trio
 import trio.testing
+from msgspec.structs import replace
 
 import trmq
 from trmq.broker.handlers import offset, pull
@@ -312,7 +313,7 @@ def name_the_end(patch: pytest.MonkeyPatch) -> None:
 
     def changed(*args: Any) -> Any:
         found, code = look(*args)
-        return (found._replace(next_offset=found.max_offset) if found.status is PullStatus.OFFSET_OVERFLOW_BADLY else found), code
+        return (replace(found, next_offset=found.max_offset) if found.status is PullStatus.OFFSET_OVERFLOW_BADLY else found), code
 
     patch.setattr(pull, "look", changed)
     patch.setattr(pull, "sound_offset", lambda broker, conn, group, topic, queue_id, offset, **_: offset)

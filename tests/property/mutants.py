@@ -14,6 +14,7 @@ from typing import Any
 import attrs
 import pytest
 import trio
+from msgspec.structs import replace
 
 from trmq.broker.acks import AckBoard, AckDriver
 from trmq.errors import DiskFailed
@@ -438,6 +439,6 @@ def max_offset_back(patch: Patch) -> None:
     def pull(original: Any, self: Reader, *args: Any, **kwargs: Any) -> Any:
         found = original(self, *args, **kwargs)
         queue = self.find_queue(args[0], args[1])
-        return found if queue is None else found._replace(max_offset=queue.index._base)
+        return found if queue is None else replace(found, max_offset=queue.index._base)
 
     wrap(patch, Reader, "pull", pull)

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 import attrs
+from msgspec.structs import replace
 
 from property.mutants import MUTANTS, Patch, mutant, wrap
 from trmq.log import cleaner, search, store
@@ -62,7 +63,7 @@ def below_the_beginning_is_empty(patch: Patch) -> None:
 
     def pull(original: Any, self: Reader, topic: str, queue_id: int, offset: int, *args: Any) -> Pull:
         found: Pull = original(self, topic, queue_id, offset, *args)
-        return found._replace(status=PullStatus.OFFSET_FOUND_NULL, next_offset=offset) if offset < found.min_offset else found
+        return replace(found, status=PullStatus.OFFSET_FOUND_NULL, next_offset=offset) if offset < found.min_offset else found
 
     wrap(patch, Reader, "pull", pull)
 
@@ -89,7 +90,7 @@ def full_for_good(patch: Patch) -> None:
 def full_disk_stops_readers(patch: Patch) -> None:
     def pull(original: Any, self: store.Store, *args: Any) -> Pull:
         found: Pull = original(self, *args)
-        return found if self.refuse_writes is None else found._replace(status=PullStatus.OFFSET_FOUND_NULL, slices=[])
+        return found if self.refuse_writes is None else replace(found, status=PullStatus.OFFSET_FOUND_NULL, slices=[])
 
     wrap(patch, Reader, "pull", pull)
 

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from trmq.broker.handlers import pull, send
 from trmq.cli import main
@@ -99,7 +100,7 @@ def withholds_from_groups() -> None:
     def read(broker: Any, header: Any, subscription: Any, offset: int) -> Any:
         found = original(broker, header, subscription, offset)
         if header.consumer_group.startswith("verify_") and header.queue_id == 1 and not header.topic.startswith("%"):
-            return found._replace(status=PullStatus.OFFSET_OVERFLOW_ONE, next_offset=offset, slices=[], size=0, count=0, last_phy=-1)
+            return replace(found, status=PullStatus.OFFSET_OVERFLOW_ONE, next_offset=offset, slices=[], size=0, count=0, last_phy=-1)
         return found
 
     pull.read = read
