@@ -133,7 +133,8 @@ class Reader:
         return self._positions[self._check(queue)]
 
     def seek(self, queue: MessageQueue, offset: int) -> None:
-        """Go to `offset`. Outside what is stored, reading goes on from the nearest end."""
+        """Go to `offset`. Before what is stored, reading goes on from the first message. Beyond the end, Apache's broker moves it to the
+        end; trmq's takes it for an offset of a lost log and moves it back, as far as the first message, so that nothing is skipped."""
         if offset < 0:
             raise ConfigError(f"offset {offset} is negative; use seek_to_beginning or seek_to_end")
         self._positions[self._check(queue)] = offset
