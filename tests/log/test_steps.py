@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import struct
+
 import attrs
 import pytest
 import trio
@@ -15,7 +17,7 @@ from trmq.log.entries import DISPATCHED_AT_ONCE, without
 from trmq.log.follower import Follower
 from trmq.log.patience import loaded
 from trmq.log.queue_index import QueueIndex
-from trmq.record import encode_record
+from trmq.record import HEAD_V4, MAGIC_V1, encode_record
 from trmq.sim.disk import SimFile
 
 WIDE = attrs.evolve(SMALL, segment_size=4 << 20, index_entries=1000, queue_units=50_000)
@@ -194,3 +196,17 @@ async def test_a_pull_reads_more_units_than_it_wants_only_among_expired_ones(
         monkeypatch.setattr(QueueIndex, "units", lambda queue, offset, count: asked.append(count) or units(queue, offset, count))
         assert store.pull("T", 0, 10, 4, 1 << 20).count == 4
         assert asked == [4]
+
+
+async def test_a_body_that_looks_like_a_huge_record_is_not_read(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with serving(Machine(), attrs.evolve(WIDE, segment_size=20 << 20, max_message_size=19 << 20), close=False) as service:
+        store, read, sizes = service.store, service.store.log.read, []
+        put(service, "T", 0, struct.pack(">II20xq", 17 << 20, MAGIC_V1, HEAD_V4.size))
+        large = put(service, "T", 0, bytes(17 << 20))
+        store.commit()
+        assert store.record(large.phy_offset) is not None
+        store.config = attrs.evolve(store.config, max_message_size=4 << 20)
+        assert store.record(large.phy_offset, large.size) is not None
+        monkeypatch.setattr(store.log, "read", lambda phy, size: sizes.append(size) or read(phy, size))
+        assert store.record(HEAD_V4.size) is None
+        assert max(sizes) < 100

@@ -47,6 +47,11 @@ class StoreConfig:
         assert self.queue_units > 0
 
     @property
+    def record_bytes_max(self) -> int:
+        """Bytes of the largest record that is believed in. `max_message_size` may have been larger once, up to a usual frame."""
+        return max(self.max_message_size, 16 << 20) + (64 << 10)
+
+    @property
     def batch_bytes_max(self) -> int:
         """Bytes that all records of a batch may have together."""
         return self.max_message_size + (64 << 10)

@@ -28,6 +28,7 @@ from trmq.record import MAGIC_V1, MAGIC_V2, SYS_FLAG_AT, decode_record
 
 if TYPE_CHECKING:
     from trmq.log.commit_log import CommitLog
+    from trmq.log.config import StoreConfig
     from trmq.log.queue_index import QueueIndex
     from trmq.log.segment import Segment
     from trmq.log.store import Queue
@@ -52,6 +53,7 @@ def _places(count: int) -> struct.Struct:
 class Reader:
     """The reading half of a `Store`."""
 
+    config: StoreConfig
     log: CommitLog
     index: KeyIndex | None
     confirm: int
@@ -150,6 +152,8 @@ class Reader:
         front = self.log.read(phy_offset, FRONT_SIZE)
         found = None if front is None else record_front(front, phy_offset)
         if found is None or (size is not None and found != size) or phy_offset + found > self.confirm:
+            return None
+        if size is None and found > self.config.record_bytes_max:  # a body may hold what looks like the front of a whole segment
             return None
         return self.log.read(phy_offset, found)
 
