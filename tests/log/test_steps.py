@@ -16,9 +16,10 @@ from trmq.log.checksums import read_groups
 from trmq.log.entries import DISPATCHED_AT_ONCE, without
 from trmq.log.follower import Follower
 from trmq.log.patience import loaded
-from trmq.log.queue_index import QueueIndex
+from trmq.log.queue_index import UNIT, QueueIndex
+from trmq.log.queue_table import QueueIndexSet
 from trmq.record import HEAD_V4, MAGIC_V1, encode_record
-from trmq.sim.disk import SimFile
+from trmq.sim.disk import SimDisk, SimFile
 
 WIDE = attrs.evolve(SMALL, segment_size=4 << 20, index_entries=1000, queue_units=50_000)
 
@@ -210,3 +211,20 @@ async def test_a_body_that_looks_like_a_huge_record_is_not_read(autojump_clock: 
         monkeypatch.setattr(store.log, "read", lambda phy, size: sizes.append(size) or read(phy, size))
         assert store.record(HEAD_V4.size) is None
         assert max(sizes) < 100
+
+
+def test_a_long_queue_is_written_back_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
+    disk, steps, write_at = SimDisk(), [0], SimFile.write_at
+    monkeypatch.setattr(SimFile, "write_at", lambda file, at, data: steps.append(steps.pop() + len(data)) or write_at(file, at, data))
+    queues = QueueIndexSet(disk, units_per_file=70_000)
+    units = b"".join(UNIT.pack(phy, 1, 0) for phy in range(160_000))
+    queues.get_or_create("T", 0).extend(0, 0, 160_000, units)
+    synced = []
+    for step in queues.write_back(155_000):
+        steps.append(0)
+        synced += step.files
+    assert max(steps) <= 1 << 20
+    assert len(synced) == 3
+    again = QueueIndex(disk, "consumequeue/T/0", 70_000)
+    again.recover()
+    assert again.units(0, 160_000) == units[: 155_000 * UNIT.size]

@@ -353,7 +353,7 @@ def old_index_entries_stay(patch: Patch) -> None:
 @mutant("P-REC-7", scenarios=("crash_while_writing", "crash_anywhere"))
 def queue_overhang(patch: Patch) -> None:
     """Units of records that are not durable are written back, and recovery leaves them."""
-    wrap(patch, QueueIndex, "write_back", lambda original, self, below=None: original(self))
+    wrap(patch, QueueIndex, "write_back", lambda original, self, below=None, units_max=0: original(self))
 
 
 @mutant("P-REC-8", scenarios=("two_processes", "quiet_days"))

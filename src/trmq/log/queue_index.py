@@ -184,17 +184,20 @@ class QueueIndex:
     def dummies_due(self) -> int:
         return 0 if self._fill_from is None else self._base - self._fill_from
 
-    def write_back(self, below: int | None = None) -> list[File]:
-        """Put the tail into files, but no unit of a record at or behind log offset `below`.
+    @property
+    def units_due(self) -> int:
+        return len(self._tail) // UNIT_SIZE
+
+    def write_back(self, below: int | None = None, units_max: int = 1 << 62) -> list[File]:
+        """Put the tail into files, or its first `units_max` units, but no unit of a record at or behind log offset `below`.
 
         Returns the files to be synced (then the folders in `new_folders`), each once.
 
         Raises `DiskFull` or `DiskFailed`; nothing is forgotten then, and a later call writes everything again."""
-        end = self._base + len(self._tail) // UNIT_SIZE
+        end = self._base + min(self.units_due, units_max)
         if below is not None and self.end_phy > below:
             end = first_true(self._base, end, lambda i: self._phy(i) >= below)  # in memory: what is in files stays there
         at = self._base
-        tail = bytes(self._tail)
         if self._fill_from is not None and (at < end or self._fill_alone):
             file = self._open_to_write(self._fill_from)
             file.write_at(self._fill_from % self._per_file * UNIT_SIZE, DUMMY * (at - self._fill_from))
@@ -205,7 +208,7 @@ class QueueIndex:
             file = self._open_to_write(at)
             start = at // self._per_file * self._per_file
             stop = min(end, start + self._per_file)
-            file.write_at((at - start) * UNIT_SIZE, tail[(at - self._base) * UNIT_SIZE : (stop - self._base) * UNIT_SIZE])
+            file.write_at((at - start) * UNIT_SIZE, self._tail[(at - self._base) * UNIT_SIZE : (stop - self._base) * UNIT_SIZE])
             at = stop
         del self._tail[: (end - self._base) * UNIT_SIZE]
         self._base, self._cut_due = end, False

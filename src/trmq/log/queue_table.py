@@ -22,6 +22,8 @@ QUEUES_A_STEP = 8
 """Queues that are written before other tasks get their turn."""
 MANY_DUMMIES = 30_000
 """They also get it before a queue that begins with more dummy units."""
+UNITS_A_STEP = 50_000
+"""And after so many units of one queue."""
 
 
 class QueueIndexSet:
@@ -177,12 +179,10 @@ class QueueIndexSet:
             for queue in todo[at : at + batch]:
                 if queue.dummies_due > MANY_DUMMIES:
                     yield ToSync([], [])
-                if queue in self._dirty:  # else its topic was deleted meanwhile
-                    self._unsynced.update((file.path, file) for file in queue.write_back(below))
-                    self._names |= queue.new_folders
-                    queue.new_folders = set()
-                    if not queue.dirty:  # else some of its units lie behind `below`
-                        self._dirty.pop(queue, None)
+                for _ in range(queue.units_due // UNITS_A_STEP):
+                    self._write_some(queue, below)
+                    yield ToSync([], [])
+                self._write_some(queue, below)
             at += batch
             if at < len(todo) and len(self._unsynced) < self.files.limit // 2:
                 yield ToSync([], [])  # a pause: fewer syncs of more files cost much less
@@ -201,6 +201,14 @@ class QueueIndexSet:
                 else:
                     self._unsynced = files | self._unsynced
                     self._names |= folders
+
+    def _write_some(self, queue: QueueIndex, below: int | None) -> None:
+        if queue in self._dirty:  # else its topic was deleted meanwhile
+            self._unsynced.update((file.path, file) for file in queue.write_back(below, UNITS_A_STEP))
+            self._names |= queue.new_folders
+            queue.new_folders = set()
+            if not queue.dirty:  # else it has more units, perhaps behind `below`
+                self._dirty.pop(queue, None)
 
     def truncate(self, phy: int) -> None:
         """Drop every unit of records at or behind log offset `phy`, in all queues: after an unclean stop with the last proven
