@@ -129,7 +129,7 @@ def recovery_keeps_torn(patch: Patch) -> None:
         return original(view, at, room, phy, check_body=False)
 
     patch.setattr(scan, "parse_record", parse)
-    patch.setattr(scan.Scan, "_load_witnesses", lambda self, segment: self.__dict__.update(_witnessed={}, group_kept=[]))
+    patch.setattr(scan.Scan, "_load_witnesses", lambda self, segment: self.__dict__.update(group_kept=[]))
     patch.setattr(scan.Scan, "_doubtful", lambda self, record, base: False)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+import tracemalloc
 
 import attrs
 import pytest
@@ -12,12 +13,14 @@ from log.store_world import BORN, SMALL, Machine, everything, put, serving
 from log.test_cleaner import LongestRow
 from trmq.host import Held
 from trmq.log import Store
-from trmq.log.checksums import read_groups
+from trmq.log.check_witness import WitnessCheck
+from trmq.log.checksums import checks_until, read_groups
 from trmq.log.entries import DISPATCHED_AT_ONCE, without
 from trmq.log.follower import Follower
 from trmq.log.patience import loaded
 from trmq.log.queue_index import UNIT, QueueIndex
 from trmq.log.queue_table import QueueIndexSet
+from trmq.log.scan import Scan
 from trmq.record import HEAD_V4, MAGIC_V1, encode_record
 from trmq.sim.disk import SimDisk, SimFile
 
@@ -228,3 +231,20 @@ def test_a_long_queue_is_written_back_in_pieces(monkeypatch: pytest.MonkeyPatch)
     again = QueueIndex(disk, "consumequeue/T/0", 70_000)
     again.recover()
     assert again.units(0, 160_000) == units[: 155_000 * UNIT.size]
+
+
+async def test_the_checksums_of_a_segment_are_not_all_in_memory_at_once(autojump_clock: object) -> None:
+    async with serving(Machine(), attrs.evolve(WIDE, segment_size=600_000)) as service:
+        log = service.store.log
+        for _ in range(6000):
+            last = put(service, "T", 0, b"")
+            service.store.commit()
+        tracemalloc.start()
+        try:
+            scan = Scan(log, 0, checksum_position=0)
+            assert sum(1 for _ in scan) == 6000
+            assert scan.group_position == checks_until(log.disk, log, last.phy_offset)[0] == 5999 * 20
+            WitnessCheck(log.disk).segment(0)
+            assert tracemalloc.get_traced_memory()[1] < 2.5 * log.segment_size
+        finally:
+            tracemalloc.stop()

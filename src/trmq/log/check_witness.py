@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from trmq.host import Disk
 from trmq.log.checkpoint import Checkpoints
-from trmq.log.checksums import read_groups, record_check
+from trmq.log.checksums import Witnesses, read_groups, record_check
 from trmq.log.report import Report
 
 
@@ -16,19 +16,20 @@ class WitnessCheck:
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self._trusted = not Checkpoints(disk).foreign()
-        self._groups: dict[int, Sequence[int]] = {}
+        self._groups = Witnesses()
         self._group: Sequence[int] = ()
         self._taken = 0
         self.checked = 0
 
     def segment(self, base: int) -> None:
         """What follows is of the segment at `base`."""
-        self._groups = {start: checks for _, start, checks in read_groups(self._disk, base)} if self._trusted else {}
+        self._groups = Witnesses(read_groups(self._disk, base) if self._trusted else ())
         self._group, self._taken = (), 0
 
     def record(self, phy: int, record: memoryview, report: Report, path: str, position: int, remedy: str) -> None:
         if self._taken == len(self._group):
-            self._group, self._taken = self._groups.get(phy, ()), 0
+            group = self._groups.at(phy)
+            self._group, self._taken = () if group is None else group[2], 0
         if self._taken == len(self._group):
             return  # a power cut may take a witness away
         self._taken += 1

@@ -20,7 +20,7 @@ from __future__ import annotations
 import struct
 import zlib
 from array import array
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from trmq.errors import DiskFull, Unreadable
@@ -35,6 +35,9 @@ FOLDER = "trmq/checksums"
 _GROUP = struct.Struct(">QII")
 _HEAD = struct.Struct(">QI")
 _GROUP_COUNT_MAX = 1 << 20
+_GROUPS_AT_ONCE = 256
+Group = tuple[int, int, Sequence[int]]
+"""Position in the file, start, crcs."""
 
 
 def record_check(record: bytes | memoryview) -> int:
@@ -124,16 +127,23 @@ class ChecksumFile:
             self._file = None
 
 
-def read_groups(disk: Disk, base: int, position: int = 0) -> list[tuple[int, int, array[int]]]:
-    """(position, start, crcs) of every valid group from `position` on; the first invalid one ends it."""
+def read_groups(disk: Disk, base: int, position: int = 0) -> Iterator[Group]:
+    """Every valid group from `position` on; the first invalid one ends it. A segment may have millions, so a few are read at a time."""
+    while groups := _read_some(disk, base, position):
+        yield from groups
+        position, _, checks = groups[-1]
+        position += _GROUP.size + 4 * len(checks)
+
+
+def _read_some(disk: Disk, base: int, position: int) -> list[Group]:
     path = f"{FOLDER}/{segment_name(base)}"
     if not disk.exists(path):
         return []
     file = disk.open_read(path)
-    found = []
+    found: list[Group] = []
     try:
         size = file.size
-        while position + _GROUP.size <= size:
+        while position + _GROUP.size <= size and len(found) < _GROUPS_AT_ONCE:
             start, count, check = _GROUP.unpack(file.read_at(position, _GROUP.size))
             if count == 0 or count > _GROUP_COUNT_MAX or position + _GROUP.size + 4 * count > size:
                 break
@@ -147,6 +157,20 @@ def read_groups(disk: Disk, base: int, position: int = 0) -> list[tuple[int, int
     finally:
         file.close()
     return found
+
+
+class Witnesses:
+    """The groups of one segment, for who goes through its records in order."""
+
+    def __init__(self, groups: Iterable[Group] = ()) -> None:
+        self._groups = iter(groups)
+        self._next = next(self._groups, None)
+
+    def at(self, phy: int) -> Group | None:
+        """The one that starts at this log offset."""
+        while self._next is not None and self._next[1] < phy:
+            self._next = next(self._groups, None)
+        return self._next if self._next is not None and self._next[1] == phy else None
 
 
 def files_of(disk: Disk, bases: Iterable[int]) -> list[File]:
@@ -177,4 +201,4 @@ def checks_until(disk: Disk, log: CommitLog, phy: int) -> tuple[int, int, list[i
     return position, phy, []
 
 
-__all__ = ["FOLDER", "ChecksumFile", "checks_until", "encode_group", "read_groups", "record_check"]
+__all__ = ["FOLDER", "ChecksumFile", "Witnesses", "checks_until", "encode_group", "read_groups", "record_check"]

@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import struct
 import zlib
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Sequence
 from typing import NamedTuple
 
-from trmq.log.checksums import read_groups
+from trmq.log.checksums import Witnesses, read_groups
 from trmq.log.commit_log import CommitLog
 from trmq.log.segment import BLANK, Segment
 from trmq.message import BORN_HOST_V6, STORE_HOST_V6
@@ -129,7 +129,7 @@ class Scan:
         self._log = log
         self._check_body = check_body
         self._position = checksum_position
-        self._witnessed: dict[int, tuple[int, list[int]]] = {}
+        self._witnessed = Witnesses()
         self._suspicious_from = proven if proven is not None else 1 << 63
         self.group_position = 0
         self.group_start = 0
@@ -150,13 +150,12 @@ class Scan:
             at = following
 
     def _load_witnesses(self, segment: Segment) -> None:
-        self._witnessed = {}
+        self._witnessed = Witnesses()
         self.group_kept = []
         self.group_position = self._position or 0
         if self._position is None:
             return
-        for position, start, checks in read_groups(self._log.disk, segment.base, self._position):
-            self._witnessed[start] = (position, list(checks))
+        self._witnessed = Witnesses(read_groups(self._log.disk, segment.base, self._position))
         self._position = 0  # the next segment's file from its beginning
 
     def _doubtful(self, record: Scanned, base: int) -> bool:
@@ -171,7 +170,7 @@ class Scan:
     def _segment(self, segment: Segment, at: int) -> Generator[Scanned, None, int | None]:
         """The records of one segment from `at`; returns the next segment's base, or None if the log ends here."""
         view, low = memoryview(b""), at
-        witness: list[int] = []
+        witness: Sequence[int] = ()
         taken = 0
         while True:
             self.end = at
@@ -191,8 +190,8 @@ class Scan:
             if at - low + size > len(view) and size <= room:
                 view, low = segment.file.read_at(at - segment.base, min(max(WINDOW, size), room)), at
             found = parse_record(view, at - low, room, at, check_body=self._check_body)
-            if taken == len(witness) and at in self._witnessed:
-                self.group_position, witness = self._witnessed[at]
+            if taken == len(witness) and (group := self._witnessed.at(at)) is not None:
+                self.group_position, _, witness = group
                 self.group_start, taken = at, 0
                 self.group_kept = []
             if not isinstance(found, str) and taken < len(witness) and witness[taken] != found.head_check:
