@@ -248,3 +248,25 @@ async def test_the_checksums_of_a_segment_are_not_all_in_memory_at_once(autojump
             assert tracemalloc.get_traced_memory()[1] < 2.5 * log.segment_size
         finally:
             tracemalloc.stop()
+
+
+async def test_a_topic_on_another_file_system_is_put_aside_too(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
+    machine = Machine()
+    machine.disk.mounts.add("consumequeue")
+    async with serving(machine) as service:
+        put(service, "T", 0, b"old")
+        put(service, "T", 1, b"old")
+        service.store.commit()
+    async with serving(machine) as service:
+        put(service, "unwritten", 0, b"old")
+        with monkeypatch.context() as patch:
+            patch.setattr(machine.disk, "remove", pytest.fail)
+            service.store.delete_topic("T")
+            service.store.delete_topic("unwritten")
+        put(service, "T", 0, b"new")
+        service.store.commit()
+    async with serving(machine) as service:
+        assert service.store.queues() == [("T", 0)]
+        await trio.sleep(1)
+        assert machine.disk.names("consumequeue/.removed") == []
+        assert everything(service) == {("T", 0): [b"new"]}

@@ -27,7 +27,6 @@ from trmq.log.clock import SlowestClock
 from trmq.log.config_file import load_json_text, persist
 from trmq.log.index_files import UNUSABLE
 from trmq.log.patience import loaded
-from trmq.log.queue_table import REMOVED
 from trmq.log.retention import Found, Pressure, deletable, pressure
 
 if TYPE_CHECKING:
@@ -83,10 +82,10 @@ class Cleaner:
 
     async def clear_removed(self) -> None:
         """Remove the files of deleted topics. There may be thousands: others get their turn."""
-        disk = self._service.host.disk
-        waiting = [f"{REMOVED}/{name}" for name in disk.names(REMOVED)]
+        disk, indexes = self._service.host.disk, self._service.store.indexes
+        waiting = [f"{place}/{name}" for place in indexes.bins for name in disk.names(place)]
         if waiting:
-            for folder in (self._service.store.indexes.folder, REMOVED):  # a topic that a power cut brings back has all its files
+            for folder in (indexes.folder, *filter(disk.exists, indexes.bins)):  # a topic that a power cut brings back has all its files
                 await disk.sync_directory(folder)
         for folder in waiting:
             for queue in (*(f"{folder}/{name}" for name in disk.names(folder)), folder):

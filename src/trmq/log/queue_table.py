@@ -33,6 +33,8 @@ class QueueIndexSet:
         self, disk: Disk, folder: str = "consumequeue", units_per_file: int = UNITS_PER_FILE, *, open_files_max: int = OPEN_FILES_MAX
     ) -> None:
         self.folder = folder
+        self.bins = REMOVED, f"{folder}/.removed"
+        """The second is for queues on a file system of their own. No topic has a dot in its name."""
         self.files = FileCache(disk, open_files_max)
         self._disk = disk
         self._per_file = units_per_file
@@ -41,7 +43,7 @@ class QueueIndexSet:
         self._dirty: dict[QueueIndex, None] = {}
         self._unsynced: dict[str, File] = {}  # written, to be synced
         self._names: set[str] = set()  # folders to be synced
-        self._numbers = count(1)  # of folders in `REMOVED`
+        self._numbers = count(1)  # of folders in `bins`
         self._clean = True
         self.min_phy = 0
         """Where the log begins. A queue has no units below when it is first asked for; one in use has to be told, see `correct_min`."""
@@ -247,15 +249,7 @@ class QueueIndexSet:
         """Remove all queues of a topic. The names are gone for good after the next `write_back` was synced. It may have thousands of
         files, so its folder is only put aside; `StoreService.cleaner` removes it."""
         folder = f"{self.folder}/{topic}"
-        aside = next(path for number in self._numbers if not self._disk.exists(path := f"{REMOVED}/{number}"))  # takes no descriptor
-        try:
-            self._disk.rename(folder, aside)
-        except (OSError, DiskFull, ConfigError):  # another file system, or nothing was written yet
-            for _, queue_id in self.of_topic(topic):
-                self.remove_queue(topic, queue_id)
-            with suppress(OSError):  # something else was put there
-                self._disk.remove(folder)
-        else:
+        if self._put_aside(folder):
             self.files.drop_below(folder)
             for key in self.of_topic(topic):
                 self._expected.pop(key, None)
@@ -264,8 +258,26 @@ class QueueIndexSet:
                 if queue is not None:
                     queue.forget()
                     self._dirty.pop(queue, None)
-            self._names.add(REMOVED)
+        else:
+            for _, queue_id in self.of_topic(topic):
+                self.remove_queue(topic, queue_id)
+            with suppress(OSError):  # something else was put there
+                self._disk.remove(folder)
         self._names = {name for name in self._names if name != folder and not name.startswith(f"{folder}/")} | {self.folder}
+
+    def _put_aside(self, folder: str) -> bool:
+        """Move a topic's folder to one of `bins`, under a name that nobody takes for a queue id; False if it stays. Takes no descriptor."""
+        for place in self.bins:
+            aside = next(path for number in self._numbers if not self._disk.exists(path := f"{place}/topic-{number}"))
+            try:
+                self._disk.rename(folder, aside)
+            except (OSError, DiskFull, ConfigError):
+                if self._disk.exists(folder):  # else nothing was written yet
+                    continue
+            else:
+                self._names.add(place)
+            return True
+        return False
 
     def close(self) -> None:
         """Give back all handles. Nothing is written: `write_back` comes before."""
