@@ -270,3 +270,11 @@ async def test_a_topic_on_another_file_system_is_put_aside_too(autojump_clock: o
         await trio.sleep(1)
         assert machine.disk.names("consumequeue/.removed") == []
         assert everything(service) == {("T", 0): [b"new"]}
+
+
+async def test_more_keys_than_a_file_takes_may_come_when_one_is_just_full(autojump_clock: object) -> None:
+    async with serving(Machine()) as service:
+        for count in (SMALL.index_entries - 1, SMALL.index_entries):
+            put(service, "T", 0, b"", KEYS=" ".join(map(str, range(count))))
+            service.store.commit()
+        assert len(service.store.query("T", "0", 9, 0, 1 << 60)[0]) == 2

@@ -120,7 +120,7 @@ class KeyIndex:
             if not hashes:
                 return
         file = self._files[-1] if self._files else self._add_file()
-        if store_ms < file.begin_ms - SECOND_MS:
+        if not file.room or store_ms < file.begin_ms - SECOND_MS:
             file = self._add_file()
         if file.room < len(hashes):
             # a record's keys stay together, so that one file's header says all about what is in it
