@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from trmq.host import Disk, File
 from trmq.log.dispatch import UNQUEUED
+from trmq.log.queue_ends import topic_names
 from trmq.log.queue_index import DUMMY, UNIT, UNIT_SIZE, valid_prefix
 from trmq.log.report import FINDINGS_PER_KIND_MAX, Report
 from trmq.message import INNER_BATCH, SCHEDULE_TOPIC, TRANSACTION_MASK, java_hash
@@ -183,7 +184,7 @@ class QueueCheck:
             if queue.missing >= 0:
                 self._missing(queue, queue.missing)
         count = 0
-        for topic in self._disk.names("consumequeue"):
+        for topic in topic_names(self._disk, "consumequeue"):
             for name in self._disk.names(f"consumequeue/{topic}"):
                 if not name.isdecimal():
                     continue

@@ -86,9 +86,14 @@ def write_ends(disk: Disk, ends: QueueEnds) -> File:
     return file
 
 
+def topic_names(disk: Disk, folder: str) -> list[str]:
+    """The names in the folder of all queues. If that is a mount point it has one more, into which only root may look."""
+    return [name for name in disk.names(folder) if name != "lost+found"]
+
+
 def queue_files(disk: Disk, folder: str) -> Iterator[tuple[str, list[str]]]:
     """Each queue's folder and the names of its files."""
-    for topic in disk.names(folder):
+    for topic in topic_names(disk, folder):
         for queue in disk.names(f"{folder}/{topic}"):
             if queue.isdecimal():
                 here = f"{folder}/{topic}/{queue}"

@@ -13,7 +13,7 @@ from itertools import chain, count
 from trmq.errors import ConfigError, DiskFull
 from trmq.host import Disk, File
 from trmq.log.index_files import OPEN_FILES_MAX, CorruptIndex, FileCache, ToSync, UnitCounter
-from trmq.log.queue_ends import REMEDY, Ends
+from trmq.log.queue_ends import REMEDY, Ends, topic_names
 from trmq.log.queue_index import UNITS_PER_FILE, QueueIndex
 
 REMOVED = "trmq/removed"
@@ -55,7 +55,7 @@ class QueueIndexSet:
     def load(self, *, clean: bool) -> None:
         """Learn which queues exist; their files are read when first asked for. `clean` says how the store was stopped."""
         self._clean = clean
-        for topic in self._disk.names(self.folder):
+        for topic in topic_names(self._disk, self.folder):
             for name in self._disk.names(f"{self.folder}/{topic}"):
                 if name.isdecimal():
                     self._closed[topic, int(name)] = None

@@ -1,0 +1,28 @@
+"""What only a real file system does to a store."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+
+import pytest
+
+from log.store_world import SMALL
+from trmq.log import open_store
+from trmq.log.check import check_store
+from trmq.real_host import RealHost
+
+
+async def test_queues_may_lie_beside_a_lost_and_found_that_is_roots(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "consumequeue/lost+found").mkdir(parents=True)
+    host, listdir = RealHost(tmp_path), os.listdir
+
+    def as_a_user(path: str) -> list[str]:
+        if str(path).endswith("lost+found"):
+            raise OSError(errno.EACCES, "Permission denied")
+        return listdir(path)
+
+    monkeypatch.setattr(os, "listdir", as_a_user)
+    await (await open_store(host, SMALL)).close()
+    assert check_store(host.disk).ok
