@@ -614,11 +614,13 @@ class RealDisk:
             except DiskFailed as error:
                 failed.append(error)
 
-        async with trio.open_nursery() as nursery:
-            for share in shares:
-                nursery.start_soon(sync, share)
-        if failed:
-            raise failed[0]
+        try:
+            async with trio.open_nursery() as nursery:
+                for share in shares:
+                    nursery.start_soon(sync, share)
+        finally:  # also when cancelled: the system tells of a failure only once
+            if failed:
+                raise failed[0]
 
     async def sync_directory(self, folder: str) -> None:
         """Make the names in `folder` durable, and the names of the folders above it that were made here."""

@@ -7,8 +7,10 @@ import os
 from pathlib import Path
 
 import pytest
+import trio
 
 from log.store_world import SMALL
+from trmq.errors import DiskFailed
 from trmq.log import open_store
 from trmq.log.check import check_store
 from trmq.real_host import RealHost
@@ -26,3 +28,20 @@ async def test_queues_may_lie_beside_a_lost_and_found_that_is_roots(tmp_path: Pa
     monkeypatch.setattr(os, "listdir", as_a_user)
     await (await open_store(host, SMALL)).close()
     assert check_store(host.disk).ok
+
+
+async def test_a_stop_does_not_hide_that_one_of_several_syncs_failed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Else closing the store would sync that file again, and believe it."""
+    disk, stop = RealHost(tmp_path).disk, trio.CancelScope()
+    disk.sync_limiter().total_tokens = 1
+    files = [disk.open(name) for name in "ab"]
+
+    def fails(_: int) -> None:
+        trio.from_thread.run_sync(stop.cancel)
+        raise OSError(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr("trmq.real_host._full_sync", fails)
+    with pytest.raises(DiskFailed), stop:
+        await disk.sync_files(files)
+    for file in files:
+        file.close()
