@@ -38,6 +38,8 @@ _VALUE = struct.Struct(">i")
 
 FIELDS_MAX = 1000
 """Of a binary header. The longest that anybody sends has about thirty."""
+TYPED_BYTES_MAX = 2048
+"""Longer extFields are read as texts first, so that a field is converted once however often it is there: see `exponents`."""
 TEXT_BYTES = 64
 """What a text takes in memory besides its characters."""
 
@@ -87,6 +89,8 @@ class Command(msgspec.Struct, gc=False, rename={"raw": "extFields", "fields": " 
     def header(self, kind: type[H]) -> H:
         """The extFields as `kind`. Raises `RemoteProtocolError` (INVALID_PARAMETER) naming the field that is missing or bad."""
         if self.fields is None:
+            if len(self.raw) > TYPED_BYTES_MAX:
+                return _tolerant_header(_tolerant_fields(self.raw), kind)
             try:
                 found: H = header_decoder(kind).decode(self.raw)
                 return found

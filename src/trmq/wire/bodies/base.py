@@ -19,6 +19,7 @@ import msgspec
 from trmq.errors import RemoteProtocolError
 from trmq.wire import fastjson
 from trmq.wire.codes import ResponseCode
+from trmq.wire.exponents import trial_text
 from trmq.wire.fastjson import Steps, run
 
 T = TypeVar("T")
@@ -62,17 +63,30 @@ def decode_in_steps(data: bytes | bytearray | memoryview | str, kind: type[T]) -
     if len(data) > FIRST_STEP_BYTES:
         yield
     try:
-        found: T = _decoder(cast(Any, kind)).decode(data)
+        found: T = yield from _standard(data, kind)
         return found
     except (ValueError, TypeError, RecursionError):
         pass  # the dialect, nulls, or really wrong: the slow way knows
     return (yield from dialect_in_steps(data, kind))
 
 
+def _standard(data: bytes | bytearray | memoryview | str, kind: Any) -> Steps[Any]:
+    if trial := (yield from trial_text(data)):
+        _decoder(kind).decode(trial)
+        yield
+    return _decoder(kind).decode(data)
+
+
 def dialect_in_steps(data: bytes | bytearray | memoryview | str, kind: type[T]) -> Steps[T]:
     """The same without the attempt to read it all at once."""
     if not data:
         raise RemoteProtocolError(f"{_name(kind)} body is missing", ResponseCode.INVALID_PARAMETER)
+    if trial := (yield from trial_text(data)):
+        yield from _dialect(trial, kind)
+    return (yield from _dialect(data, kind))
+
+
+def _dialect(data: bytes | bytearray | memoryview | str, kind: type[T]) -> Steps[T]:
     plain = yield from fastjson.read_in_steps(data, ENUMS)
     try:
         return msgspec.convert(plain, kind, strict=False, dec_hook=_object_value)
@@ -92,7 +106,7 @@ def decode_table(data: bytes, kind: type[T]) -> Steps[T]:
             if text is not None and get_origin(field.type) is dict and get_args(field.type)[0] is str:
                 found[field.name] = yield from map_in_steps(text, get_args(field.type)[1])
             elif text is not None:
-                found[field.name] = _decoder(field.type).decode(text)
+                found[field.name] = yield from _standard(memoryview(text), field.type)
         return kind(**found)
     except (ValueError, TypeError, RecursionError):
         pass  # another one's dialect
@@ -111,7 +125,7 @@ def map_in_steps(text: msgspec.Raw, kind: Any, part_bytes_max: int = 1 << 62) ->
         part, rest = _first_entries(head, rest, part_bytes_max)
         if len(part) > part_bytes_max:
             raise RemoteProtocolError("an entry of a table is too large, or no object", ResponseCode.INVALID_PARAMETER)
-        found |= _decoder(dict[str, kind]).decode(part)
+        found |= yield from _standard(part, dict[str, kind])
         head = b"{"
     return found
 

@@ -1,0 +1,34 @@
+"""Where an integer belongs, msgspec takes `1e-325` for 0, also between quotes, and needs ten microseconds to see it.
+
+To count such words is not enough for a refusal: they may be names, of which a stored table has any number. Only the type knows. So a text
+with many is first read with its exponents made positive. Names stay names then, and the first such integer is too large, which ends it.
+"""
+
+from __future__ import annotations
+
+from .fastjson import Steps
+
+FEW = 500
+"""So many are read in five milliseconds."""
+STEP_BYTES = 1 << 20
+_ALIKE = bytes.maketrans(b"123456789E", b"000000000e")
+_WITHOUT_MINUS = {b"e-": b"e0", b"E-": b"E0", b"u0065-": b"u00650", b"u0045-": b"u00450", b"u002d": b"u0030", b"u002D": b"u0030"}
+
+
+def trial_text(data: bytes | bytearray | memoryview | str) -> Steps[bytes | None]:
+    """What has to be read before `data`; None if that has few negative exponents, and few escapes that could hide one."""
+    if len(data) <= FEW * len("1e-325,"):
+        return None
+    text, count = data.encode(errors="replace") if isinstance(data, str) else bytes(data), 0
+    for at in range(0, len(text), STEP_BYTES):
+        if at:
+            yield
+        part = text[at : at + STEP_BYTES].translate(_ALIKE)
+        count += part.count(b"0e-") + part.count(b"\\u")
+    if count <= FEW:
+        return None
+    for old, new in _WITHOUT_MINUS.items():
+        yield
+        text = text.replace(old, new)
+    yield
+    return text
