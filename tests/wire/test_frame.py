@@ -200,7 +200,7 @@ BINARY = struct.pack(">hBhiii", 10, 0, 493, 7, 0, 0)
         (BINARY + struct.pack(">ihi", 6, 0, 1 << 30), "value length 1073741824"),
         (BINARY + struct.pack(">ihi", 6, 0, -6), "value length -6"),
         (BINARY + struct.pack(">ih", 7, 1) + b"\xff" + struct.pack(">i", 0), "not UTF-8"),
-        (BINARY + struct.pack(">i", 6 * 1001) + bytes(6 * 1001), "more than 1000 fields"),
+        (BINARY + struct.pack(">i", 6 * 101) + bytes(6 * 101), "more than 100 fields"),
     ],
 )  # fmt: skip
 def test_absurd_lengths_in_a_binary_header(header: bytes, complaint: str) -> None:

@@ -36,8 +36,8 @@ _FIXED = struct.Struct(">hBhiii")
 _KEY = struct.Struct(">h")
 _VALUE = struct.Struct(">i")
 
-FIELDS_MAX = 1000
-"""Of a binary header. The longest that anybody sends has about thirty."""
+FIELDS_MAX = 100
+"""Of a binary header. The longest that anybody sends has about thirty. A field of ten bytes takes 180 in memory."""
 TYPED_BYTES_MAX = 2048
 """Longer extFields are read as texts first, so that a field is converted once however often it is there: see `exponents`."""
 TEXT_BYTES = 64
