@@ -128,3 +128,19 @@ def test_names_have_a_size_together(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(("name", "fits"), [("x" * 127, True), ("x" * 900, False), ("\x01" * 127, False)], ids=["usual", "long", "escaped"])
 def test_what_routes_repeat_of_a_broker_is_short(name: str, fits: bool) -> None:
     assert (room.refusal(Registry(), Member(name, name, 0, name), (name, name), topics("T", "U")) is None) == fits
+
+
+def test_what_routes_repeat_of_all_brokers_has_a_size() -> None:
+    registry, body = Registry(), topics("T", "U")
+    real = [Member("DefaultCluster", f"broker-{n // 3}", n % 3, f"{n}.{'host' * 20}:10911") for n in range(3000)]
+    false = [Member("C", f"{n}{'x' * 990}", 0, f"a:{n}") for n in range(1000)]
+    for member in real + false:
+        if member == false[500]:
+            assert room.refusal(registry, member, (), body) is None
+        registry.register(member, body, 0)
+    for new in (Member("C", "new", 0, "new:1"), real[0]._replace(broker_name="renamed")):
+        assert "the limit" in str(room.refusal(registry, new, (), body))
+    assert "the limit" in str(room.refusal(registry, real[0], ("zone" * 200,), body))
+    assert room.refusal(registry, real[1]._replace(broker_id=0), ("zone", real[1].address), body) is None
+    registry.unregister(real + false)
+    assert not registry.groups_bytes

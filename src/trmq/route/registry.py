@@ -43,13 +43,11 @@ from trmq.wire.bodies import (
 from trmq.wire.fastjson import Steps, run, step
 
 from .answers import Answers
-from .lists import TOPICS_A_STEP, add_sorted, by_flags, first_brokers, system_topics
-from .values import Key, Live, Member, Notice, Registered, Statistics, name_bytes
+from .lists import TOPICS_A_STEP, UNIT, UNIT_SUBSCRIBED, add_sorted, by_flags, first_brokers, system_topics
+from .values import Key, Live, Member, Notice, Registered, Statistics, group_bytes, name_bytes
 from .views import MASTER_ID, show_acting_masters
 
 READ_WRITE = 6
-UNIT = 1
-UNIT_SUBSCRIBED = 2
 MEMBER_TOPIC_PREFIX = "rmq_sys_SYNC_BROKER_MEMBER_"
 ALWAYS_THERE = "SELF_TEST_TOPIC"
 """Every broker has it. So a registration without it names only what changed."""
@@ -81,6 +79,8 @@ class Registry:
     _answers: Answers = attrs.field(factory=Answers, init=False)
     names_bytes: int = attrs.field(default=0, init=False)
     """The `name_bytes` of all in `_topics`."""
+    groups_bytes: dict[str, int] = attrs.field(factory=dict, init=False)
+    """broker name -> its `group_bytes`."""
     later: Callable[[str, Steps[None]], object] = lambda broker_name, steps: run(steps)
     """Has steps done, the first at once. They take the place of those that are left for the same group."""
 
@@ -276,7 +276,7 @@ class Registry:
             yield
 
     def _remove_group(self, name: str) -> None:
-        del self._groups[name]
+        del self._groups[name], self.groups_bytes[name]
         for cluster in list(self._clusters_of.get(name, ())):
             self._leave_cluster(name, cluster)
         self._drop_all_queues(name)
@@ -300,8 +300,8 @@ class Registry:
     def _set_perms(self, broker_name: str, change: Callable[[int], int]) -> Steps[int]:
         topics = list(self._topics_of.get(broker_name, ()))
         for number, topic in enumerate(topics, 1):
-            if broker_name in self._topics.get(topic, ()):  # it may leave between two steps
-                self._set_perm(topic, broker_name, change)
+            if queue := self._topics.get(topic, {}).get(broker_name):  # it may leave between two steps
+                self._put_queues(topic, msgspec.structs.replace(queue, perm=change(queue.perm)))
             if not number % PERMS_A_STEP:
                 yield
         return len(topics)
@@ -404,10 +404,6 @@ class Registry:
             self._topics_of.setdefault(queue.broker_name, set()).add(topic)
             self._answers.forget(topic)
 
-    def _set_perm(self, topic: str, broker_name: str, change: Callable[[int], int]) -> None:
-        queue = self._topics[topic][broker_name]
-        self._put_queues(topic, msgspec.structs.replace(queue, perm=change(queue.perm)))
-
     def _drop_queues(self, topic: str, broker_name: str) -> None:
         queues = self._topics.get(topic, {})
         if queues.pop(broker_name, None) is None:
@@ -446,5 +442,6 @@ class Registry:
 
     def _changed_group(self, broker_name: str, before: tuple[Mapping[int, str], bool, str | None]) -> None:
         group = self._groups[broker_name]
+        self.groups_bytes[broker_name] = group_bytes(group, self._clusters_of.get(broker_name, ()))
         if before != (group.broker_addrs, group.enable_acting_master, group.zone_name):
             self.forget_answers(self._topics_of.get(broker_name, ()))

@@ -25,6 +25,10 @@ SPREAD_MAX = 256
 NAME_CHARS_MAX = 1_000
 OWN_BYTES_MAX = 1_200
 """A broker's own names and addresses together, as JSON: a route repeats those of all its brokers, and is made in one step."""
+GROUPS_BYTES_MAX = 2 * 1024 * 1024
+"""The same of all groups together. One with two slaves takes 200 bytes, or 500 with long host names."""
+USUAL_BYTES = 256
+"""Of zone and address for slaves. Beyond that limit a known broker may still change them, but not to longer ones than this."""
 NAMES_BYTES_MAX = 256 * 1024 * 1024
 """Of the topics of each broker, with its own name: ninety characters each when there are `QUEUES_MAX`."""
 
@@ -45,7 +49,8 @@ def refusal(registry: Registry, member: Member, texts: Iterable[str | None], bod
 
     What is known already is taken again however full the tables are."""
     topics, mappings = body.topic_config_table, body.topic_queue_mapping_info_map
-    own = (member.cluster, member.broker_name, member.address, *filter(None, texts))
+    besides = list(filter(None, texts))
+    own = (member.cluster, member.broker_name, member.address, *besides)
     longest = max((*own, *topics, *mappings), key=len)
     if len(longest) > NAME_CHARS_MAX:
         return f"a name or address may have {NAME_CHARS_MAX} characters, {longest[:40]}... has {len(longest)}"
@@ -60,6 +65,8 @@ def refusal(registry: Registry, member: Member, texts: Iterable[str | None], bod
         return f"this name server knows {known.brokers} brokers, the limit"
     if registry.has_members(member.broker_name, MEMBERS_MAX) and registry.known_version(member.cluster, member.address) is None:
         return f"broker group {member.broker_name} has {MEMBERS_MAX} members, the limit"
+    if sum(registry.groups_bytes.values()) >= GROUPS_BYTES_MAX and not _adds_little(registry, member, besides):
+        return f"the names and addresses of the brokers that this name server knows take {GROUPS_BYTES_MAX} bytes, the limit"
     new = [name_bytes(name, member.broker_name) for name in topics if member.broker_name not in registry.topics.get(name, ())]
     if known.topics + sum(name not in registry.topics for name in topics) > TOPICS_MAX or known.queues + len(new) > QUEUES_MAX:
         return f"this name server knows {known.topics} topics, {known.queues} with those of each broker, and no room for {len(new)} more"
@@ -68,6 +75,12 @@ def refusal(registry: Registry, member: Member, texts: Iterable[str | None], bod
     if any(len(brokers := registry.mappings.get(name, ())) >= SPREAD_MAX and member.broker_name not in brokers for name in mappings):
         return f"a static topic may be spread over {SPREAD_MAX} brokers"
     return _names_refusal(registry, sum(new))
+
+
+def _adds_little(registry: Registry, member: Member, texts: list[str]) -> bool:
+    known = registry.known_version(member.cluster, member.address) is not None and registry.former(member) is None
+    group = registry.member_group(member.cluster, member.broker_name).broker_member_group
+    return known and group is not None and member.address in group.broker_addrs.values() and len(msgspec.json.encode(texts)) <= USUAL_BYTES
 
 
 def _names_refusal(registry: Registry, new_bytes: int) -> str | None:

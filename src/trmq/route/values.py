@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterable
 from typing import NamedTuple, TypeAlias
 
 import attrs
+import msgspec
 
 from trmq.wire.bodies import BrokerData, DataVersion
 
@@ -78,3 +79,8 @@ class Statistics:
 def name_bytes(topic: str, broker_name: str) -> int:
     """What their characters take at most. Each topic of each broker may have its own copy of both."""
     return (len(topic) + len(broker_name)) * (1 if topic.isascii() and broker_name.isascii() else 4)
+
+
+def group_bytes(group: BrokerData, clusters: Iterable[str]) -> int:
+    """About what a route, or the cluster info, says of a group whose members are in these `clusters`."""
+    return len(msgspec.json.encode((group, dict.fromkeys(clusters, group.broker_name))))
