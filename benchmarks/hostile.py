@@ -197,6 +197,33 @@ def filters(ports: Ports) -> None:
     ask(ports.broker, *[request(PULL, fields | {"subscription": long}, n, bytes(MIB)) for n in range(300)], answers=False)
 
 
+def fractions(ports: Ports) -> None:
+    """Numbers that are slow to read where integers belong: in a body, and in a field that a header has again and again."""
+    slow = b"2.4703282292062327208828e-324"
+    begin = b'{"clientID":"x","consumerDataSet":[{"groupName":"g","subscriptionDataSet":[{"topic":"large","codeSet":['
+    frames = [request(HEART_BEAT, {}, 1, repeated(number, MIB - 100, begin, b"]}]}]}")) for number in (slow, b'"%b"' % slow)]
+    for size in (250_000, 2000):
+        header = repeated(b'"queueId":' + slow, size, b'{"code":30,"opaque":1,"extFields":{"topic":"large",', b"}}")
+        frames.append((struct.pack(">II", 4 + len(header), len(header)) + header) * (MIB // size))
+    ask(ports.broker, *frames)
+
+
+def tiny_fields(ports: Ports) -> None:
+    """Binary headers with as many of the smallest fields as they may have, and more."""
+    for count in (100, 1000):
+        fields = b"".join(struct.pack(">h2si2s", 2, chr(256 + n).encode(), 2, chr(256).encode()) for n in range(count))
+        header = struct.pack(">hBhiiii", 9999, 0, 0, 1, 0, 0, len(fields)) + fields
+        ask(ports.broker, (struct.pack(">II", 4 + len(header), 1 << 24 | len(header)) + header) * 1000)
+
+
+def false_brokers(ports: Ports) -> None:
+    """Ten thousand with long names, the route of their topic, and the cluster info."""
+    body = b'{"topicConfigSerializeWrapper":{"topicConfigTable":{"T":{"topicName":"T"},"U":{"topicName":"U"}}}}'
+    fields = {"clusterName": "c" * 150, "haServerAddr": "1.2.3.4:6", "brokerId": "0"}
+    frames = [request(REGISTER, fields | {"brokerName": f"{n:0990}", "brokerAddr": f"127.0.0.9:{n}"}, n, body) for n in range(10_000)]
+    ask(ports.names, *frames, request(ROUTE, {"topic": "T"}, 1), request(106, {}, 2))
+
+
 def nothing(ports: Ports) -> None:
     time.sleep(0.1)
 
@@ -205,7 +232,7 @@ ATTACKS: dict[str, Callable[[Ports], None]] = {
     one.__name__: one
     for one in (
         nothing, dialect, heartbeats, unfinished, whole_frames, deaf, lists, tiny, names, batch, keys, registrations, crowd, texts, filters,
-        come_and_go,
+        come_and_go, fractions, tiny_fields, false_brokers,
     )
 }
 
