@@ -327,3 +327,12 @@ def test_some_commands_at_a_time_are_the_same_in_the_end(at_once: int, count: in
         found += some
     assert [(one.opaque, len(one.body)) for one in found] == [(number, number) for number in range(count)]
     assert not decoder.pending
+
+
+def test_few_headers_with_many_fields_are_decoded_at_once() -> None:
+    decoder = FrameDecoder(commands_max=500)
+    counts = [len(decoder.feed(encode_request(1, 1, dict.fromkeys(map(str, range(100)), ""), serialize=1) * 250))]
+    while decoder.more:
+        counts.append(len(decoder.feed(b"")))
+    assert max(counts) <= 20
+    assert sum(counts) == 250

@@ -24,6 +24,8 @@ HEADER_BYTES_MAX = 256 * 1024
 millisecond for each KiB."""
 ANSWER_HEADER_BYTES_MAX = 1024 * 1024
 """The answer to a batch names each of its messages there."""
+USUAL_FIELDS = 20
+"""A binary header with more counts as several of `commands_max`: as objects, tiny fields take eighteen times the room."""
 BLOCK_BYTES = 64 * 1024
 """The beginning of a frame is kept in blocks of this size. In one piece it would be moved each time it grows, and the gaps that many such
 pieces leave behind fit none of them: half as much memory again was seen."""
@@ -99,10 +101,10 @@ class FrameDecoder:
 
     def _cut(self, data: bytes, commands: list[Command]) -> int:
         """Append the complete frames of `data`; return where the rest begins and set `size` for it."""
-        at, size = 0, len(data)
+        at, size, room = 0, len(data), self.commands_max
         self.more = False
         while size - at >= 8:
-            if len(commands) == self.commands_max:
+            if len(commands) >= room:
                 self.more = True
                 self.size = 8
                 return at
@@ -125,6 +127,8 @@ class FrameDecoder:
                 command.fields = None
             else:
                 command = decode_binary_header(data[at + 8 : body_at])
+                if (count := len(command.fields or ())) > USUAL_FIELDS:
+                    room -= count // 4
             command.body = data[body_at:end]
             commands.append(command)
             at = end
