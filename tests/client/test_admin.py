@@ -166,7 +166,7 @@ async def test_messages_are_not_hidden_at_a_broker_given_by_its_name(autojump_cl
         connect, names = lab.world.net.connect, {"alias": lab.world.host("broker-a").ip}
         monkeypatch.setattr(lab.world.net, "connect", lambda host, address: connect(host, (names.get(address[0], address[0]), address[1])))
         with pytest.raises(trmq.ConfigError, match="would not see 1 of"):
-            await mq.admin.create_topic("T", queues=1, broker="alias:10911")
+            await mq.admin.create_topic("T", queues=1, read_queues=1, broker="alias:10911")
 
 
 async def test_a_topic_keeps_its_queues_unless_their_number_is_given(autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -165,20 +165,21 @@ class Admin:
     ) -> None:
         """Create a topic, or change it, on one broker (its address) or on every master of the cluster, and see it in the route.
 
-        `queues` per broker; `perm` 2 write, 4 read, 6 both. A topic without write permission is not waited for. Raises `ConfigError` if
-        there are messages in more queues than that, which consumers would not see any more, unless told to `shrink` it.
+        `queues` per broker; `perm` 2 write, 4 read, 6 both. A topic without write permission is not waited for. If messages are in more
+        queues than that, these stay readable and only get no new ones, unless told to `shrink`; too few `read_queues` raise `ConfigError`.
         `queues`, `perm` and `order` stay as they are on each broker unless they are given; a new topic has 8, 6 and False.
         """
         _require(check_topic(topic))
         if (queues is not None and queues < 1) or perm not in (None, *range(8)):
             raise ConfigError(f"queues={queues}, perm={perm}: queues must be at least 1 and perm one of 2 (write), 4 (read), 6 (both)")
-        read_queues = read_queues or queues
-        before, messages = (0, 0) if shrink and queues else await self.hidden(topic, read_queues, cluster=cluster, broker=broker)
+        before, messages = (0, 0) if shrink and queues else await self.hidden(topic, read_queues or queues, cluster=cluster, broker=broker)
         if messages and not shrink:
-            raise ConfigError(
-                f"topic {topic} has {before} queues on a broker; with {read_queues} consumers would not see {messages:,} of its "
-                f"messages: give queues={before}, or shrink=True to do it"
-            )
+            problem = f"topic {topic} has {before} queues on a broker; with {read_queues or queues} consumers would not see {messages:,}"
+            if read_queues:
+                raise ConfigError(f"{problem} of its messages: give read_queues={before}, or shrink=True to do it")
+            logger.warning("%s of its messages: the other queues get no new ones, and stay readable until you give shrink=True", problem)
+            read_queues = before
+        read_queues = read_queues or queues
         fields = {"topic": topic, "defaultTopic": "TBW102"}
         if attributes:
             fields["attributes"] = ",".join(f"+{name}={value}" for name, value in attributes.items())
