@@ -6,7 +6,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from broker.harness import running
+from broker.harness import bodies, running
 from broker.test_large_requests import short_steps
 from broker.test_replication import OK, pair, put
 from trmq.broker import neighbours
@@ -159,3 +159,34 @@ async def test_offsets_hide_nothing_of_a_next_life_that_only_the_log_told_of(sto
         two.lab.crash("a1")
         new = await two.slave(broker_role="SYNC_MASTER", broker_id=0)
         assert [new.offsets.query("g", topic, 0) or 0 for topic in ("T", "other")] == [0, 4]
+
+
+@pytest.mark.parametrize("written", ["as master", "before a cut", "while loading"])
+async def test_offsets_written_before_following_hide_nothing_of_a_next_life(written: str, autojump_clock: MockClock) -> None:
+    """The log comes, and the tables do not."""
+    async with pair() as two:
+        client = await two.client()
+        await client.heartbeat()
+        for topic in ("T", "other"):
+            await client.send(topic)
+            await client.commit("g", topic, 0, 1)
+        if written == "while loading":
+            two.lab.brokers["a"].offsets.commit("g", "other", 1, 7)  # behind the queue's end
+        await trio.sleep(20)
+        two.lab.crash("a1")
+        if written == "before a cut":
+            await client.send("other", bytes(5_000))
+        two.lab.crash("a")
+        master = await two.slave(broker_role="SYNC_MASTER", broker_id=0)
+        client = await two.client("a1")
+        assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == OK
+        for code in (RequestCode.GET_ALL_TOPIC_CONFIG, RequestCode.GET_ALL_CONSUMER_OFFSET):
+            master.handlers = {**master.handlers, code: lambda *_: None}
+        await two.master(broker_role="SLAVE", broker_id=1)
+        await trio.sleep(2)
+        assert (await put(client, b"new")).code == OK
+        two.lab.crash("a1")
+        two.lab.crash("a")
+        new = await two.master()
+        assert bodies(await (await two.client()).pull("T", new.offsets.query("g", "T", 0) or 0)) == [b"new"]
+        assert new.offsets.query("g", "other", 0) == 1

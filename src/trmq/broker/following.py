@@ -99,6 +99,9 @@ class Following:
         """Follow and copy until cancelled. Raises `Cut`."""
         limits = Limits(frame_bytes_max=TABLE_BYTES_MAX, header_bytes_max=ANSWER_HEADER_BYTES_MAX)
         self._joining.client = RemotingClient(self._broker.host, nursery, on_request=self._told, limits=limits)
+        if self._broker.offsets.table:  # their file may name no end of the log, or one that was cut off: see `_offsets_text`
+            self._broker.metadata.mark(offsets.PATH)
+            await self._broker.metadata.write_or_wait()
         async with trio.open_nursery() as own:
             own.start_soon(self._copy_tables)
             await self.slave.run()
