@@ -190,3 +190,17 @@ async def test_offsets_written_before_following_hide_nothing_of_a_next_life(writ
         new = await two.master()
         assert bodies(await (await two.client()).pull("T", new.offsets.query("g", "T", 0) or 0)) == [b"new"]
         assert new.offsets.query("g", "other", 0) == 1
+
+
+async def test_a_slave_hears_of_new_groups_after_its_connection_for_tables_has_ended(autojump_clock: MockClock) -> None:
+    """As the next master it would have them begin at its end."""
+    async with pair() as two:
+        client = await two.client()
+        for conn in list(two.lab.brokers["a"].replication.joined):
+            conn.close_soon("reset")
+        await trio.sleep(15)
+        await client.heartbeat()
+        await put(client)
+        await client.commit("g", "T", 0, 1)
+        await trio.sleep(15)
+        assert two.lab.brokers["a1"].offsets.query("g", "T", 0) == 1

@@ -47,6 +47,8 @@ logger = logging.getLogger("trmq.replica")
 TABLE_S = 60.0
 """A master that has much to do makes the text of a large table in many short steps."""
 APACHE_PERIOD_S, PERIOD_S = 10.0, 60.0
+DIAL_AGAIN_S = 5.0
+"""Not at once: each connection may end again, and each costs the master all its tables."""
 WAIT_FOR_LOG_S = 10.0
 DELETIONS_A_STEP = 1_000
 EARLY_MAX = 4
@@ -71,6 +73,7 @@ class Following:
         )
         self._due: dict[str, None] = {}
         self._bell = trio.Event()
+        self._hung_up = trio.Event()
         self._copied = trio.Event()
         """Set when what is due now has been copied."""
         self._asking = trio.CancelScope()
@@ -98,12 +101,15 @@ class Following:
     async def run(self, nursery: trio.Nursery) -> None:
         """Follow and copy until cancelled. Raises `Cut`."""
         limits = Limits(frame_bytes_max=TABLE_BYTES_MAX, header_bytes_max=ANSWER_HEADER_BYTES_MAX)
-        self._joining.client = RemotingClient(self._broker.host, nursery, on_request=self._told, limits=limits)
+        self._joining.client = RemotingClient(
+            self._broker.host, nursery, on_request=self._told, on_closed=lambda _: self._hung_up.set(), limits=limits
+        )
         if self._broker.offsets.table:  # their file may name no end of the log, or one that was cut off: see `_offsets_text`
             self._broker.metadata.mark(offsets.PATH)
             await self._broker.metadata.write_or_wait()
         async with trio.open_nursery() as own:
             own.start_soon(self._copy_tables)
+            own.start_soon(self._stay_told)
             await self.slave.run()
 
     async def _find(self) -> Lead:
@@ -155,6 +161,16 @@ class Following:
             if not command.is_oneway:
                 return Job(partial(self._have_copied, command, self._copied))
         return None
+
+    async def _stay_told(self) -> None:
+        """The connection over which the master tells of changes may end while that of the log lives on. Asking makes a new one."""
+        while True:
+            await self._hung_up.wait()
+            await trio.sleep(DIAL_AGAIN_S)
+            self._hung_up = trio.Event()
+            if self.slave.lead is not None:
+                self._due.update(dict.fromkeys(TABLES))
+                self._bell.set()
 
     async def _have_copied(self, command: Command, copied: trio.Event) -> bytes:
         """A master that is about to stop waits for this."""
