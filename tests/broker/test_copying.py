@@ -204,3 +204,29 @@ async def test_a_slave_hears_of_new_groups_after_its_connection_for_tables_has_e
         await client.commit("g", "T", 0, 1)
         await trio.sleep(15)
         assert two.lab.brokers["a1"].offsets.query("g", "T", 0) == 1
+
+
+async def test_offsets_hide_nothing_of_the_next_life_of_a_queue_that_a_slave_never_had(autojump_clock: MockClock) -> None:
+    """All its messages had expired when the slave came, and only the log tells of the deletion."""
+    small = {"mapped_file_size_commit_log": 1 << 16}
+    async with pair(slaves=0, **small) as two:
+        client, master = await two.client(), two.lab.brokers["a"]
+        await client.heartbeat()
+        await put(client)
+        await client.commit("g", "T", 0, 1)
+        for _ in range(4):
+            await client.send("other", bytes(40_000))
+        await trio.sleep(12)
+        assert await master.store_service.clean_expired(master.now_ms(), at_once=True)
+        slave = await two.slave(**small)
+        await trio.sleep(15)
+        for conn in list(master.replication.joined):
+            conn.close_soon("reset")
+        assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == OK
+        assert (await put(client, b"new")).code == OK
+        two.lab.crash("a")
+        slave.stop()
+        await trio.sleep(10)
+        two.lab.crash("a1")
+        new = await two.slave(broker_role="SYNC_MASTER", broker_id=0, **small)
+        assert bodies(await (await two.client("a1")).pull("T", new.offsets.query("g", "T", 0) or 0)) == [b"new"]

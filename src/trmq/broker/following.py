@@ -28,6 +28,7 @@ from trmq.replica.slave import Lead, Slave
 from trmq.wire.bodies import OffsetsAndResets, SubscriptionGroupWrapper, TopicsAndDeleted, decode_table
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
+from trmq.wire.fastjson import Steps
 from trmq.wire.frame import ANSWER_HEADER_BYTES_MAX
 from trmq.wire.headers.replica import MetadataChanged
 
@@ -51,6 +52,7 @@ DIAL_AGAIN_S = 5.0
 """Not at once: each connection may end again, and each costs the master all its tables."""
 WAIT_FOR_LOG_S = 10.0
 DELETIONS_A_STEP = 1_000
+OFFSETS_A_STEP = 2_000
 EARLY_MAX = 4
 """Tables of one kind that are kept until their log is here."""
 TABLE_BYTES_MAX = 1 << 30
@@ -85,6 +87,8 @@ class Following:
         """What came before its log, oldest first, and where that ends."""
         self._offsets_end = broker.store.max_phy
         """The offsets know of all deletions below this log offset."""
+        self._consumed: dict[str, set[int]] = {}
+        """topic -> queues that had messages, by the master's offsets. All may have expired before this slave came."""
         self._anew = True
         self._swept = False
         self._former: set[str] = set()
@@ -126,9 +130,15 @@ class Following:
         for piece in self._broker.offsets.encode():
             yield last
             last = piece
-        if self.follower.reborn_at < end:
+        if not self._reborn_behind(end):
             end = max(end, self._broker.store.confirm)
         yield last.removesuffix(b"}") + b',"logEnd":%d}' % end
+
+    def _reborn_behind(self, end: int) -> bool:
+        """Whether a queue that had messages began at 0 again at this log offset or later."""
+        return self.follower.reborn_at >= end or any(
+            phy >= end and queue_id in self._consumed.get(topic, ()) for (topic, queue_id), phy in self.follower.begun.items()
+        )
 
     def _link_changed(self) -> None:
         self._anew = True
@@ -288,6 +298,7 @@ class Following:
             remove_offsets = await finished(broker.offsets.removal(of_any(some)))
             for name, end in some.items():
                 broker.deleted.heard(name, end, broker.now_ms())
+                self._consumed.pop(name, None)
             for name, queue_id in broker.holds.holds.queues_of(some):
                 broker.holds.arrived(name, queue_id, 0)
             remove_offsets()
@@ -314,12 +325,14 @@ class Following:
         end, found = await self._newest_with_log(answer, newest, self._early_offsets)
         if found is None:
             return
+        await finished(self._note_consumed(found.offset_table))
         ahead: dict[str, dict[int, int]] = {}
         broker.offsets.follow_resets(found.resets if broker.replication.link_is_up else {})  # the master may be gone by now
         for part in broker.offsets.follow(found.offset_table, anew=anew):
             ahead |= part
             await trio.lowlevel.checkpoint()
         self._anew, self._offsets_end = False, end
+        self.follower.begun = {queue: phy for queue, phy in self.follower.begun.items() if phy >= end}
         for key, queues in ahead.items():
             topic, _, group = key.rpartition("@")
             for queue_id, offset in queues.items():
@@ -332,6 +345,16 @@ class Following:
                 answer = await self._request(RequestCode.UPDATE_CONSUMER_OFFSET, fields, ASK_S)
                 if answer.code == ResponseCode.SUCCESS:  # else the master does not know the group yet, or the topic any more
                     broker.offsets.handed_back(key, queue_id, offset)
+
+    def _note_consumed(self, table: Mapping[str, Mapping[int, int]]) -> Steps[None]:
+        looks = 0
+        for key in list(table):  # a deletion may take some meanwhile
+            topic, queues = key.rpartition("@")[0], table.get(key, {})
+            self._consumed.setdefault(topic, set()).update([queue_id for queue_id, offset in queues.items() if offset > 0])
+            looks += 1 + len(queues)
+            if looks >= OFFSETS_A_STEP:
+                looks = 0
+                yield
 
     async def _ask(self, code: int, fields: dict[str, str] | None = None) -> Command:
         answer = await self._request(code, fields, TABLE_S)

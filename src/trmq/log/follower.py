@@ -104,6 +104,8 @@ class Follower:
         self._former = former
         self.reborn_at = -1
         """The log offset at which a queue that had messages last began at 0 again: its topic was deleted."""
+        self.begun: dict[tuple[str, int], int] = {}
+        """The log offsets at which queues began at 0 that had nothing here. Who reads this drops what it needs no more."""
         store.follows = True
         store.before_marks = self.witness
         self._checks: list[int] = []  # of records dispatched that have no checksum in the file yet: those in [_checks_from, _checks_end)
@@ -367,6 +369,8 @@ class Follower:
                 if not run.first and run.phy >= queue.index.end_phy:
                     self.reborn_at = max(self.reborn_at, run.phy)
                 make_way(self.store.log, queue.index, queue.topic, queue.queue_id, run.first, run.phy)
+            elif not run.first:
+                self.begun[queue.topic, queue.queue_id] = run.phy
             queue.index.extend(run.first, run.phy, run.end, b"".join(run.units))
             queue.next_offset = queue.committed_next = queue.index.max_offset
             touched[queue] = None
