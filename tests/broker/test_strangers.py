@@ -188,7 +188,7 @@ async def test_a_disk_that_fails_under_a_request_of_any_kind_stops_the_broker(
             client = await lab.client()
             await client.send()
             monkeypatch.setattr(lab.broker.store, "record", fail)
-            monkeypatch.setattr(lab.broker.store, "append_batch", fail)
+            monkeypatch.setattr(lab.broker.store, "append_prepared", fail)
             monkeypatch.setattr(lab.broker.store_service.cleaner, "expire", expire)
             if code != RequestCode.SEND_BATCH_MESSAGE:
                 await client.ask(code, {"offset": "0"})

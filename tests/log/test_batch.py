@@ -44,7 +44,7 @@ async def test_a_batch_of_any_kind(topic: str, sys_flag: int, born: bytes, host:
         before = sys.gettrace()
         sys.settrace(count)
         try:
-            store.append_batch(batch)
+            store.append_prepared(batch)
         finally:
             sys.settrace(before)
         assert (b"".join(store.log.parts), store.log.checks, store.open_queue(topic, 3).next_offset) == one_by_one

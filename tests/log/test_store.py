@@ -258,11 +258,11 @@ async def test_a_batch_is_in_one_segment_or_nowhere(autojump_clock: object) -> N
         put(service, "A", 0, b"x" * 600)
         parts = [(0, b"b%d" % i * 20, b"", 0, ()) for i in range(3)]
         batch = Batch(service.store.config, "A", 0, 0, 1, BORN, 0).add(parts)
-        whole = service.store.append_batch(batch)
+        whole = service.store.append_prepared(batch)
         assert (whole.queue_offset, whole.phy_offset, whole.size) == (1, 1024, 3 * 132)
         assert batch.offsets == [1024, 1024 + 132, 1024 + 2 * 132]
         with pytest.raises(MessageIllegal, match="segment"):
-            service.store.append_batch(batch.add(parts * 3))
+            service.store.append_prepared(batch.add(parts * 3))
         service.store.commit()
         assert len(everything(service)["A", 0]) == 4
 

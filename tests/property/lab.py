@@ -298,7 +298,7 @@ class Lab:
         ]
         try:
             batch = Batch(self.service.store.config, *queue, 0, BORN_MS, BORN, 0).add(parts)
-            whole = self.service.store.append_batch(batch)
+            whole = self.service.store.append_prepared(batch)
         except (MessageIllegal, DiskFull) as error:
             self.events.extend(Refused(m.id, m.queue, str(error)) for m in messages)
             return

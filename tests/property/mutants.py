@@ -194,7 +194,7 @@ def no_wipe_after_refusal(patch: Patch) -> None:
 
 @mutant("P-LOG-6", scenarios=("batches_at_an_edge",))
 def batch_split(patch: Patch) -> None:
-    def append_batch(original: Any, self: Store, batch: Batch) -> Put:
+    def append_prepared(original: Any, self: Store, batch: Batch) -> Put:
         puts = []
         for number in range(len(batch)):
             one = copy.copy(batch)
@@ -203,7 +203,7 @@ def batch_split(patch: Patch) -> None:
         batch.offsets = [put.phy_offset for put in puts]
         return Put(puts[0].phy_offset, puts[0].queue_offset, self.log.next_phy - puts[0].phy_offset)
 
-    wrap(patch, Store, "append_batch", append_batch)
+    wrap(patch, Store, "append_prepared", append_prepared)
 
 
 @mutant("P-LOG-7", scenarios=("quiet_days",))

@@ -30,7 +30,7 @@ _HEADS = {size: struct.Struct(f">IIIiiqq{size}si") for size in (48, 60, 72)}
 
 
 class Batch:
-    """Filled by `add`, then given to `Store.append_batch`."""
+    """Filled by `add`, then given to `Store.append_prepared`."""
 
     def __init__(
         self, config: StoreConfig, topic: str, queue_id: int, sys_flag: int, born_ms: int, born_host: bytes, reconsume_times: int

@@ -339,7 +339,7 @@ def _batch_in_steps(
         yield  # those of another batch; else they could become more and more
     if topic not in broker.topics:
         raise RemoteProtocolError(f"topic[{topic}] was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
-    put = broker.store.append_batch(batch)
+    put = broker.store.append_prepared(batch)
     broker.stats.topic_puts[topic] += len(batch)
     prefix = broker.message_id_prefix
     offsets = struct.pack(f">{len(batch)}Q", *batch.offsets)
