@@ -30,7 +30,11 @@ def test_whatever_was_promised_arrives(profile: str, seed: int) -> None:
     assert not [name for name in sometimes.OUTAGES if not tally.sometimes[name]]
 
 
-PAST = {"a message in hand stands below the place where the logs part": 112, "a deletion was undone in part": 109}
+PAST = {
+    "a message in hand stands below the place where the logs part": 112,
+    "a deletion was undone in part": 109,
+    "a slave takes a commit of a topic's former life for the end of the next": 1043,
+}
 
 
 @checks("P-ALO-1", "P-ALO-3")

@@ -117,6 +117,8 @@ def compared(broker: Broker, queue: Queue, trail: str | None) -> Compared:
     if not broker.is_slave and queue.next_offset == end:
         end = NOWHERE
     marks = [mark for mark in read_trail(trail or "") if mark.phy >= store.min_phy]
+    if any(mark.offset >= end and mark.phy < index.end_phy for mark in marks):
+        end = NOWHERE  # the queue is past that place in the log: this is not something that it still lacks
     return compare(marks, index.min_offset, end, is_here)
 
 
@@ -214,6 +216,8 @@ def _believed(broker: Broker, conn: Connection, header: UpdateConsumerOffset, ha
         if queue is not None and header.last_read:
             same, differs = compared(broker, queue, header.last_read)
             end = end if differs is None else min(end, same)
+        if offset > end and topic in broker.deleted.table:
+            end = 0  # it may speak of the former life: that it is beyond the end does not show that all of this one was read
         return offset if offset <= end else max(end, committed_here(broker, group, topic, queue_id, offset))
     return believed_commit(broker, conn, group, topic, queue_id, offset, header.last_read)
 
