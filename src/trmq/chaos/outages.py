@@ -38,10 +38,10 @@ from trmq.chaos.disks import FOLDER
 from trmq.chaos.members import Member, join
 from trmq.chaos.outage_deletion import delete, delete_unheard
 from trmq.chaos.outage_elsewhere import has_an_heir, read_on, recreate_beside_readers
+from trmq.chaos.outage_moment import after_a_table
 from trmq.chaos.outage_plan import Plan, draw
 from trmq.client.delivery import Delivery
 from trmq.sim.determinism import run_seeded
-from trmq.sim.disk import Call
 from trmq.sim.platter import Kept
 
 GROUP = "g"
@@ -56,7 +56,6 @@ LEVELS = (1, 2, 3, 4)
 """Of delay: 1, 5, 10 and 30 s."""
 QUIET_S = 200.0
 """A message that fails twice comes again 10 s and 30 s later; a member whose machine fell silent is missed after 120 s."""
-TABLES = "config"
 OLD_LOG = 1 << 30
 TOO_LONG = "x" * 2001
 ENDED = "a server ended by itself"
@@ -224,22 +223,8 @@ class Life:
             return
         if self.dice.random() < 0.5:
             await trio.sleep(self.dice.random() * 10)
-            return
-        written = trio.Event()
-
-        def look(call: Call) -> None:
-            if call.op == "sync_directory" and call.path == TABLES:
-                written.set()
-
-        disks = [self.lab.world.host(node).disk for node in self.nodes]
-        for disk in disks:
-            disk.on_call = look
-        with trio.move_on_after(20):
-            await written.wait()
-            await trio.sleep(self.dice.choice((0.0001, 0.0001, 0.01)))
-            self.sometimes["the power went just after a table was written"] += 1
-        for disk in disks:
-            disk.on_call = None
+        else:
+            await after_a_table(self)
 
     async def part(self) -> None:
         """For a while the slave is not told what the master stores, and consumers read on."""
