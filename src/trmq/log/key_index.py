@@ -23,7 +23,8 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime, timedelta
 from functools import lru_cache
-from itertools import islice
+from itertools import chain, islice
+from operator import itemgetter
 
 from trmq.errors import LogError, Unreadable
 from trmq.host import Disk, File, NotInMemory
@@ -40,8 +41,6 @@ KEYS_A_STEP = 1500
 """Keys that are put in one go, or those of one record: each takes a microsecond or two."""
 KEY_CHARS = 64
 """So many characters count as one key more: each of them is hashed."""
-NEAR_BYTES = 256 << 10
-"""Of records within so much of the log the characters need not be counted."""
 LONE_MAX, LONE_KEYS_MAX = 15, 8
 """Records that came one at a time, each with so few keys, and wait for more: together they cost a fraction."""
 WAITING_MAX = 50_000
@@ -141,10 +140,11 @@ class KeyIndex:
             return
         if self._lone:
             records, self._lone = [*self._lone, *records], []
-        near = records[-1][2] - records[0][2] <= NEAR_BYTES
-        if near and not self.waiting and sum([len(record[1]) for record in records]) <= KEYS_A_STEP:
-            self._put_all(records)
-            return
+        if not self.waiting and len(records) <= KEYS_A_STEP:
+            keys = list(islice(chain.from_iterable(map(itemgetter(1), records)), KEYS_A_STEP + 1))
+            if len(keys) + sum(map(len, keys)) // KEY_CHARS <= KEYS_A_STEP:
+                self._put_all(records)
+                return
         self._let_wait(records)
         self.put_more()
 
