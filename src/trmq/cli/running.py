@@ -24,7 +24,7 @@ logger = logging.getLogger("trmq.cli")
 GARBAGE = gc.get_threshold()
 GARBAGE_AT_START = 100_000
 """So many more objects than before make the collector look while everything is being loaded."""
-YOUNG_MAX, YOUNG_EVERY_S = 10_000, 0.5
+YOUNG_MAX, YOUNG_EVERY_S = 10_000, 0.1
 """Objects that the collector has not looked at yet, and how often they are counted."""
 ORPHAN_GRACE_S = 10.0
 """What a clean end may take once the program that started this one is gone and can no longer end it."""
