@@ -232,7 +232,8 @@ ATTACKS: dict[str, Callable[[Ports], None]] = {
     one.__name__: one
     for one in (
         nothing, dialect, heartbeats, unfinished, whole_frames, deaf, lists, tiny, names, batch, keys, registrations, crowd, texts, filters,
-        come_and_go, fractions, tiny_fields, false_brokers,
+        fractions, tiny_fields, false_brokers,
+        come_and_go,  # last: the senders of the next attack would wait about a second to be accepted behind its connections
     )
 }
 
