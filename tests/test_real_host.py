@@ -630,6 +630,18 @@ async def test_a_busy_machine_is_no_slow_disk(tmp_path: Path, monkeypatch: pytes
     file.close()
 
 
+@pytest.mark.parametrize(("size", "gap_s", "stream"), [(200_000, 0.03, True), (1000, 0.03, False), (4_000_000, 0.06, False)])
+def test_gathering_much_is_no_pause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int, gap_s: float, stream: bool) -> None:
+    disk, now, on_the_loop = RealDisk(tmp_path), [100.0], []
+    file, data = SimpleNamespace(write_at=lambda offset, _: on_the_loop.append(offset)), bytes(size)
+    monkeypatch.setattr(real_host, "time", SimpleNamespace(perf_counter=lambda: now[0]))
+    monkeypatch.setattr(real_host.Writer, "write", lambda _self, writes: None)
+    for _ in range(100):
+        now[0] += gap_s
+        disk.write([(file, 0, data)])
+    assert bool(on_the_loop) == stream
+
+
 @pytest.mark.parametrize(("pause_s", "outlives"), [(0.03, True), (1.0, False)])
 def test_a_long_stream_of_writes_outlives_a_short_pause(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pause_s: float, outlives: bool

@@ -63,6 +63,8 @@ PAUSE_S, STREAM_MIN = 0.01, 32
 THREAD_WAIT_S = 0.1
 NO_THREAD = "can't start new thread"
 """What Python says when this user, or this container, has as many threads as it may."""
+GATHER_S_A_BYTE, GATHER_S_MAX = 2e-7, 0.04
+"""The time that it may take to receive and prepare a large write: that is no pause."""
 MOMENT_S = 0.001
 """How long the event loop waits for that thread before it goes on."""
 SLOW_S = 0.02
@@ -406,6 +408,8 @@ class RealDisk:
         if self._processor is None:
             self._processor = ProcessorWaits()
         late = now - self._quick_until
+        if late >= 0:
+            late -= min(GATHER_S_MAX, sum([len(data) for _, _, data in writes]) * GATHER_S_A_BYTE)
         if late < 0:
             self._in_a_row += 1
         else:  # a long stream outlives a short pause, such as a client's garbage collection
