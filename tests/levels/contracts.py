@@ -7,6 +7,7 @@ numbers carry their contract where they stand (`trmq.replica.ack`); those that w
 from __future__ import annotations
 
 import types
+from collections import namedtuple
 from typing import Any, cast
 
 from trmq.broker import acks, delay_level
@@ -179,6 +180,10 @@ def pulled(offset: int, low: int, high: int) -> tuple[int, int]:
     queue = types.SimpleNamespace(min_offset=low, max_offset=high, units=lambda offset, count: b"")
     found = _Reader(queue).pull("T", 0, offset, 32, 1 << 20)
     return pull.code_of(found, offset), found.next_offset
+
+
+# CrossHair cannot make a msgspec struct, so results are tuples with the same fields. This module is only loaded in its process.
+vars(search)["Pull"] = namedtuple("Pull", search.Pull.__struct_fields__)
 
 
 class _Reader(search.Reader):
