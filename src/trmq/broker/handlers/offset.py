@@ -139,7 +139,8 @@ def sound_offset(
         return offset
     guard = broker.offsets.guard
     if queue is not None and differs is None and same and guard.own_from:
-        on_its_own = own_place or _broadcasts_anew(broker, conn, group, queue)
+        known = broker.clients.consumers.get(group)
+        on_its_own = own_place or (known is not None and known.broadcasting and not served)
         if on_its_own and queue.index.holds_below(same, guard.own_from):
             return min(offset, guard.parting(queue, same))  # a filter took it further, maybe in the other log: no harm to look again
     if queue is None or differs is None:
@@ -150,12 +151,6 @@ def sound_offset(
     parting = 0 if guard.began_ms else queue.index.find(guard.parted_at)
     shared = parting if same <= parting <= differs else same
     return max(min(offset, shared), 0 if own_place else committed)  # it may have fetched beyond that place, and finished less
-
-
-def _broadcasts_anew(broker: Broker, conn: Connection, group: str, queue: Queue) -> bool:
-    """Whether this is a broadcasting member's first pull of the queue on its connection."""
-    known = broker.clients.consumers.get(group)
-    return known is not None and known.broadcasting and (group, queue.number) not in conn.state["learned"].served
 
 
 def _guessed(
