@@ -6,7 +6,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from broker.harness import bodies, running
+from broker.harness import Client, bodies, running
 from broker.test_large_requests import short_steps
 from broker.test_replication import OK, pair, put
 from trmq.broker import neighbours
@@ -102,17 +102,22 @@ async def test_what_neighbours_answer_is_read_in_short_steps(count: int, autojum
             await neighbours.cluster_info(slave.remoting, address)
 
 
+async def consume_three_of_each(client: Client) -> None:
+    """Of two topics; the slave has the offsets afterwards."""
+    await client.heartbeat()
+    for topic in ("T", "other"):
+        for _ in range(3):
+            await client.send(topic)
+        await client.commit("g", topic, 0, 3)
+    await trio.sleep(20)
+
+
 @pytest.mark.parametrize("count", [2, 5])
 async def test_offsets_of_a_former_life_that_a_killed_slave_still_has_hide_nothing(count: int, autojump_clock: MockClock) -> None:
     """Its disk is slower than the master is patient, so the log has the next life before the file is without them."""
     async with pair() as two:
         client = await two.client()
-        await client.heartbeat()
-        for topic in ("T", "other"):
-            for _ in range(3):
-                await client.send(topic)
-            await client.commit("g", topic, 0, 3)
-        await trio.sleep(20)
+        await consume_three_of_each(client)
         two.lab.world.host("broker-a1").disk.latency = lambda op, path: 1.5 if op == "sync" else 0.0
         assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == OK
         for topic in ("T", "other") * count:
@@ -139,12 +144,7 @@ async def test_offsets_hide_nothing_of_a_next_life_that_only_the_log_told_of(sto
     """The connection for tables had ended, and the master died before the slave asked again."""
     async with pair() as two:
         client = await two.client()
-        await client.heartbeat()
-        for topic in ("T", "other"):
-            for _ in range(3):
-                await client.send(topic)
-            await client.commit("g", topic, 0, 3)
-        await trio.sleep(20)
+        await consume_three_of_each(client)
         for conn in list(two.lab.brokers["a"].replication.joined):
             conn.close_soon("reset")
         assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == OK

@@ -791,17 +791,21 @@ async def test_a_topic_that_does_not_exist_is_told_once(autojump_clock: Clock, c
                 await take(consumer, 1)
 
 
+async def add_a_broker_while_the_group_is_away(lab: Lab, mq: trmq.Client) -> None:
+    await fill(mq, 1)
+    async with mq.consumer("T", group="g") as consumer:
+        await take(consumer, 1)
+    await lab.start_broker("b")
+    await mq.admin.create_topic("T", queues=1)
+    await trio.sleep(40)
+
+
 async def test_a_slave_says_since_when_a_group_is_there_while_its_master_is_away(
     autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Nobody else knows it: the other broker is newer than the group's last visit."""
     async with pair() as lab, lab.connect() as mq:
-        await fill(mq, 1)
-        async with mq.consumer("T", group="g") as consumer:
-            await take(consumer, 1)
-        await lab.start_broker("b")
-        await mq.admin.create_topic("T", queues=1)
-        await trio.sleep(40)
+        await add_a_broker_while_the_group_is_away(lab, mq)
         await fill(mq, 3)
         await trio.sleep(3600)
         monkeypatch.setattr(offset, "YOUNG_BYTES", -1)
@@ -857,12 +861,7 @@ async def test_a_slow_broker_is_heard_on_since_when_a_group_is_there(autojump_cl
         return Job(answer)
 
     async with running() as lab, lab.connect() as mq:
-        await fill(mq, 1)
-        async with mq.consumer("T", group="g") as consumer:
-            await take(consumer, 1)
-        await lab.start_broker("b")
-        await mq.admin.create_topic("T", queues=1)
-        await trio.sleep(40)
+        await add_a_broker_while_the_group_is_away(lab, mq)
         await fill(mq, 3)
         await trio.sleep(3600)
         monkeypatch.setattr(offset, "YOUNG_BYTES", -1)
@@ -901,12 +900,7 @@ async def test_a_group_goes_back_when_the_broker_returns_that_knows_since_when_i
 
     monkeypatch.setattr(BrokerOffsets, "store", failing)
     async with running() as lab, lab.connect() as mq, mq.producer() as producer:
-        await fill(mq, 1)
-        async with mq.consumer("T", group="g") as consumer:
-            await take(consumer, 1)
-        await lab.start_broker("b")
-        await mq.admin.create_topic("T", queues=1)
-        await trio.sleep(40)
+        await add_a_broker_while_the_group_is_away(lab, mq)
         _, at_b = await fill(mq, 3)
         await trio.sleep(300)
         monkeypatch.setattr(offset, "YOUNG_BYTES", -1)
