@@ -121,7 +121,7 @@ def send_header(topic: str, properties: str, **header: Any) -> SendMessageV2:
     return SendMessageV2(**fields)
 
 
-class Lab:
+class BrokerRig:
     """A running broker and as many clients as a test wants."""
 
     def __init__(self, world: World, nursery: trio.Nursery, broker: Broker) -> None:
@@ -142,7 +142,7 @@ class Lab:
 
 
 @asynccontextmanager
-async def running(world: World | None = None, **config: Any) -> AsyncIterator[Lab]:
+async def running(world: World | None = None, **config: Any) -> AsyncIterator[BrokerRig]:
     """A broker, started; stopped in order at the end unless its host has crashed."""
     world = world or World(7)
     async with trio.open_nursery() as nursery:
@@ -158,7 +158,7 @@ async def running(world: World | None = None, **config: Any) -> AsyncIterator[La
         host = world.host("broker")
         nursery.start_soon(host.run, main)
         await started.wait()
-        yield Lab(world, nursery, broker)
+        yield BrokerRig(world, nursery, broker)
         broker.stop()
         if not host.dead:
             with trio.fail_after(30):

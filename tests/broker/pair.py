@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from broker.harness import Client
-from client.lab import Lab, running
+from client.lab import ClusterRig, running
 from trmq.broker.service import Broker
 from trmq.remoting import RemotingClient
 from trmq.wire.codes import ResponseCode
@@ -19,7 +19,7 @@ OK, NO_SLAVE, LATE = ResponseCode.SUCCESS, ResponseCode.SLAVE_NOT_AVAILABLE, Res
 class Pair:
     """A lab with broker "a": its master on host "broker-a", slaves on "broker-a1", "broker-a2"."""
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab: ClusterRig) -> None:
         self.lab = lab
 
     async def master(self, **config: Any) -> Broker:

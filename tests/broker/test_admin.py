@@ -9,7 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from broker.admin_requests import Code, get, refused
-from broker.harness import Client, Lab, bodies, running
+from broker.harness import BrokerRig, Client, bodies, running
 from trmq.message import MessageQueue
 from trmq.remoting import Connection, RemotingClient
 from trmq.sim.world import World
@@ -198,7 +198,7 @@ async def test_a_group_can_be_forbidden_a_topic(autojump_clock: MockClock) -> No
 # --- consumption
 
 
-async def consumed(lab: Lab, client: Client) -> None:
+async def consumed(lab: BrokerRig, client: Client) -> None:
     for number in range(5):
         await client.send("T", b"%d" % number)
         await trio.sleep(1)

@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.testing
 
-from broker.harness import CONFIG, Client, Lab, bodies, running
+from broker.harness import CONFIG, BrokerRig, Client, bodies, running
 from trmq.broker import commits
 from trmq.broker.pending_acks import PendingBatch
 from trmq.broker.service import Broker
@@ -24,7 +24,7 @@ from trmq.wire.batch import encode_batch
 from trmq.wire.codes import ResponseCode
 
 
-async def all_send(lab: Lab, clients: list[Client], text: str) -> list[int]:
+async def all_send(lab: BrokerRig, clients: list[Client], text: str) -> list[int]:
     """Each sends a message at the same time; the answers' codes in their order."""
     codes = dict[int, int]()
 
@@ -37,7 +37,7 @@ async def all_send(lab: Lab, clients: list[Client], text: str) -> list[int]:
     return [codes[number] for number in range(len(clients))]
 
 
-def count_writes(lab: Lab) -> list[int]:
+def count_writes(lab: BrokerRig) -> list[int]:
     """A list that grows by one with each group written to the log."""
     ends: list[int] = []
     told: Any = lab.broker.store.on_commit

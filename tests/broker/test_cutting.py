@@ -6,7 +6,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from broker.harness import Lab, bodies, running
+from broker.harness import BrokerRig, bodies, running
 from trmq.broker import truncation
 from trmq.config import updates
 from trmq.replica.slave_session import TruncationNeeded
@@ -20,7 +20,7 @@ OK = 0
 FEW = [b"m%d" % number for number in range(3)]
 
 
-async def cut(lab: Lab, at: int, fatal: int, how: Crash) -> bool:
+async def cut(lab: BrokerRig, at: int, fatal: int, how: Crash) -> bool:
     """Cut the log there. The machine dies in the `fatal`-th disk call that changes something; False if there were fewer."""
     calls, over = 0, trio.Event()
 
@@ -41,7 +41,7 @@ async def cut(lab: Lab, at: int, fatal: int, how: Crash) -> bool:
     return calls == fatal
 
 
-async def work(lab: Lab) -> int:
+async def work(lab: BrokerRig) -> int:
     """Returns where the log is to be cut: behind it are the copies of delayed messages, and what a group has consumed."""
     client = await lab.client()
     for body in FEW:

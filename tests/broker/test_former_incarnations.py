@@ -11,7 +11,7 @@ import trio
 from trio import sleep
 from trio.testing import MockClock
 
-from broker.harness import Lab, bodies, numbers, running
+from broker.harness import BrokerRig, bodies, numbers, running
 from broker.pair import OK, Pair, pair
 from broker.test_deletion import consumed, delete
 from broker.test_sendback import give_back
@@ -171,7 +171,7 @@ async def a_bad_sector_in_a_queue() -> None:
 
 
 @asynccontextmanager
-async def older() -> AsyncIterator[Lab]:
+async def older() -> AsyncIterator[BrokerRig]:
     """A broker that has been there for a while: to a new store all offsets are doubtful anyway."""
     world = World(7)
     async with running(world) as lab:

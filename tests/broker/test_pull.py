@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from broker.harness import Client, Lab, bodies, numbers, running
+from broker.harness import BrokerRig, Client, bodies, numbers, running
 from trmq.errors import ConnectionLost
 from trmq.message import tags_code
 from trmq.wire.batch import encode_batch
@@ -20,7 +20,7 @@ from trmq.wire.command import Command
 SUSPEND = 2 | 4
 
 
-async def filled(lab: Lab, count: int, topic: str = "T", tags: str = "") -> Client:
+async def filled(lab: BrokerRig, count: int, topic: str = "T", tags: str = "") -> Client:
     client = await lab.client()
     for start in range(0, count, 100):
         parts = [(0, b"m%d" % i, b"TAGS\x01%s\x02" % tags.encode() if tags else b"") for i in range(start, min(count, start + 100))]

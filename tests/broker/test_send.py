@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from broker.harness import Lab, running, send_header
+from broker.harness import BrokerRig, running, send_header
 from trmq.broker.handlers import send
 from trmq.broker.handlers.send import _own, _read
 from trmq.message import decode_message_id
@@ -21,7 +21,7 @@ from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_request
 
 
-def stored(lab: Lab, answer: Command, which: int = 0) -> Any:
+def stored(lab: BrokerRig, answer: Command, which: int = 0) -> Any:
     _, phy = decode_message_id(answer.ext["msgId"].split(",")[which])
     view = lab.broker.store.record(phy)
     assert view is not None

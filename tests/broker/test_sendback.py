@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from broker.harness import Client, Lab, bodies, running
+from broker.harness import BrokerRig, Client, bodies, running
 from trmq.message import StoredMessage, decode_message_id, encode_host, message_id
 from trmq.record import decode_records
 from trmq.sim.world import World
@@ -31,7 +31,7 @@ async def give_back(client: Client, message: StoredMessage, level: int = 0, grou
     return await client.ask(RequestCode.CONSUMER_SEND_MSG_BACK, header)
 
 
-def all_of(lab: Lab, topic: str) -> list[StoredMessage]:
+def all_of(lab: BrokerRig, topic: str) -> list[StoredMessage]:
     return [m for part in lab.broker.store.pull(topic, 0, 0, 100, 1 << 20, None).slices for m in decode_records(part)]
 
 

@@ -17,7 +17,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from broker.harness import Client, Lab, running
+from broker.harness import BrokerRig, Client, running
 from trmq.broker.deletion import DeletedTopics
 from trmq.broker.ports import MainPort
 from trmq.broker.requests import REQUESTS
@@ -97,7 +97,7 @@ def fields(code: int) -> dict[str, str]:
     return found
 
 
-async def fill(lab: Lab) -> None:
+async def fill(lab: BrokerRig) -> None:
     client = await lab.client()
     await client.heartbeat("g", {"large": "*"})
     topic = {
@@ -124,7 +124,7 @@ def no_collection() -> Iterator[None]:
     gc.enable()
 
 
-async def longest(lab: Lab, code: int, body: bytes) -> LongestStep:
+async def longest(lab: BrokerRig, code: int, body: bytes) -> LongestStep:
     client = await lab.client("stranger")
     watch = LongestStep()
     trio.lowlevel.add_instrument(watch)

@@ -12,7 +12,7 @@ import trio
 import trio.testing
 
 import trmq
-from client.lab import Lab, running
+from client.lab import ClusterRig, running
 from client.test_giving_back import store
 from trmq.cli import consume, produce
 from trmq.cli.input_lines import parse
@@ -62,7 +62,7 @@ async def test_a_dead_broker_ends_produce_and_the_missing_lines_are_told(
     assert len(told.out.splitlines()) == (0 if quiet else 5)
 
 
-async def lines(lab: Lab) -> AsyncIterator[bytes]:
+async def lines(lab: ClusterRig) -> AsyncIterator[bytes]:
     """Eight lines, and then none for an hour. The broker dies after the fifth."""
     for number in range(1, 9):
         yield b"%d" % number

@@ -20,7 +20,7 @@ from trmq.client.delivery import OPEN
 from trmq.message import RETRY_PREFIX
 from trmq.sim.determinism import run_seeded
 
-from .lab import Lab, running
+from .lab import ClusterRig, running
 
 STEPS = 25
 SHOWN = 60
@@ -103,7 +103,7 @@ def name_of(message: trmq.Delivery) -> str:
 
 
 class ConsumerRun:
-    def __init__(self, lab: Lab, rng: random.Random, book: Book, mq: trmq.Client, producer: trmq.Producer) -> None:
+    def __init__(self, lab: ClusterRig, rng: random.Random, book: Book, mq: trmq.Client, producer: trmq.Producer) -> None:
         self.lab, self.rng, self.book, self.mq, self.producer = lab, rng, book, mq, producer
         self.count = 0
         self.queues = rng.choice((1, 2, 4))

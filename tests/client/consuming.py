@@ -7,7 +7,7 @@ import trio.testing
 
 import trmq
 
-from .lab import Lab
+from .lab import ClusterRig
 
 Clock = trio.testing.MockClock
 
@@ -23,6 +23,6 @@ async def fill(mq: trmq.Client, count: int, *, queues: int = 1, topic: str = "T"
     return found
 
 
-def silence(lab: Lab, broker: str, *clients: str) -> None:
+def silence(lab: ClusterRig, broker: str, *clients: str) -> None:
     for client in clients:
         lab.world.net.cut(f"broker-{broker}", client)

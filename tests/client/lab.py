@@ -36,7 +36,7 @@ SMALL: dict[str, Any] = {
 }
 
 
-class Lab:
+class ClusterRig:
     """Starts and stops the servers; gives out clients, each on a host of its own."""
 
     def __init__(self, world: World, nursery: trio.Nursery) -> None:
@@ -95,10 +95,10 @@ class Lab:
 
 
 @asynccontextmanager
-async def running(*brokers: str, seed: int = 1) -> AsyncIterator[Lab]:
+async def running(*brokers: str, seed: int = 1) -> AsyncIterator[ClusterRig]:
     """A name server and these brokers (one called "a" by default)."""
     async with trio.open_nursery() as nursery:
-        lab = Lab(World(seed), nursery)
+        lab = ClusterRig(World(seed), nursery)
         await lab.start_names()
         for name in brokers or ("a",):
             await lab.start_broker(name)
@@ -123,10 +123,10 @@ def own(consumer: trmq.Consumer, topic: str) -> list[trmq.MessageQueue]:
 
 
 @asynccontextmanager
-async def pair(*others: str, seed: int = 1, slave: Mapping[str, Any] | None = None, **master: Any) -> AsyncIterator[Lab]:
+async def pair(*others: str, seed: int = 1, slave: Mapping[str, Any] | None = None, **master: Any) -> AsyncIterator[ClusterRig]:
     """Group "a" of a master (host "broker-a") and a slave ("broker-a1"), and these groups of a master alone; one name server."""
     async with trio.open_nursery() as nursery:
-        lab = Lab(World(seed), nursery)
+        lab = ClusterRig(World(seed), nursery)
         await lab.start_names()
         for name in others:
             await lab.start_broker(name)
@@ -144,7 +144,7 @@ class Scripted:
     """A member of a group that says to every pull what `says` makes of its offset, and notes what it is asked. It never has messages; that
     there is nothing new (19, the offset unchanged) it says after 15 s, all else at once."""
 
-    def __init__(self, lab: Lab, name: str, broker_id: int, says: Callable[[int], Word]) -> None:
+    def __init__(self, lab: ClusterRig, name: str, broker_id: int, says: Callable[[int], Word]) -> None:
         self.host = lab.world.host(f"broker-{name}{broker_id}")
         self.address = f"{self.host.ip}:10911"
         self.says = says

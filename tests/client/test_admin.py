@@ -16,12 +16,12 @@ from trmq.cli.common import moment_ms
 from trmq.errors import RemoteProtocolError
 from trmq.wire.codes import RequestCode, ResponseCode
 
-from .lab import Lab, pair, running, take
+from .lab import ClusterRig, pair, running, take
 
 Clock = trio.testing.MockClock
 
 
-async def fill(lab: Lab, mq: trmq.Client) -> None:
+async def fill(lab: ClusterRig, mq: trmq.Client) -> None:
     """Ten messages in a queue of each group, five of them consumed by group g; the slave has all of it."""
     await mq.admin.create_topic("T", queues=1)
     async with mq.producer(group="p") as producer:

@@ -18,7 +18,7 @@ from trmq.remoting import RemotingClient
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode, ResponseCode
 
-from .lab import Lab, Scripted, Word, running
+from .lab import ClusterRig, Scripted, Word, running
 
 Clock = trio.testing.MockClock
 FOUND, NOTHING, AGAIN, MOVED = 0, 19, 20, 21
@@ -28,7 +28,7 @@ SCRIPTED_START = 7
 
 @attrs.frozen
 class Group:
-    lab: Lab
+    lab: ClusterRig
     master: Scripted
     slave: Scripted
 

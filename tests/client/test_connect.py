@@ -16,7 +16,7 @@ from trmq.config import NamesrvConfig
 from trmq.route import NameServer
 from trmq.sim.world import SimHost
 
-from .lab import NAMES, Lab, running, take
+from .lab import NAMES, ClusterRig, running, take
 
 Clock = trio.testing.MockClock
 
@@ -61,7 +61,7 @@ async def test_a_broker_given_as_name_server_is_named(autojump_clock: Clock) -> 
             await producer.send("T", "m")
 
 
-def two_names(lab: Lab, other: str) -> str:
+def two_names(lab: ClusterRig, other: str) -> str:
     return f"{other}:9876;{NAMES}:9876"
 
 
@@ -141,7 +141,7 @@ async def test_lost_name_servers_are_told_once(autojump_clock: Clock, caplog: py
         assert [text.split(" (")[0] for text in told] == ["no name server answers", f"name server {NAMES}:9876 answers again"]
 
 
-def start_another(lab: Lab, nursery: trio.Nursery) -> SimHost:
+def start_another(lab: ClusterRig, nursery: trio.Nursery) -> SimHost:
     """A second name server, at which nobody has registered yet."""
     host = lab.world.host("names-2")
     nursery.start_soon(host.run, lambda host: NameServer(host, NamesrvConfig(bind_address=host.ip)).run())

@@ -27,7 +27,7 @@ from trmq.wire.command import Command
 from trmq.wire.headers.pull import LAST_READ
 
 from .consuming import Clock, fill, silence
-from .lab import Lab, own, pair, running, take
+from .lab import ClusterRig, own, pair, running, take
 
 # --- brokers
 
@@ -42,7 +42,7 @@ async def test_a_silent_broker_delays_nobodys_start(autojump_clock: Clock) -> No
             assert trio.current_time() - began < 5
 
 
-async def second_member(lab: Lab, *, task_status: trio.TaskStatus[trmq.Consumer]) -> None:
+async def second_member(lab: ClusterRig, *, task_status: trio.TaskStatus[trmq.Consumer]) -> None:
     async with lab.connect("two") as mq, mq.consumer("T", group="g") as consumer:
         task_status.started(consumer)
         await trio.sleep_forever()

@@ -12,14 +12,14 @@ import trio.testing
 import trmq
 from trmq.sim.world import World
 
-from .lab import Lab, own, take
+from .lab import ClusterRig, own, take
 
 
 @asynccontextmanager
-async def one_stored(tag: str = "Aa") -> AsyncIterator[tuple[Lab, trmq.Producer]]:
+async def one_stored(tag: str = "Aa") -> AsyncIterator[tuple[ClusterRig, trmq.Producer]]:
     """It is on the disk; what follows is flushed late."""
     async with trio.open_nursery() as nursery:
-        lab = Lab(World(1), nursery)
+        lab = ClusterRig(World(1), nursery)
         await lab.start_names()
         await lab.start_broker(flush_interval_commit_log=20_000)
         async with lab.connect("other") as other, other.producer() as producer:
@@ -29,7 +29,7 @@ async def one_stored(tag: str = "Aa") -> AsyncIterator[tuple[Lab, trmq.Producer]
         nursery.cancel_scope.cancel()
 
 
-async def lose_and_store_more(lab: Lab, producer: trmq.Producer) -> None:
+async def lose_and_store_more(lab: ClusterRig, producer: trmq.Producer) -> None:
     lab.world.host("broker-a").crash("power")
     lab.world.net.clog("client")
     await trio.sleep(1)

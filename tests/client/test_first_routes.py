@@ -11,14 +11,14 @@ import trio.testing
 import trmq
 from trmq.sim.world import World
 
-from .lab import NAMES, Lab, running, take
+from .lab import NAMES, ClusterRig, running, take
 
 Clock = trio.testing.MockClock
 
 
 async def test_a_service_may_start_before_its_broker(autojump_clock: Clock, caplog: pytest.LogCaptureFixture) -> None:
     async with trio.open_nursery() as nursery:
-        lab, got = Lab(World(1), nursery), trio.Event()
+        lab, got = ClusterRig(World(1), nursery), trio.Event()
 
         async def handle(message: trmq.Delivery) -> None:
             got.set()
@@ -43,7 +43,7 @@ async def test_a_service_may_start_before_its_broker(autojump_clock: Clock, capl
 
 async def test_a_topic_that_no_broker_makes_is_told_at_once(autojump_clock: Clock) -> None:
     async with trio.open_nursery() as nursery:
-        lab = Lab(World(1), nursery)
+        lab = ClusterRig(World(1), nursery)
         await lab.start_names()
         await lab.start_broker(auto_create_topic_enable=False)
         async with lab.connect() as mq:

@@ -11,7 +11,7 @@ from trmq.client.local_offsets import ABANDONED_MS, LocalOffsets, Progress, furt
 from trmq.message import MessageQueue
 from trmq.sim.world import World
 
-from .lab import Lab, running, take
+from .lab import ClusterRig, running, take
 from .test_reader import make_again, twenty_old
 
 Clock = trio.testing.MockClock
@@ -150,7 +150,7 @@ async def make_anew(mq: trmq.Client, count: int) -> None:
     await trio.sleep(100)
 
 
-async def one_life(lab: Lab) -> list[int]:
+async def one_life(lab: ClusterRig) -> list[int]:
     """The offsets that a member gets."""
     got = []
     async with lab.connect("one") as mq, mq.consumer("T", group="g", broadcasting=True, from_where="first") as member:

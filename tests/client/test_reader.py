@@ -13,7 +13,7 @@ import trio.testing
 import trmq
 from trmq.client.batch import Batch
 
-from .lab import Lab, running, take
+from .lab import ClusterRig, running, take
 from .test_process_queue import QUEUE, message
 
 Clock = trio.testing.MockClock
@@ -23,7 +23,7 @@ Clock = trio.testing.MockClock
 class Two:
     """A reader of a topic with a queue on each of two brokers."""
 
-    lab: Lab
+    lab: ClusterRig
     reader: trmq.Reader
     a: trmq.MessageQueue
     b: trmq.MessageQueue

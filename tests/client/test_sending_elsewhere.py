@@ -14,7 +14,7 @@ import trmq
 from trmq.client.retry import is_definite, judge_send
 from trmq.wire.codes import ResponseCode
 
-from .lab import Lab, Scripted, Word, running
+from .lab import ClusterRig, Scripted, Word, running
 
 Clock = trio.testing.MockClock
 NAMES = ("x", "y", "z")
@@ -25,7 +25,7 @@ def never(offset: int) -> Word:
 
 
 @asynccontextmanager
-async def masters(*names: str) -> AsyncIterator[tuple[Lab, dict[str, Scripted]]]:
+async def masters(*names: str) -> AsyncIterator[tuple[ClusterRig, dict[str, Scripted]]]:
     async with running() as lab:
         found = {name: Scripted(lab, name, 0, never) for name in names}
         for broker in found.values():

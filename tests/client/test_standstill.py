@@ -13,7 +13,7 @@ import trio.testing
 import trmq
 from trmq.sim.world import SimHost
 
-from .lab import NAMES, Lab, running, take
+from .lab import NAMES, ClusterRig, running, take
 
 Clock = trio.testing.MockClock
 Caught = pytest.LogCaptureFixture
@@ -23,7 +23,7 @@ def told(caplog: Caught) -> list[str]:
     return [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
 
 
-async def create(lab: Lab, mq: trmq.Client) -> None:
+async def create(lab: ClusterRig, mq: trmq.Client) -> None:
     await mq.admin.create_topic("T", queues=2)
     await mq.admin.create_topic("W", queues=2, perm=2)
     await mq.admin.create_group("good")

@@ -19,7 +19,7 @@ from trmq.wire.command import Command
 from trmq.wire.trail import Trail
 
 from .consuming import Clock, fill
-from .lab import Lab, pair, running, take
+from .lab import ClusterRig, pair, running, take
 
 
 @pytest.mark.parametrize("broadcasting", [False, True])
@@ -173,7 +173,7 @@ async def test_a_new_group_commits_where_it_begins(orderly: bool, autojump_clock
                 assert lab.brokers["a"].offsets.query("g", "T", 0) == 5, "killed now, its successor begins there and not later"
 
 
-async def add_a_broker_while_the_group_is_away(lab: Lab, mq: trmq.Client) -> None:
+async def add_a_broker_while_the_group_is_away(lab: ClusterRig, mq: trmq.Client) -> None:
     await fill(mq, 1)
     async with mq.consumer("T", group="g") as consumer:
         await take(consumer, 1)

@@ -42,7 +42,7 @@ BODY = encode_body(registration("T", "U"))
 
 
 @attrs.define
-class Lab:
+class NameServerRig:
     world: World
     nursery: trio.Nursery
     server: NameServer
@@ -57,14 +57,14 @@ class Lab:
 
 
 @asynccontextmanager
-async def lab(config: NamesrvConfig | None = None, world: World | None = None) -> AsyncIterator[Lab]:
+async def lab(config: NamesrvConfig | None = None, world: World | None = None) -> AsyncIterator[NameServerRig]:
     world = world or World(0)
     host = world.host("names", "10.0.0.1")
     async with trio.open_nursery() as nursery:
         server = NameServer(host, attrs.evolve(config or NamesrvConfig(), bind_address="10.0.0.1"))
         address = await nursery.start(server.run)
         client = RemotingClient(world.host("b", "10.0.0.2"), nursery)
-        yield Lab(world, nursery, server, address, client)
+        yield NameServerRig(world, nursery, server, address, client)
         nursery.cancel_scope.cancel()
 
 

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from verify.lab import Lab
+from verify.lab import ProcessRig
 
 
 @pytest.fixture
-def lab(tmp_path: Path) -> Iterator[Lab]:
-    made = Lab(tmp_path / "lab")
+def lab(tmp_path: Path) -> Iterator[ProcessRig]:
+    made = ProcessRig(tmp_path / "lab")
     yield made
     made.end()

@@ -36,7 +36,7 @@ class Judged(NamedTuple):
         return next(clause for clause in self.report["clauses"] if clause["clause"] == id)
 
 
-class Lab(Group):
+class ProcessRig(Group):
     """A group of real processes. `commands(broker)` gives what strikes it and what mends it, for a shell."""
 
     def pid_file(self, broker: Broker) -> Path:
@@ -100,7 +100,7 @@ def verify(name_server: str, folder: Path, *options: str, seconds: float = 60) -
     return finish(begin(name_server, *options, report=report), report, seconds)
 
 
-def started(lab: Lab) -> Lab:
+def started(lab: ProcessRig) -> ProcessRig:
     lab.start()
     lab.note_pids()
     return lab

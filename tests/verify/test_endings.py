@@ -15,14 +15,14 @@ import pytest
 from interop.cluster import free_ports
 from process.server import trmq
 from trmq.cli import run
-from verify.lab import Lab, begin, finish, started
+from verify.lab import ProcessRig, begin, finish, started
 
 pytestmark = pytest.mark.slow
 
 SECONDS_MAX = 60
 
 
-def test_a_cluster_that_dies_is_never_said_to_have_passed(lab: Lab, tmp_path: Path) -> None:
+def test_a_cluster_that_dies_is_never_said_to_have_passed(lab: ProcessRig, tmp_path: Path) -> None:
     broker = lab.add("broker-a")
     started(lab)
     report = tmp_path / "report.json"
@@ -38,7 +38,7 @@ def test_a_cluster_that_dies_is_never_said_to_have_passed(lab: Lab, tmp_path: Pa
     assert not re.search(r"\bheld: ", found.out)
 
 
-def test_an_interrupt_mends_what_was_struck_and_reports_what_was_seen(lab: Lab, tmp_path: Path) -> None:
+def test_an_interrupt_mends_what_was_struck_and_reports_what_was_seen(lab: ProcessRig, tmp_path: Path) -> None:
     broker = lab.add("broker-a")
     started(lab)
     report = tmp_path / "report.json"

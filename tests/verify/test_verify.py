@@ -9,7 +9,7 @@ import pytest
 from process.server import trmq
 from trmq_specs.clause import checks
 from verify.broken import BUGS
-from verify.lab import Judged, Lab, begin, broken, finish, started, verify
+from verify.lab import Judged, ProcessRig, begin, broken, finish, started, verify
 
 pytestmark = pytest.mark.slow
 
@@ -17,7 +17,7 @@ SECONDS_MAX = 120
 CLIENT = ("P-LOSS-1", "P-HIS-2", "P-HIS-3", "P-DUP-1", "P-HIS-5", "P-HIS-6", "P-HIS-7", "P-HIS-8")
 
 
-def test_a_master_killed_and_started_again_keeps_every_promise(lab: Lab, tmp_path: Path) -> None:
+def test_a_master_killed_and_started_again_keeps_every_promise(lab: ProcessRig, tmp_path: Path) -> None:
     broker = lab.add("broker-a")
     started(lab)
     strike, mend = lab.kill(broker), lab.restart(broker)
@@ -50,10 +50,10 @@ def test_a_master_killed_and_started_again_keeps_every_promise(lab: Lab, tmp_pat
 
 
 def test_each_seeded_bug_is_found_by_the_clause_that_names_it(tmp_path: Path) -> None:
-    labs: dict[str, Lab] = {}
+    labs: dict[str, ProcessRig] = {}
     try:
         for bug in BUGS:
-            labs[bug] = Lab(tmp_path / bug)
+            labs[bug] = ProcessRig(tmp_path / bug)
             broken(labs[bug].add("broker-a"), bug)
             started(labs[bug])
         reports = {bug: tmp_path / f"{bug}.json" for bug in BUGS}
@@ -81,7 +81,7 @@ def test_each_seeded_bug_is_found_by_the_clause_that_names_it(tmp_path: Path) ->
 def test_a_sync_master_without_its_slave(tmp_path: Path) -> None:
     """Two needed and the slave killed: nothing is SEND_OK meanwhile. One is enough, Apache's default, and the slave stands still: that
     breaks the promise of the role."""
-    labs = {need: Lab(tmp_path / f"need{need}", brokerRole="SYNC_MASTER", inSyncReplicas=need) for need in (1, 2)}
+    labs = {need: ProcessRig(tmp_path / f"need{need}", brokerRole="SYNC_MASTER", inSyncReplicas=need) for need in (1, 2)}
     runs = {}
     try:
         for need, lab in labs.items():
