@@ -1,18 +1,18 @@
-"""Who a store belongs to, and what it was when it was last used: `trmq/role.json`, which Apache ignores.
+"""`trmq/role.json`: the broker that owns a store, and its last role. Apache ignores this file.
 
-The id tells two stores apart that claim the same place in a group. The role tells a slave whose log has more than its master's whether it
-was that group's master itself (then what is too much may go into a file) or a copy of a master that lost something (then it may not).
+The store id distinguishes two stores with the same broker id. The role matters when a slave's log is longer than its master's. A former
+master may save the extra tail to a file and truncate. A former slave may not, because its master has lost data.
 
     {"role": "SLAVE", "clusterName": …, "brokerName": …, "brokerId": …, "storeId": …, "offsetsFollowLog": true,
      "bootId": …, "partedAt": 8192, "partedMs": …, "beganEmpty": false, "stoodBack": false}
 
-`offsetsFollowLog` says that the store's consumer offsets were never durable before the messages they speak of. The boot id says whether the
-machine was started anew since: only then can a crash have cost the log its end. `partedAt` is the log offset up to which the log was there
-when consumers may have read more than that elsewhere, `partedMs` when that was: for a while neither a restart nor the next change of
-masters changes anything about it.
-`beganEmpty` says that this was when the store was made, with nothing in it: whatever was there before went with its disk, and consumers
-that are younger than the store have read no other.
-`stoodBack` says that this was a master's store which was then started as a slave's and has followed nobody yet: another one was the master.
+* `offsetsFollowLog`: the consumer offsets never became durable before their messages.
+* `bootId` shows whether the machine has rebooted. Only then can a crash have lost the end of the log.
+* `partedAt`: the log offset beyond which consumers may have read another log. `partedMs` is the time at which it was noted. For a while,
+  neither a restart nor another failover raises this offset.
+* `beganEmpty`: `partedAt` was noted when the store was created. An earlier log was lost with its disk, and consumers that started later
+  have read only this log.
+* `stoodBack`: this was a master's store, then another broker was the master, and this store has not followed it yet.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ from .metadata import Metadata
 
 PATH = "trmq/role.json"
 CLEAN = ("clean", "new", "apache-clean")
-"""What recovery says of a log that has all that it had."""
+"""The results of recovery that mean that the log lost nothing."""
 DOUBT_MS = 600_000
-"""Clients look for a new master every 30 s; some were away longer."""
+"""How long `partedAt` applies. Clients look for a new master every 30 s, but some are offline for longer."""
 EMPTY_DOUBT_MS = 60_000
-"""The same for a store that began empty. Most of those are the first of their broker, and a restart should cost their consumers nothing."""
+"""How long `partedAt` applies to a new store. Most new stores replace no older one, so a restart should not affect consumers."""
 
 
 class Identity(Body):
-    """The file's text; `role` as in the configuration, "" for a store nobody has named yet."""
+    """The content of the file. `role` is the value of brokerRole, or "" if no role was saved yet."""
 
     role: str = ""
     cluster_name: str = ""
@@ -59,25 +59,25 @@ class Identity(Body):
 
     @property
     def takes_over(self) -> bool:
-        """Of a store that becomes a master's: another one was the master before it."""
+        """Whether another broker was the master before this one."""
         return self.role == "SLAVE" or self.stood_back
 
     def may_lack(self, host: Host, how: str) -> bool:
-        """Of a store that becomes a master's: consumers may have read more than its log has. `how`: what recovery says of its last stop."""
+        """Whether consumers may have read more than this new master's log holds. `how` is the last stop, as recovery reports it."""
         return self.takes_over or how == "new" or (how not in CLEAN and (not host.boot_id or self.boot_id != host.boot_id))
 
     def follow(self, parted_at: int | None, now_ms: int) -> bool:
-        """A slave's: what its master says of the same. Whoever has read the log before that one may not have found a new master when this
-        store becomes the next one's. True if it is news."""
+        """Copy `partedAt` from the master, and return whether it changed. This slave may be promoted before the consumers of an older log
+        have reconnected."""
         if parted_at == (self.parted_at if self.parted_ms else None):
             return False
         self.parted_at, self.parted_ms, self.began_empty = (0, 0, False) if parted_at is None else (parted_at, now_ms, False)
         return True
 
     def part(self, host: Host, how: str, end: int) -> bool:
-        """Note it if consumers may have read more than this log, which ends at `end`; whether that is to be reckoned with now."""
+        """Set `partedAt` if consumers may have read beyond `end`, the end of this log. Returns whether `partedAt` applies now."""
         now = host.wall_ms()
-        self.parted_ms = min(self.parted_ms, now)  # the clock was set back: the while begins anew
+        self.parted_ms = min(self.parted_ms, now)  # if the clock was set back, the period starts again
         recently = now - self.parted_ms < (EMPTY_DOUBT_MS if self.began_empty else DOUBT_MS)
         if self.may_lack(host, how):
             self.parted_at, self.parted_ms = min(self.parted_at, end) if recently else end, now
@@ -87,12 +87,12 @@ class Identity(Body):
 
 
 def load_identity(host: Host) -> Identity:
-    """What the file says; a new id if there is none."""
+    """Read the file. A store without an id gets a new one."""
     try:
         text = load_json_text(host.disk, PATH)
         found = Identity() if text is None else decode_body(text, Identity)
     except RemoteProtocolError as error:
-        raise StoreMismatch(f"{PATH} in the store cannot be read: {error}; move it away to go on without what it says") from None
+        raise StoreMismatch(f"{PATH} in the store cannot be read: {error}; move it away to start without it") from None
     if not found.store_id:
         found.store_id = f"{host.random.getrandbits(96):024x}"
     return found
@@ -101,9 +101,9 @@ def load_identity(host: Host) -> Identity:
 async def save_identity(
     host: Host, identity: Identity, config: BrokerConfig, metadata: Metadata, *, stands_back: bool = False, changed: bool = False
 ) -> Identity:
-    """Note the role that a configuration gives, durably, unless the file says so already. On a full disk that is done when there is room,
-    and after the tables that go with the role: a broker that did not start for it would never make any. `stands_back`: another one was the
-    master, and this store has not followed it. `changed`: `identity` says more than the file."""
+    """Save the configured role durably, unless the file has it already. On a full disk the file is written later, after the role's tables,
+    because only a running broker can free space. `stands_back` sets `stoodBack` and keeps the old role. `changed` means that `identity` is
+    newer than the file."""
     wanted = Identity(
         config.broker_role,
         config.broker_cluster_name,
@@ -124,8 +124,8 @@ async def save_identity(
 
 
 async def _write(host: Host, metadata: Metadata, text: bytes) -> None:
-    await metadata.write_or_wait()  # before the role is: else a crash between them leaves two masters that look alike
-    if not metadata.full and PATH not in metadata.paths:  # once it is among the tables it stays there, and is written with them
+    await metadata.write_or_wait()  # tables first: otherwise a crash could leave two masters with the same state version
+    if not metadata.full and PATH not in metadata.paths:  # once registered, the file is always written with the tables
         with suppress(DiskFull):
             await persist(host.disk, PATH, text)
             return

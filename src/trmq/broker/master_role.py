@@ -27,9 +27,9 @@ logger = logging.getLogger("trmq.replica")
 HAND_OVER_S = 3.0
 """How long a master that stops waits for its slaves."""
 LOOK_S = 30.0
-"""How often a master asks who is registered in its group when nothing happens."""
+"""The longest time between two queries for the group's registered brokers."""
 STALE_S = 180.0
-"""A name server knows a broker whose machine lost its power for 120 s. Whoever it still names after this time is there."""
+"""A name server lists a broker for 120 s after a power loss. A broker that is still listed after this time is running."""
 
 
 class MasterRole:
@@ -63,7 +63,7 @@ class MasterRole:
         await self._broker.note_role()
 
     async def start(self, nursery: trio.Nursery) -> None:
-        """Raises `ConfigError` if the HA port cannot be had."""
+        """Raises `ConfigError` if the HA port cannot be opened."""
         broker, config = self._broker, self._broker.config
         self.master.sessions.allow({} if config.namesrv_addresses else None)  # until the name servers have been asked
         nursery.start_soon(broker.delay.run)
@@ -81,8 +81,8 @@ class MasterRole:
         self._broker.metadata.on_mark = None
 
     def give_way(self, address: str) -> None:
-        """Another master of this group is newer: what is stored here from now on would be lost with this broker's place. Its slaves are let
-        go, so that they find the other."""
+        """Stop storing messages, because the group has a newer master and they would be lost. Disconnect the slaves, so that they find the
+        new master."""
         broker, config = self._broker, self._broker.config
         if self._replication.newer:
             return
@@ -92,7 +92,7 @@ class MasterRole:
         broker.delay.worker.stop()
         logger.error(
             "this master of %s was replaced by the one at %s while it could not be reached: it takes no messages any more. "
-            "Run `trmq ha demote`, or start it as a slave (brokerRole=SLAVE, brokerId above 0); what only it has is then kept in a file",
+            "Run `trmq ha demote`, or start it as a slave (brokerRole=SLAVE, brokerId above 0); unreplicated messages then go to a file",
             config.broker_name,
             address,
         )
@@ -100,8 +100,8 @@ class MasterRole:
         self._look.set()
 
     async def hand_over(self) -> None:
-        """Store and deliver nothing more, and let the slaves copy the end of the log and how far groups and delayed
-        messages are. One of them may be the next master, and would do again what it does not know of."""
+        """Stop storing and delivering. Let the slaves copy the end of the log, the consumer offsets and the delay progress. A slave that
+        becomes the master without them would deliver messages twice."""
         broker, slaves = self._broker, list(self._replication.joined)
         if self._replication.newer or (not self._replication.replicas.connected and not slaves):
             return
@@ -114,12 +114,12 @@ class MasterRole:
                     nursery.start_soon(self._replication.table_copied, conn, path, HAND_OVER_S)
 
     async def _log_copied(self) -> None:
-        """Of slaves that have not joined, as Apache's, no more can be known."""
+        """Wait for the slaves' acks. Slaves that did not JOIN, such as Apache's, report nothing else."""
         with trio.move_on_after(HAND_OVER_S):
             await self.master.log_copied()
 
     async def run(self) -> None:
-        """A master's task: who is registered in the group, asked when a slave came or went and now and then."""
+        """Ask the name servers for the group's brokers when a slave connects or leaves, and every `LOOK_S`."""
         config = self._broker.config
         while config.namesrv_addresses:
             self._look.clear()
@@ -140,8 +140,8 @@ class MasterRole:
         return await newer_master(broker.remoting, broker.config, broker.registration.broker_addr, broker.topics.version.state_version)
 
     async def _come_back(self) -> None:
-        """Be the master again if the other one had fallen before this broker was started: name servers go on naming a machine that lost its
-        power for a while. If it answers, or is still named afterwards, it is there, and this broker stays replaced."""
+        """Become the master again if the other master died before this broker started. Name servers list a dead broker for a while. If the
+        other master answers, or is still listed after `STALE_S`, this broker stays replaced."""
         broker = self._broker
         while trio.current_time() < self._began + STALE_S and not await is_master(broker.remoting, broker.config, self._replication.newer):
             if await vacant(broker.remoting, broker.config, broker.registration.broker_addr):
@@ -156,7 +156,7 @@ class MasterRole:
             await trio.sleep(LOOK_S)
 
     def _unidentified(self, registered: Mapping[int, str]) -> dict[str, int]:
-        """How many slaves are registered at each ip that have not announced themselves."""
+        """The number of registered slaves at each IP address that did not JOIN."""
         counts: dict[str, int] = {}
         for broker_id, address in registered.items():
             if self.master.sessions.connected(broker_id) is None:

@@ -32,7 +32,7 @@ from trmq.wire.command import Command, send_ok
 
 T = TypeVar("T")
 ANSWERED_AT_ONCE = 100
-"""Batches that one step answers. Each is a write."""
+"""The number of batches that one step answers. Each costs one write."""
 
 
 class Stored(Deferred, gc=False, eq=False):

@@ -48,7 +48,7 @@ class MainPort:
         self.broker.rounds.stop(error)
 
     def finish(self, conn: Connection, deferred: list[Deferred]) -> Iterable[bytes]:
-        """Have committed what a read batch stored; the answers that may go out now."""
+        """Commit the records of a read batch. Returns the answers that are ready now."""
         batch: list[Stored] = deferred  # type: ignore[assignment]  # every Deferred of a broker is a Stored
         return self.broker.commits.add(conn, batch, self.broker.replication.policy.quorum())
 
@@ -85,7 +85,7 @@ async def listen(broker: BrokerState, nursery: trio.Nursery) -> None:
 
 
 def _name_port(broker: BrokerState, port: int) -> None:
-    """A free port was taken: records and message ids name it from now on."""
+    """Put the port that the system chose into new records and message ids."""
     store_host = encode_host((broker.config.broker_ip1, port))
     broker.store.config = attrs.evolve(broker.store.config, store_host=store_host)
     broker.message_id_prefix = store_host.hex().upper()

@@ -32,12 +32,12 @@ class Broker(BrokerState):
     """Adds the life cycle to the state. Handlers and services never see this class."""
 
     role: Role
-    """Of the present round."""
+    """The role of the current round."""
 
     async def change_role(self, role: str, broker_id: int = 0) -> None:
         """Make the running broker a SYNC_MASTER, an ASYNC_MASTER, or a SLAVE with `broker_id`. Returns when it serves in that role.
 
-        Raises `ConfigError` if role and id do not fit, another living broker has the id, or this broker stops first.
+        Raises `ConfigError` if role and id do not fit, another running broker has the id, or this broker stops first.
         """
         change = RoleChange(role, broker_id)
         await request_change(self, change)
@@ -52,8 +52,8 @@ class Broker(BrokerState):
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until `stop` or cancellation; either way the stop is orderly, within `STOP_GRACE_S`.
 
-        `task_status.started(address)` comes once clients can connect. Raises `OSError` for a port in use, `StoreLocked`,
-        `StoreMismatch`, `CorruptRecord` of the store, `DiskFailed` when the disk fails while running.
+        Calls `task_status.started(address)` when clients can connect. Raises `OSError` if a port is in use; `StoreLocked`, `StoreMismatch`
+        or `CorruptRecord` if the store cannot be opened; and `DiskFailed` if the disk fails later.
         """
         self._task_status: trio.TaskStatus[Address] = task_status
         for key, update in self.config_updates.items():

@@ -44,7 +44,7 @@ logger = logging.getLogger("trmq.replica")
 
 APACHE_PERIOD_S, PERIOD_S = 10.0, 60.0
 DIAL_AGAIN_S = 5.0
-"""Not at once: each connection may end again, and each costs the master all its tables."""
+"""The pause before the slave reconnects. The master sends all its tables over each new connection."""
 TABLE_BYTES_MAX = 1 << 30
 """A master sends each table in one frame, also one of 100,000 topics."""
 TABLES = (topics.PATH, groups.PATH, offsets.PATH, delay.PATH)
@@ -67,7 +67,7 @@ class SlaveRole:
         self._copied = trio.Event()
         """Set when the tables that are due now have been copied. Each pass has its own."""
         self._of_this_log = trio.CancelScope()
-        """Around the copying of offsets or delay progress, which may wait for the log."""
+        """The scope that copies offsets or delay progress, which may wait for the log. A new link cancels it."""
         self._noting = trio.Lock()
         self._install(broker)
 
@@ -88,7 +88,7 @@ class SlaveRole:
         """No other broker depends on a slave."""
 
     async def release(self) -> None:
-        """Index all that was copied. If that fails, the store is repaired before the next round."""
+        """Index all copied records. If that fails, the store is repaired before the next round."""
         broker = self._broker
         self.follower.release()
         await broker.store_service.drain()
@@ -118,7 +118,7 @@ class SlaveRole:
         self._joining.client = RemotingClient(
             self._broker.host, nursery, on_request=self._on_request, on_closed=lambda _: self._hung_up.set(), limits=limits
         )
-        if self._broker.offsets.table:  # their file may name no end of the log, or one that was cut off: see `ProgressCopy.log_end`
+        if self._broker.offsets.table:  # their file may have no log end, or a truncated one: see `ProgressCopy.log_end`
             self._broker.metadata.mark(offsets.PATH)
             await self._broker.metadata.write_or_wait()
         async with trio.open_nursery() as own:
@@ -129,7 +129,7 @@ class SlaveRole:
     async def _find(self) -> MasterAddress:
         master = await self._joining.find()
         async with self.topics.applying:
-            await end_with_log(self._broker)  # it may be another master than the one that told of deletions
+            await end_with_log(self._broker)  # the deletions may have come from another master
         return master
 
     # --- tables
@@ -161,7 +161,7 @@ class SlaveRole:
         if command.code == RequestCode.TRMQ_METADATA_CHANGED:
             path = command.header(MetadataChanged).path
             if path == deletion.PATH:
-                path = topics.PATH  # with that table slaves are told of deletions, of groups as well
+                path = topics.PATH  # the topic table carries the deletions of topics and of groups
             if path in TABLES:
                 self._due[path] = None
                 self._changes.set()
@@ -170,7 +170,7 @@ class SlaveRole:
         return None
 
     async def _reconnect(self) -> None:
-        """The connection over which the master tells of changes may end while that of the log lives on. Asking makes a new one."""
+        """Reopen the connection for table notices, which may close while the HA link stays up. Any request reopens it."""
         while True:
             await self._hung_up.wait()
             await trio.sleep(DIAL_AGAIN_S)
@@ -186,7 +186,7 @@ class SlaveRole:
         return encode_response(command, ResponseCode.SUCCESS)
 
     async def _copy_tables(self) -> None:
-        since = trio.current_time()  # all were asked for, or none could be
+        since = trio.current_time()  # the last time that all tables were due
         while True:
             period = APACHE_PERIOD_S if self._joining.apache or not self._joining.master else PERIOD_S
             with trio.move_on_at(since + period) as waited:
@@ -196,7 +196,7 @@ class SlaveRole:
                 since = trio.current_time()
             if self.slave.master is None:
                 continue
-            if not self._joining.master:  # only its HA port answered, which may have been a matter of a moment
+            if not self._joining.master:  # only its HA port answered, but its client port may be up by now
                 if await self._joining.can_be_asked():
                     self.slave.reconnect()
                 continue
@@ -231,5 +231,5 @@ class SlaveRole:
     async def clean_unused(self) -> None:
         """Remove the queues of topics that the master does not have. Raises `TrmqError` if it cannot be asked."""
         if self.slave.master is None or not self._joining.master:
-            raise RemoteProtocolError("this slave follows no master now, which has to say what topics there are: try again later")
+            raise RemoteProtocolError("this slave needs the topic list of its master, but follows no master now: try again later")
         await self.topics.clean_unused()

@@ -10,7 +10,7 @@ from trmq.replica.slave_session import TruncationNeeded
 from trmq.signals import Signal
 
 STOP_GRACE_S = 10.0
-"""How long a stop may take before it becomes a crash."""
+"""The time limit for an orderly stop. After it, the broker leaves the store as after a crash."""
 
 
 @attrs.frozen
@@ -32,11 +32,11 @@ class Transitions:
         self.change: RoleChange | None = None
         self.truncation: TruncationNeeded | None = None
         self.truncation_failure = 0.0, ""
-        """Until when a failed truncation is not tried again, and why it failed. Each attempt ends the connections of consumers."""
+        """When a failed truncation may be retried, and why it failed. Each attempt closes the connections of consumers."""
         self.repairs = False
         """The store is damaged. The broker closes it, and recovery repairs it."""
         self.grace = trio.CancelScope()
-        """Around all work on the open store. It gets a deadline when the store is to be closed."""
+        """The scope of all work on the open store. It gets a deadline when the store must be closed."""
 
     @property
     def closes_store(self) -> bool:

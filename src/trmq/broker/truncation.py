@@ -1,9 +1,8 @@
 """Truncates the log of a slave that has diverged from its master, between two rounds.
 
-**No table speaks of what is cut off.** Offsets of groups, resets and the progress of delayed delivery say: up to here it is done. They go
-back first, to what the log will have, and are durable before it is cut (`end_tables`). A crash on the way then leaves tables that say too
-little, and some messages come twice; the other order would hide messages. Where topics were deleted is compared with the log's end at every
-start (`topic_removal.end_with_log`).
+**No table refers to truncated records.** Consumer offsets, resets and the delay progress are lowered and made durable before the log is
+truncated (`end_tables`). After a crash between the two steps, some messages are delivered twice. The other order would skip messages. The
+log offsets of topic deletions are compared with the log's end at every start (`topic_removal.end_with_log`).
 """
 
 from __future__ import annotations
@@ -54,13 +53,13 @@ async def truncate_log(broker: BrokerState, cut: TruncationNeeded) -> None:
 
 
 async def end_tables(broker: BrokerState, at: int) -> None:
-    """Have no table say more than the log holds below `at`; durable when it returns. Raises `DiskFull`."""
+    """Lower all tables to a log that ends at `at`, and make them durable. Raises `DiskFull`."""
 
     def end_of(topic: str, queue_id: int) -> int | None:
         try:
             queue = broker.store.queue(topic, queue_id)
         except UNUSABLE:
-            return None  # its offsets are no worse for that
+            return None  # its offsets stay unchanged
         return 0 if queue is None else queue.max_offset if queue.end_phy <= at else queue.find(at)
 
     await finished(broker.offsets.end_with(end_of))
@@ -72,7 +71,7 @@ async def end_tables(broker: BrokerState, at: int) -> None:
 
 
 async def _delivered_behind(log: CommitLog, at: int) -> dict[int, int]:
-    """Delay level -> queue offset of the first message whose delivered copy lies behind `at`."""
+    """Delay level -> queue offset of the first message whose delivered copy is at or after `at`."""
     undone: dict[int, int] = {}
     for count, record in enumerate(_sound_records(log, at)):
         source = source_of(log, record)
@@ -85,7 +84,7 @@ async def _delivered_behind(log: CommitLog, at: int) -> dict[int, int]:
 
 
 def _sound_records(log: CommitLog, start: int) -> Iterator[Scanned]:
-    """All from `start` on, also those behind a damaged one."""
+    """All valid records from `start` on, including those after a damaged record."""
     at: int | None = start
     while at is not None and at < log.max_phy:
         scan = Scan(log, at)
