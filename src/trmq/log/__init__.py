@@ -1,4 +1,4 @@
-"""The commit log and its indexes, byte-compatible with Apache RocketMQ 5.4. `Store` is the face, `open_store` the way in."""
+"""The commit log and its indexes, byte-compatible with Apache RocketMQ 5.4. `open_store` opens a `Store`."""
 
 from trmq.log.config import StoreConfig
 from trmq.log.dispatch import delivery_ms, index_keys, unit_tags

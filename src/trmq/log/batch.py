@@ -1,8 +1,8 @@
 """`Batch`: messages for one queue, prepared for the log.
 
-A batch is appended in one step, because its records are consecutive (P-LOG-6), and it may have 27,000 messages. So all work that does not
-depend on its place in the log is done before, by `add`, in as many steps as the caller likes. Fields are kept in columns: `place` then
-runs no line of Python per message. The layout is that of `trmq.record`.
+A batch is appended in one step, because its records are consecutive (P-LOG-6), and it may have 27,000 messages. So `add` first does all
+work that does not depend on the log offset, in any number of steps. Fields are kept in columns, so `place` runs no Python line per message.
+The layout is that of `trmq.record`.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class Batch:
         return self
 
     def place(self, log: CommitLog, queue_offset: int, store_ms: int) -> tuple[bytes, list[Indexed]]:
-        """Gather the records in `log`, in one segment; returns their queue units and their keys. Raises as `Store.append`."""
+        """Gather the records in one segment of `log`. Returns their queue units and keys. Raises the errors of `Store.append`."""
         sizes, total = self._sizes, sum(self._sizes)
         if total > self._config.batch_bytes_max:
             raise MessageIllegal(f"a batch of {total} bytes is more than maxMessageSize {self._config.max_message_size}; send it in parts")

@@ -1,7 +1,7 @@
 """Records for a pull, read from the log with few calls.
 
-The messages of several queues lie in turn in the log, and their consumers go through it side by side. So what lies between the records of
-one queue is wanted for the others next: whole blocks are read, and the last ones kept. What the log holds does not change until it is cut.
+The messages of several queues alternate in the log, and their consumers read at similar offsets. So other consumers soon need the bytes
+between one queue's records. Whole blocks are read, and the latest are cached. Only a truncation changes bytes of the log.
 """
 
 from __future__ import annotations
@@ -14,29 +14,29 @@ from trmq.host import Buffer
 BLOCK_BYTES = 64 * 1024
 BLOCKS_MAX = 64
 OVERLAP_BYTES = 2 * 1024
-"""A block has so much of the next one, for the record that lies in both."""
+"""A block includes this many bytes of the next block, for a record that crosses the border."""
 SPARSE_BYTES = 16 * 1024
 MANY = 8
-"""So many records, if they are no farther apart than this, are taken out of blocks; others are read one by one."""
+"""Blocks are used for at least `MANY` records that are at most `SPARSE_BYTES` apart on average. Others are read one by one."""
 NEAR_BYTES = 4 * 1024
-"""Where they are no farther apart, and fewer than a block's, they are read with all that lies between."""
+"""Records that are this close on average, and span at most a block, are read with one call."""
 
 
 class Blocks:
     def __init__(self, read: Callable[[int, int], memoryview | None], segment_size: int) -> None:
         self._read = read
         self._segment_size = segment_size
-        self._kept: dict[int, memoryview] = {}  # by log offset, the latest used last
+        self._kept: dict[int, memoryview] = {}  # by log offset, most recently used last
         self.last_write: tuple[int, Buffer] = -1, b""
-        """Its log offset and its bytes: replication needs just these next."""
+        """The log offset and the bytes of the last write. Replication reads them next."""
 
     def clear(self) -> None:
-        """The log was cut."""
+        """Call this after a truncation."""
         self._kept.clear()
         self.last_write = -1, b""
 
     def just_written(self, start: int, size: int) -> memoryview | None:
-        """These bytes of the log, if they are what the last write added."""
+        """These bytes of the log, if they are exactly the last write."""
         at, data = self.last_write
         return memoryview(data) if at == start and len(data) == size else None
 
@@ -75,7 +75,7 @@ class Blocks:
             block = self._try_read(at, min(size, log_end - at))
             if block is None:
                 return start, memoryview(b"")
-            if len(block) < size:  # it is the log's last, and grows
+            if len(block) < size:  # the log's last block still grows
                 return at, block
             if len(self._kept) == BLOCKS_MAX:
                 del self._kept[next(iter(self._kept))]

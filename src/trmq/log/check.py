@@ -1,8 +1,7 @@
 """Read-only verification of a whole store, Apache's or trmq's: log, consume queues, key index, checkpoint, configuration.
 
-The log is the truth; everything else is compared with it in one pass over its records. Segment, queue and index file sizes are
-taken from the files. What an unclean stop leaves behind (an unfinished record at the end, indexes that lag or run ahead) is told
-apart from damage: a bad record *followed by good ones* is damage, a bad tail is not.
+One pass over the log compares all other files with its records. File sizes are taken from the files. The traces of an unclean stop (an
+unfinished last record, indexes that lag or run ahead) are not damage. A bad record *followed by good ones* is damage.
 
 Source: ref:store#1 to #3, #7, #9. Checks P-LOG-1, P-CQ-1, P-CQ-2, P-IDX-2.
 """
@@ -32,7 +31,7 @@ _PAIR = struct.Struct(">iI")
 
 
 class Seen(NamedTuple):
-    """What the other checks need of one record. Offsets are log bytes."""
+    """The fields of one record that the other checks need. Offsets are log bytes."""
 
     phy: int
     size: int
@@ -52,8 +51,8 @@ def check_store(
     index_layout: tuple[int, int] | None = None,
     keys_max: int = 100_000,
 ) -> CheckReport:
-    """Verify the store at the disk's root and return what was found; nothing is written. `index_layout` is (slots, entries) if the
-    index files have unusual ones; `keys_max` bounds how many key look-ups are tried (the facts say how many were)."""
+    """Verify the store at the disk's root without writing. `index_layout` is (slots, entries), for index files with an unusual layout.
+    `keys_max` limits the key look-ups. The report's facts give their number."""
     report = CheckReport()
     facts = report.facts
     facts["clean"] = not disk.exists("abort")
@@ -113,7 +112,7 @@ class LogCheck:
         report.facts.update(segments=len(names), segment_size=self.size, min_phy=self.min_phy)
 
     def records(self) -> Iterator[Seen]:
-        """Every good record in order; findings about the others."""
+        """Yield every good record in order, and report the others."""
         count = 0
         total = len(self._bases) * self.size
         for number, base in enumerate(self._bases):
@@ -138,7 +137,7 @@ class LogCheck:
         self._report.facts.update(max_phy=self.max_phy, bytes=self.max_phy - self.min_phy)
 
     def _segment(self, file: File, path: str, base: int) -> Iterator[Seen | int]:
-        """Records, and now and then a position; the last position is where it ended, or -1 at the end of the segment."""
+        """Yield records and, from time to time, a position. The last position is the end of the records, or -1 for a full segment."""
         position, size = 0, file.size
         self._checksums.segment(base)
         view = memoryview(b"")
@@ -163,7 +162,7 @@ class LogCheck:
         yield position if position < size else -1
 
     def _parse(self, view: memoryview, at: int, phy: int, path: str, position: int) -> Seen | None:
-        """The record at `at` of `view`; None if there is none that holds together. A wrong CRC or offset is reported, the record kept."""
+        """The record at `at` of `view`, or None if it is malformed. A wrong CRC or offset is reported, and the record is kept."""
         if len(view) - at < HEAD_V4.size:
             return None
         fields = HEAD_V4.unpack_from(view, at)
@@ -196,8 +195,7 @@ class LogCheck:
         return Seen(phy, size, topic, fields[3], fields[5], sys_flag, fields[10], bytes(view[properties_at : at + size]))
 
     def _judge_end(self, number: int, position: int) -> bool:
-        """Say what lies behind the end at `position` of a segment: nothing, an unfinished record, or good records behind a bad
-        one. True if the log ends here."""
+        """Report an unfinished record, or good records after a bad one, at `position` of a segment. Returns True if the log ends here."""
         good = self._good_behind(number, position)
         path = f"{self._folder}/{self._bases[number]:020d}"
         phy = self._bases[number] + position

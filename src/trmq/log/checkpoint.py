@@ -1,4 +1,4 @@
-"""Two checkpoints: Apache's, kept for Apache, and our own, from which a restart is quick and provable.
+"""Two checkpoint files: Apache's, which is kept for Apache, and our own, which makes a restart fast and safe.
 
 **Apache's `checkpoint`** (4096 bytes, first 40 used, no checksum): store times (ms) of the last record that is durable in the log, in all
 consume queues, in the key index; then master-flushed and confirm offset, which we leave as found. Only durable facts go in
@@ -9,20 +9,20 @@ consume queues, in the key index; then master-flushed and confirm offset, which 
     magic 8 | sequence 8 | clean 4 | incarnation 4 | segment size 8 | flushed 8 | queues 8 | index 8 | checksum position 8 |
     last store ms 8 | reach 8 | has queues 4 | has index 4 | Apache crc, old 4 | Apache crc, new 4 | crc 4        big-endian
 
-`flushed`: every byte of the log below is durable. `queues`, `index`: units and entries of all records below are durable; never above
-`flushed`. `reach`: no byte of the log at or above was ever written, so recovery need not look there for remains (0: unknown).
-`checksum position`: where in the checksum file the groups from min(queues, index) on begin.
+`flushed`: every byte of the log below it is durable. `queues`, `index`: the units and entries of all records below are durable; never above
+`flushed`. `reach`: no byte of the log at or above it was ever written, so recovery need not look there (0: unknown). `checksum position`:
+where the groups from min(queues, index) on begin in the checksum file.
 
-After a clean stop `queues` lies below `flushed` only while queues are built again. A `segment size` of 0 says that the store is being
-taken over: nothing counts then but `queues`.
+After a clean stop, `queues` is below `flushed` only while queues are being rebuilt. A `segment size` of 0 means that the store is being
+taken over from Apache. Only `queues` is valid then.
 
-A slot written without a sync (after each flush, so that `kill -9` finds a fine mark) never overwrites the slot that was last synced:
-whatever a power cut tears, that one remains. A start after a kill cannot know which that is, and syncs the newer one first.
+After each flush a slot is written without a sync, so that a start after `kill -9` finds a recent mark. It never overwrites the last synced
+slot, which therefore survives a power cut. A start after a kill cannot know which slot that is, so it syncs the newer one first.
 
-**Did Apache run on this store since?** Then our marks and checksums speak of bytes that may have been replaced. It shows: Apache's
-checkpoint is neither what it was nor what we meant to write (both crcs are in the slot, ours is written first), or `abort` is not
-ours (ours ends with a line feed). If `abort` is gone, a person removed it, as people do with Apache's broker: only our marks say then what
-is whole in the queues, since their files may have been written in part.
+**Did Apache run on this store meanwhile?** Then our marks and checksums may describe replaced bytes. There are two signs. Apache's
+checkpoint matches neither CRC in our slot (its old and its intended content; our slot is written first). Or `abort` does not end with our
+line feed. A missing `abort` is no sign, because operators remove it, as they do with Apache's broker. Only our marks then say which part of
+the queues is complete.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ APACHE_PATH = "checkpoint"
 APACHE_SIZE = 4096
 ABORT_PATH = "abort"
 SPARE_PATH = "trmq/abort"
-"""The same file while the store is not in use: a start needs no room for it."""
+"""The name of `abort` while the store is closed. A start renames it and so needs no free space."""
 LOCK_PATH = "lock"
 OWN_PATH = "trmq/checkpoint"
 _APACHE = struct.Struct(">qqqqq")
@@ -75,7 +75,7 @@ def read_apache(disk: Disk) -> ApacheMarks:
 
 
 def _read(disk: Disk, path: str, offset: int, size: int) -> bytes:
-    """What there is of these bytes: nothing if the disk cannot read them. No mark is believed more than the log, so one may be missing."""
+    """Read these bytes, or none if they are missing or unreadable. Recovery can work from the log alone."""
     if not disk.exists(path):
         return b""
     file = disk.open_read(path)
@@ -88,7 +88,7 @@ def _read(disk: Disk, path: str, offset: int, size: int) -> bytes:
 
 
 class Marks(Struct, frozen=True):
-    """What is proven durable; see the module. Offsets are physical and exclusive. The fields are in the order of the slot."""
+    """The offsets that are proven durable, see the module. They are physical and exclusive. The fields are in the order of the slot."""
 
     clean: bool = False
     incarnation: int = 0
@@ -120,7 +120,7 @@ def decode_slot(raw: bytes) -> tuple[int, Marks] | None:
 
 
 async def disown_if_foreign(disk: Disk) -> None:
-    """Before recovery touches what the marks speak of: it truncates queues that they call durable. Raises `DiskFull`, `DiskFailed`."""
+    """Invalidate our marks if Apache ran, before recovery truncates queues that they call durable. Raises `DiskFull`, `DiskFailed`."""
     checkpoints = Checkpoints(disk)
     if checkpoints.foreign():
         await drop_torn(disk, "config")
@@ -133,14 +133,14 @@ async def disown_if_foreign(disk: Disk) -> None:
 
 
 class Checkpoints:
-    """Both files, open for the life of a store. `marks` is what was last written."""
+    """Both checkpoint files of an open store. `marks` holds the values written last."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self.apache = read_apache(disk)
         self.marks: Marks | None = None
         self.durable_flushed = 0
-        """The `flushed` of what is durable: no power cut takes the mark back behind it."""
+        """The `flushed` of the last synced slot. It survives a power cut."""
         self._sequence = 0
         self._synced_slot: int | None = None
         self._syncing = False
@@ -159,7 +159,7 @@ class Checkpoints:
                 self._synced_slot = slot
 
     def foreign(self) -> bool:
-        """Whether Apache (or nobody we know) wrote the store since `marks`, so that they must not be trusted."""
+        """Whether another program, usually Apache's broker, wrote the store after `marks`. They are invalid then."""
         if self.marks is None or self.apache.crc not in (self.marks.apache_old, self.marks.apache_new):
             return True
         return self._disk.exists(ABORT_PATH) and not self.abort_is_ours()
@@ -169,19 +169,19 @@ class Checkpoints:
         return content.endswith(b"\n") or not content
 
     async def disown(self) -> None:
-        """After Apache ran: make it durable that `marks` say nothing of this store, whatever a power cut leaves of Apache's file."""
+        """After Apache ran: invalidate `marks` durably, for any version of Apache's checkpoint that a power cut may leave."""
         assert self.marks is not None
         await self._save_disowned(self.marks)
 
     async def note_building(self, start: int) -> None:
-        """Make it durable that the queues of a store that is not ours yet are whole below log offset `start` only, until `save`."""
+        """During a takeover: record durably that the queues are complete only below log offset `start`. `save` ends this state."""
         await self._save_disowned(replace(self.marks or Marks(), segment_size=0, queues=start))
         for folder in ("trmq", ""):
             await self._disk.sync_directory(folder)
 
     @property
     def building_from(self) -> int | None:
-        """What a start that did not get to its end has told `note_building`."""
+        """The offset that an interrupted start passed to `note_building`."""
         return None if self.marks is None or self.marks.segment_size else self.marks.queues
 
     async def _save_disowned(self, marks: Marks) -> None:
@@ -193,9 +193,9 @@ class Checkpoints:
         self._synced_slot = slot
 
     def note(self, marks: Marks) -> None:
-        """Write `marks` without a sync, unless one is under way. Survives the process, perhaps not the power."""
+        """Write `marks` without a sync, unless a sync is running. They survive a kill, but perhaps not a power cut."""
         if self._held is not None and not self._held.done:
-            return  # the system keeps the last one waiting
+            return  # the previous write is still running
         if not self._syncing:
             slot = self._free_slot()
             file = self._file()
@@ -218,9 +218,9 @@ class Checkpoints:
         return self._own
 
     async def _write(self, marks: Marks) -> int:
-        """Write to the slot that holds nothing durable; returns it."""
+        """Write to the slot that was not synced last, and return its number."""
         await self._disk.ready()
-        while self._held is not None and not self._held.done:  # it goes to the same slot, and must not come later
+        while self._held is not None and not self._held.done:  # the held write goes to the same slot, so it must end first
             await self._held.over()
         if self._unsure:
             await self._make_sure()
@@ -231,8 +231,8 @@ class Checkpoints:
         return slot
 
     async def _make_sure(self) -> None:
-        """Have the newest slot durable before the other one is overwritten, which may be the only one that is. It is written again: a sync
-        that failed may have left it in the page cache only."""
+        """Make the newest slot durable before the other, perhaps the only durable one, is overwritten. The slot is written again, because a
+        failed sync may have left it in the page cache only."""
         assert self.marks is not None
         assert self._synced_slot is not None
         file = self._file()
@@ -241,7 +241,7 @@ class Checkpoints:
         self._unsure = False
 
     async def save(self, marks: Marks, apache: ApacheMarks) -> None:
-        """Make both durable, ours first; marks' crc fields are filled in here."""
+        """Make both checkpoints durable, ours first. This call fills in the CRC fields of `marks`."""
         marks = replace(marks, apache_old=self.apache.crc, apache_new=apache.crc)
         slot = await self._write(marks)
         assert self._own is not None

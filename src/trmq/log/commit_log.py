@@ -1,15 +1,15 @@
 """The commit log: records gathered in memory, written with one call per touched segment, read back as views.
 
-**Gather, then commit.** `place(size)` says at which physical offset the next record goes, in the next segment if it would not fit. The
-caller encodes it, adds the pieces to `parts` and moves `next_phy` behind it. `commit` joins and writes them. Until then nothing exists:
-`rollback` (also after a failed write) forgets it all. A failed write may have left whole records behind `max_phy`; they are overwritten
-with zeros, at once or before the next write, so that a record that was refused is never found by a later recovery.
+**Gather, then commit.** `place(size)` returns the physical offset of the next record, in the next segment if necessary. The caller encodes
+the record, adds the pieces to `parts` and moves `next_phy` to its end. `commit` joins and writes the pieces. Until then `rollback` can drop
+them. A failed write may leave whole records after `max_phy`. They are overwritten with zeros, at once or before the next write, so that
+recovery never finds a refused record.
 
-**Written with `write_at`, never through a mapping**: a full disk must be an exception. Read as views of whatever the disk offers.
+**Writes use `write_at`, never a mapping**, because a full disk must raise an exception. Reads return views.
 
-**Rolling.** The next segment is made where it will live, with its full size and sparse: a small store takes little room, and a full disk
-refuses the write that finds none. New names are in `new_names` until their folder has been synced; a flush covers them before anything in
-them counts as durable.
+**Rolling.** The next segment is created under its final name, sparse and with its full size. So a small store takes little space, and a
+full disk shows at a write. `new_names` is true until the folder is synced. A flush syncs the folder before any record in a new segment
+counts as durable.
 
 All offsets are physical, in bytes; ends are exclusive. Source: `CommitLog#asyncPutMessage`, `DefaultAppendMessageCallback#doAppend`;
 ref:store#1.1. Upholds P-LOG-1, P-LOG-2, P-LOG-5, P-LOG-6.
@@ -30,11 +30,11 @@ from trmq.record import BLANK_SIZE_MIN
 
 ZEROED_AT_ONCE = 4 << 20
 HELD_BYTES_MAX = 512 << 10
-"""How much may be gathered while the system keeps a group waiting; then who wants to store more waits, too."""
+"""This many bytes may be gathered during a held write. Further appends must wait."""
 
 
 class Chunk(NamedTuple):
-    """What is to be written to one segment: consecutive bytes from `start`."""
+    """Consecutive bytes to write to one segment, from `start` on."""
 
     segment: Segment
     start: int
@@ -59,12 +59,12 @@ class CommitLog:
         self.new_names = False
         self.open = OpenSegments(disk, segments)
         self.write_limit = 1 << 62
-        """Nothing is ever written at or above this offset, as a durable note tells recovery. The shell keeps it well ahead of `max_phy`."""
+        """The checkpoint promises recovery that no byte is written at or above this offset. `MarkKeeper` keeps it ahead of `max_phy`."""
         self.checksums: ChecksumFile | None = None
         self.held: Held | None = None
-        """A group that the system keeps waiting."""
+        """The write of a group that the operating system is delaying."""
         self.failed = False
-        """The disk refused a write: what is there now is for the next start to find out."""
+        """A write failed. Only the next start can find out what the files contain."""
         self._held_end = 0
         self._growing: tuple[ChecksumFile | None, int] = None, 0
         self._partial_end: int | None = None
@@ -74,9 +74,9 @@ class CommitLog:
         self._chunks: list[Chunk] = []
         self.parts: list[bytes | bytearray | memoryview] = []
         self.checks: list[int] = []
-        self._segment: Segment | None = None  # that of next_phy
+        self._segment: Segment | None = None  # the segment of `next_phy`
         self._start = self.next_phy = self.max_phy
-        self._room = 0  # how far a record may reach in the current segment, its blank left over
+        self._room = 0  # the largest end of a record in this segment that leaves room for the blank
 
     def start_at(self, max_phy: int, checksum_position: int | None = None) -> None:
         """The log ends at `max_phy` (recovery decided)."""
@@ -88,15 +88,14 @@ class CommitLog:
     # --- writing
 
     def place(self, size: int) -> int:
-        """The physical offset for a record of `size` bytes. It is taken only when the caller moves `next_phy`: a record that cannot be
-        encoded leaves no gap. Raises `MessageIllegal` if no segment can hold it, `DiskFull`, or `Held` if it has to wait for an earlier
-        write."""
+        """The physical offset for a record of `size` bytes. It is taken only when the caller moves `next_phy`, so a failed encoding leaves
+        no gap. Raises `MessageIllegal` if no segment can hold it, `DiskFull`, or `Held` during an earlier write."""
         phy = self.next_phy
         return phy if phy + size <= self._room else self._roll(size)
 
     def place_raw(self, data: memoryview) -> None:
-        """Gather a stretch of another log that begins at `next_phy` and ends at a record's end, blanks included. Raises `DiskFull`;
-        what stands before the segment that has no room is gathered then."""
+        """Gather whole records and blanks of another log, from `next_phy` on. Raises `DiskFull` if a segment cannot be created. The bytes
+        before that segment stay gathered."""
         if self.next_phy + len(data) <= self._room:
             self.parts.append(data)
             self.next_phy += len(data)
@@ -128,13 +127,13 @@ class CommitLog:
         self._rewind()
 
     def write_checksums(self, phy: int, checks: list[int]) -> None:
-        """Note the checksums of consecutive records from `phy` on, which were written by `place_raw` and do not reach beyond one segment.
-        They come after the records: one without a checksum is judged by its own fields. Should the system keep them waiting, nobody waits
-        with them, but for the next ones: raises `Held` while it does, `DiskFull`, `DiskFailed`."""
+        """Write the checksums of consecutive records of one segment from `phy` on, after `place_raw` and `commit` wrote the records.
+        Recovery checks a record without a checksum by its own fields. A delayed write does not block this call, but the next call raises
+        `Held` until it ends. Also raises `DiskFull`, `DiskFailed`."""
         if self.checksums is not None:
             self.checksums.settle()
         segment = self.segment_at(phy)
-        if segment is not None:  # else retention has taken the records while their checksums waited
+        if segment is not None:  # else retention has removed the records meanwhile
             self._checksums_of(segment, 0 if phy == segment.base else None).write(phy, checks)
 
     def must_fit(self, size: int) -> None:
@@ -145,7 +144,7 @@ class CommitLog:
     def _roll(self, size: int) -> int:
         self.must_fit(size)
         if self.held is not None:
-            raise self.held  # it may be over already, and nobody has looked what became of it
+            raise self.held  # even if the write has ended: `commit` must read its result first
         segment = self._segment
         base = self.next_phy if segment is None else segment.end
         following = self.segment_at(base) or self._new_segment(base)
@@ -179,8 +178,8 @@ class CommitLog:
         return segment
 
     def commit(self) -> int:
-        """Write what was gathered; returns the new `max_phy`. Raises `DiskFull` (nothing was added), `DiskFailed`, or `Held`: then call it
-        again when that is over, to learn what became of the same group. Meanwhile the next one can be gathered."""
+        """Write the gathered records and return the new `max_phy`. Raises `DiskFull` (nothing was added), `DiskFailed` or `Held`. After
+        `Held`, wait and call again to get the result of the same group. The next group can be gathered meanwhile."""
         if self.held is not None:
             return self._settle()
         end, segment = self.next_phy, self._segment
@@ -227,13 +226,13 @@ class CommitLog:
             self._growing = checksums, len(group)
         data = b"".join(self.parts) if len(self.parts) > 1 else self.parts[0]
         writes.append((segment.file, start - segment.base, data))
-        self._partial_end = start + len(data)  # from now on it may be there in part
+        self._partial_end = start + len(data)  # from now on the file may hold a part of the data
         segment.dirty = True
         self.disk.write(writes)
         self.blocks.last_write = start, data
 
     def _write_in_turn(self) -> None:
-        """The same for a group that reaches into the next segment. It may wait for the disk, as making a segment does."""
+        """Write a group that reaches into the next segment. This may block on the disk, as creating a segment does."""
         self._begin_checks()
         for chunk in self._chunks:
             if chunk.checks:
@@ -255,7 +254,7 @@ class CommitLog:
         self.max_phy = end
 
     def _refuse(self, error: DiskFull) -> NoReturn:
-        """Nothing that was gathered exists."""
+        """Drop all gathered records, undo their writes and raise the error."""
         self._growing = None, 0
         self.rollback()
         with suppress(DiskFull):  # tried again before the next write, whose records they would contradict
@@ -267,7 +266,7 @@ class CommitLog:
         raise DiskFull(f"{error}; {hint}") from error
 
     def _hold(self, held: Held, segment: Segment) -> None:
-        """The system keeps the group waiting: gather the next one meanwhile."""
+        """The operating system delays this group's write. Begin to gather the next group."""
         self.held = held
         self._held_end, self._held_segment = self.next_phy, segment
         self.parts = []
@@ -276,12 +275,12 @@ class CommitLog:
         self._room = min(self._room, self.next_phy + HELD_BYTES_MAX)
 
     def _settle(self) -> int:
-        """What became of the group that was held, if that is known."""
+        """Finish the held group. Raises `Held` while its write is running."""
         assert self.held is not None
         if not self.held.done:
             raise self.held
         error, self.held = self.held.error, None
-        self._held_segment.dirty = True  # a sync may have come between
+        self._held_segment.dirty = True  # a sync may have run meanwhile
         if isinstance(error, DiskFull):
             self._refuse(error)
         if error is not None:
@@ -306,7 +305,7 @@ class CommitLog:
         return checksums
 
     def _forget_checks(self) -> None:
-        """Take back what a failed commit wrote to the checksum files. What remains is overwritten with the next segment's start."""
+        """Remove the checksums of a failed commit. Any that remain are overwritten when the next segment begins."""
         if self._checks_begun and (checksums := self.checksums) is not None:
             base, position = self._checks_before or (checksums.base, 0)
             if checksums.base != base:
@@ -323,8 +322,8 @@ class CommitLog:
             checksums.close()
 
     def take_stale_checks(self) -> tuple[list[File], list[File]]:
-        """Checksum files from which groups were cut off: to be synced before new records count as durable. The second ones are in use no
-        more, and to be closed then."""
+        """The truncated checksum files, which need a sync before new records count as durable. The files of the second list are no longer
+        in use: close them after the sync."""
         left, self._stale_checks = self._stale_checks, []
         checksums = self.checksums
         if checksums is None or not checksums.stale:
@@ -333,7 +332,7 @@ class CommitLog:
         return [checksums.file], left
 
     def rollback(self) -> None:
-        """Forget everything placed since the last commit, but not what is held. A segment made for it stays, empty."""
+        """Drop the records gathered since the last commit, except a held group. A segment created for them stays, empty."""
         self._rewind()
 
     def _rewind(self) -> None:
@@ -357,7 +356,7 @@ class CommitLog:
             pass  # tried again before the next write; only a crash in between could show refused records
 
     def _zero_partial_write(self, end: int) -> None:
-        """Zero what a failed write left in [max_phy, end)."""
+        """Zero the bytes that a failed write left in [max_phy, end)."""
         at = self.max_phy
         while at < end:
             segment = self.segment_at(at)
@@ -398,19 +397,19 @@ class CommitLog:
 
     @property
     def unsynced(self) -> bool:
-        """Whether anything was written since the last sync began, be it that a refused put was wiped or its checksums cut off."""
+        """Whether anything was written since the last sync began. Undoing a refused put counts as a write."""
         stale = bool(self._stale_checks) or (self.checksums is not None and self.checksums.stale)
         return stale or any(segment.dirty for segment in self.segments)
 
     def take_dirty(self) -> list[Segment]:
-        """The segments with writes no sync has covered yet, in order; they count as covered from now on (a failing sync is fatal)."""
+        """The segments with unsynced writes, in order. They count as synced from now on, because a failed sync is fatal."""
         dirty = [segment for segment in self.segments if segment.dirty]
         for segment in dirty:
             segment.dirty = False
         return dirty
 
     def shrink(self, at: int) -> bool:
-        """Remove one segment or zero some megabytes of the tail behind `at`. Returns whether more is left. `truncate` must follow."""
+        """Remove one segment or zero some megabytes of the tail after `at`. Returns whether more is left. `truncate` must follow."""
         if self._partial_end is not None:
             self._zero_partial_write(self._partial_end)
         last = self.segments[-1]
@@ -443,7 +442,7 @@ class CommitLog:
         self.disk.remove(ChecksumFile(self.disk, segment.base, 0).path)
 
     def drop_first(self) -> Segment:
-        """Remove the oldest segment; the last one never goes."""
+        """Remove the oldest segment. The last segment is never removed."""
         assert len(self.segments) > 1
         segment = self.segments.pop(0)
         self.min_phy = self.segments[0].base

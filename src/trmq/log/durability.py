@@ -42,12 +42,12 @@ class ReopenNeeded(DiskFailed):
 
 
 class FlushGroup(NamedTuple):
-    """What one flush makes durable. Later writes belong to the next group."""
+    """The writes that one flush makes durable. Later writes belong to the next group."""
 
     end: int
     position: Position
     files: list[File]
-    retired: list[File]  # those of `files` that are closed after the sync
+    retired: list[File]  # these members of `files` are closed after the sync
     new_names: bool  # the log's folder needs a sync, too
 
 
@@ -215,7 +215,7 @@ class Durability:
         store = self.store
         store.confirm_all()
         if self.durable_flushed >= store.min_phy:  # else the next start begins with an empty log and must find no indexes
-            with suppress(DiskFull):  # the log is durable, and the next start builds what the indexes lack
+            with suppress(DiskFull):  # the log is durable, and the next start completes the indexes
                 await tidy()
                 if store.behind:
                     await self.checkpoint()
@@ -294,11 +294,11 @@ class Truncation:
         await self._durability.sync(self._durability.begin_flush())
         await self._store.disk.sync_directory(CHECKSUM_FOLDER)
         if self._durability.indexed == self._at:
-            self._marks.indexed = self._marks.write_back_target()  # behind the checksums that were written again
+            self._marks.indexed = self._marks.write_back_target()  # after the checksums that were written again
 
 
 async def _save_queue_ends(store: Store, incarnation: int) -> None:
-    """The file counts once the checkpoint says that the stop was clean."""
+    """The file becomes valid when the checkpoint says that the stop was clean."""
     ends = QueueEnds(incarnation, store.flushed, store.min_phy, store.config.queue_units * UNIT_SIZE, store.indexes.ends())
     with suppress(DiskFull):  # without it, the next start trusts the queue files
         file = write_ends(store.disk, ends)

@@ -3,9 +3,8 @@
     append    whole records as they came, written at once; the log's end moves
     dispatch  reads the log from `confirm` on, checks each record, and builds queues and key index, some 100 KiB at a time
 
-The two are apart because an acknowledgement waits for the first only, and because a slave that catches up takes bytes much faster than it
-can look at them. What is not dispatched when the process dies is found by recovery, like records of which the indexes were not durable.
-Under SYNC_FLUSH only what is durable is dispatched, as on a master.
+The steps are separate because an acknowledgement waits only for the first, and because a slave that catches up receives bytes much faster
+than it can parse them. After a crash, recovery dispatches the rest. Under SYNC_FLUSH only durable records are dispatched, as on a master.
 
 Source: `DefaultHAClient#dispatchReadRequest`, `CommitLog#appendData`, `ReputMessageService`. Upholds P-HA-1, P-CQ-1, P-SLV-1.
 """
@@ -27,11 +26,11 @@ from trmq.log.unit_gatherer import UnitGatherer, UnitRun
 
 CHECKS_MAX = 200
 WINDOW_SLACK = 64 * 1024
-"""What is read beyond what shall be dispatched, for the record at its end."""
+"""Dispatch reads this many extra bytes, so that its last record is usually complete."""
 
 
 class UnreadLog(Unreadable):
-    """The disk cannot read what is to be dispatched next. `read` tries the same again."""
+    """The disk cannot read the next records to dispatch. `read` repeats the failed read."""
 
     def __init__(self, sentence: str, read: Callable[[], object]) -> None:
         super().__init__(sentence)
@@ -49,17 +48,17 @@ class Follower:
     """The only writer of a store, until `release`. Drain the store of a former master first (`StoreService.drain`)."""
 
     def __init__(self, store: Store, former: Callable[[str, int], bool] = lambda _topic, _phy: False) -> None:
-        """`former` says whether the record of a topic at a log offset is of a life that ended with the topic's deletion."""
+        """`former(topic, log offset)` says whether the topic was deleted after that record was stored."""
         assert store.follows or not store.behind or store.flushed == store.confirm
         self.store = store
         self.reborn_at = -1
-        """The log offset at which a queue that had messages last began at 0 again: its topic was deleted."""
+        """The last log offset at which a non-empty queue restarted at 0, because its topic was deleted."""
         self.begun: dict[tuple[str, int], int] = {}
-        """The log offsets at which queues began at 0 that had nothing here. Who reads this drops what it needs no more."""
+        """The log offsets at which empty queues got their unit 0. The caller removes entries that it no longer needs."""
         store.follows = True
         store.follower = self
         self.released = False
-        self._checks: list[int] = []  # of records dispatched that have no checksum in the file yet: those in [_checks_from, _checks_end)
+        self._checks: list[int] = []  # unwritten checksums of the dispatched records in [_checks_from, _checks_end)
         self._checks_from = self._checks_end = store.confirm
         self._gatherer = UnitGatherer(store, former)
 
@@ -74,7 +73,7 @@ class Follower:
         self.released = True
 
     def needs_segment(self, records: memoryview) -> bool:
-        """Whether `append` has to make a file for these."""
+        """Whether `append` must create a segment for these records."""
         log = self.store.log
         return not (log.segments and log.max_phy) or log.max_phy + len(records) > log.segments[-1].end
 
@@ -88,8 +87,8 @@ class Follower:
         return self.store.flushed if self.store.config.sync_flush else self.store.log.max_phy
 
     def append(self, offset: int, records: memoryview) -> int:
-        """Write whole records that continue the log, their bodies already compared with their checksums (`SlaveEnd` does); returns its
-        new end. Raises `DiskFull` (nothing is there then), `DiskFailed`, or `Held`: `StoreService.settle` waits for it."""
+        """Write whole records that continue the log, and return its new end. `SlaveEnd` has checked their body CRCs. Raises `DiskFull`
+        (nothing was added), `DiskFailed`, or `Held`: `StoreService.settle` then waits for the write."""
         log = self.store.log
         if log.max_phy != offset and self.end is None:
             log.begin_at(offset)
@@ -97,7 +96,7 @@ class Follower:
         assert offset == log.max_phy
         try:
             log.place_raw(records)
-        except DiskFull:  # of the next segment: what stands before it has been gathered, and will come once more
+        except DiskFull:  # no next segment: the bytes gathered before it will arrive again
             log.rollback()
             raise
         if offset < self._gatherer.sound_from:
@@ -112,9 +111,8 @@ class Follower:
     def dispatch(self, bytes_max: int) -> bool:
         """Index the records of the next `bytes_max` bytes or a little more; True if there is more to do.
 
-        Raises `CorruptRecord` for bytes that are no sound record: they came over the wire that way, or the disk changed them;
-        `CorruptIndex` for a queue that does not fit the log; `DiskFull` when a queue's files cannot be opened now; `Held` while the system
-        keeps checksums waiting and more are due, or while a queue is being opened or the log loaded; `UnreadLog`. `confirm` stays then.
+        Raises `CorruptRecord` if the network or the disk damaged a record, `CorruptIndex` if a queue contradicts the log, `DiskFull` if a
+        queue cannot be opened now, `UnreadLog`, or `Held` while checksums, a queue or the log wait for the disk. `confirm` stays then.
         """
         store, log, limit = self.store, self.store.log, self._limit
         if store.index is not None and store.index.waiting and store.index.put_more():
@@ -162,13 +160,12 @@ class Follower:
         return at
 
     def _at_hand(self, segment: Segment, at: int, size: int) -> memoryview:
-        """Raises `Held` for what was copied so long ago that it is not in memory any more."""
+        """Raises `Held` if the bytes are no longer in the page cache."""
         return at_hand(self.store.disk, partial(_read, segment, at, size))
 
     def write_checksums(self) -> int:
-        """Write the checksums that are due; returns up to where every record has its own, which is less than was dispatched if there was
-        no space for them, or if the system keeps them waiting. They come some records at a time: one without a checksum is judged by its
-        own fields."""
+        """Write the waiting checksums. Returns the offset below which every record has one. That is less than `confirm` if the disk is full
+        or the write is delayed. Checksums may lag, because recovery checks a record without one by its own fields."""
         log = self.store.log
         with suppress(DiskFull, Held):
             if log.checksums is not None:
@@ -184,7 +181,7 @@ class Follower:
             self._checks = []
 
     def _extend(self, runs: list[UnitRun]) -> dict[Queue, None]:
-        """Put what was gathered into the queues; returns these."""
+        """Add the gathered units to their queues, and return those queues."""
         touched: dict[Queue, None] = {}
         for run in runs:
             queue = run.queue

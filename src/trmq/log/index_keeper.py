@@ -1,7 +1,7 @@
-"""When queues and key index are written back.
+"""Decides when queues and key index are written back.
 
-At least once per so much log, but where that takes long (thousands of queues, the whole hash table of the key index) only for a small
-share of the time, until there is too much to be parsed again by a restart.
+A write-back is due after a configured amount of log or time. A slow one (thousands of queues, the whole hash table of the key index) gets
+only a small share of the time, unless a restart would have too much log to parse.
 """
 
 from __future__ import annotations

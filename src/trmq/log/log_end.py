@@ -16,7 +16,7 @@ _COPY_BYTES = 4 << 20
 
 
 class LogEnd:
-    """Removes all behind the log's end and writes the unproven part again. The caller syncs `files`, then `folders`."""
+    """Removes all bytes after the log's end and writes the unproven part again. The caller syncs `files`, then `folders`."""
 
     def __init__(self, log: CommitLog, marks: Marks, *, foreign: bool) -> None:
         self.log = log
@@ -33,10 +33,10 @@ class LogEnd:
         if rewrite_from is not None and log.segments:
             self.drop_behind(scan.end)
             position = self.cut_checksums(scan)
-            self.folders[log.folder] = None  # a killed predecessor may have made files without syncing their names
+            self.folders[log.folder] = None  # a killed broker may have created files without syncing their names
             self.rewrite(max(rewrite_from, log.min_phy), scan.end)
             self.touch(files_of(self.disk, [segment.base for segment in log.segments if segment.end > rewrite_from]))
-        self.forget_checksums(log.segments[-1].end if log.segments else 0)  # a slave stores other records there before their checksums
+        self.forget_checksums(log.segments[-1].end if log.segments else 0)  # old checksums would contradict a slave's new records
         log.start_at(scan.end, position)
         self.touch(segment.file for segment in log.take_dirty())
 
@@ -45,7 +45,7 @@ class LogEnd:
             self.files[file.path] = file
 
     def drop_behind(self, end: int) -> None:
-        """Nothing that once stood behind `end` may ever be read as a record again."""
+        """Remove all bytes after `end`, so that they are never read as records again."""
         log = self.log
         while len(log.segments) > 1 and log.segments[-1].base >= end and log.segments[-2].end >= end:
             segment = log.segments.pop()
@@ -57,12 +57,12 @@ class LogEnd:
         stop = min(last.size, max(0, self.marks.reach - last.base)) if self.marks.reach else last.size
         zero_out(last.file, start, stop)
         surely = min(stop, start + _COPY_BYTES)
-        if surely > start:  # what reads as zero may be so in the page cache only: a refused put wiped and not synced, a sync that failed
+        if surely > start:  # zeros may be in the page cache only, after a refused put or a failed sync
             zero_again(last.file, start, surely)
         self.touch([last.file])
 
     def rewrite(self, start: int, end: int) -> None:
-        """Read and write back [start, end), so that the coming sync covers it whatever happened to an earlier one."""
+        """Read [start, end) and write it again, so that the next sync covers it even if an earlier sync failed."""
         at = start
         while at < end:
             segment = self.log.segment_at(at)
@@ -73,14 +73,14 @@ class LogEnd:
             at = stop
 
     def forget_checksums(self, start: int) -> None:
-        """Remove those of all segments that reach behind `start`, whether these are there or not."""
+        """Remove the checksum files of all segments that end after `start`, also of missing segments."""
         for name in self.disk.names(CHECKSUM_FOLDER):
             if name.isdecimal() and int(name) + self.log.segment_size > start:
                 self.disk.remove(f"{CHECKSUM_FOLDER}/{name}")
                 self.folders[CHECKSUM_FOLDER] = None
 
     def cut_checksums(self, scan: Scan) -> int | None:
-        """Shorten the last checksum file to what was found good; returns where the next group goes."""
+        """Truncate the last checksum file after the valid records. Returns the position of the next group."""
         segment = self.log.segment_at(scan.end)
         if segment is None:
             return None

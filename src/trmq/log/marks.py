@@ -12,8 +12,8 @@ from trmq.log.checkpoint import ApacheMarks, Checkpoints, Marks
 from trmq.log.store import Store
 
 REACH_BYTES = 256 << 20
-"""The checkpoint allows writes up to this far beyond the log's end. Recovery searches that range for remains. The store refuses puts when
-the disk is further behind."""
+"""The checkpoint allows writes up to this far beyond the log's end. Recovery searches that range for stale bytes. The store refuses puts
+that would pass it."""
 Position = tuple[int, int]
 """A log offset, and the position in the segment's checksum file at which the groups from that offset on begin."""
 

@@ -12,7 +12,7 @@ from trmq.log.scheduling import Scheduling
 from trmq.log.service import TRIO_SCHEDULING, StoreService
 
 FOLDERS = ("consumequeue", "index", "config", "trmq")
-"""What is written only later, and must not be found impossible then."""
+"""Folders that are written only later. The start checks that no file has their name."""
 
 
 async def open_store(host: Host, config: StoreConfig) -> StoreService:
@@ -59,7 +59,7 @@ async def begin_use(recovered: Recovered, process_id: int, scheduling: Schedulin
     await store.disk.sync_all(recovered.files, recovered.folders)
     if recovered.void is not None:  # a crash half way must not leave queues that look whole
         await checkpoints.save(recovered.void, checkpoints.apache)
-    if recovered.building_from is not None:  # likewise
+    if recovered.building_from is not None:  # for the same reason
         await checkpoints.note_building(recovered.building_from)
     for missing in () if store.index is None else store.index.to_load():
         await store.disk.load(missing)
@@ -93,8 +93,8 @@ async def _write_abort_marker(disk: Disk, process_id: int) -> None:
     if disk.exists(SPARE_PATH) and not disk.exists(ABORT_PATH):
         disk.rename(SPARE_PATH, ABORT_PATH)
     abort = disk.open(ABORT_PATH)
-    content = b"%d\n" % process_id  # the line feed tells ours from Java's
-    abort.write_at(0, content)  # first: on a full disk an old file's page would be gone
+    content = b"%d\n" % process_id  # Apache's marker has no line feed
+    abort.write_at(0, content)  # before the truncation, which would free the old page: the disk may be full
     abort.truncate(len(content))
     await abort.sync()
     abort.close()

@@ -3,14 +3,14 @@
 Unit (20 bytes, big-endian): commitLogOffset 8 | size 4 | tagsCode 8. Unit *i* of the queue is at byte `i * 20`; a file holds
 `units_per_file` of them, always has its full size (sparse), and is named by its first byte, 20 digits.
 
-Rules that hold here
-- Appending touches memory only. `write_back` puts the tail into files and says what to sync. Everything below the last proven point
-  is durable; recovery cuts what is above and appends it again, so a torn unit is never kept.
-- Unit number equals queue offset, always. Apache appends "anyway" after a gap and so shifts the queue (ref:store#S7); here a gap is an
-  error, and the remedy is to build the queue again from the log.
-- Nothing stale comes back: whatever lies behind the end in a file is cut off before the first new unit is written there.
-- A topic may have been deleted and created again while its old records are still in the log. The record decides: one that lies before the
-  unit in its place belongs to the earlier life and is passed over; unit 0 behind the end starts a new life.
+Rules
+- An append changes memory only. `write_back` writes the tail and returns the files to sync. All units below the last proven point are
+  durable. Recovery drops the later units and appends them again, so a torn unit is never kept.
+- The unit number always equals the queue offset. Apache appends after a gap and so shifts the queue (ref:store#S7). Here a gap is an error,
+  and the queue must be rebuilt from the log.
+- Stale units never come back: a file is truncated at the queue's end before the first new unit is written there.
+- The log may still hold old records of a topic that was deleted and created again. A record that is older than the unit with its queue
+  offset belongs to the deleted topic and is skipped. A new record with queue offset 0 restarts the queue.
 
 Source: ref:store#2; `ConsumeQueue`. Upholds P-CQ-1, P-CQ-2, P-CQ-3, P-CQ-7.
 """
@@ -29,12 +29,12 @@ from trmq.log.queue_ends import REMEDY
 UNITS_PER_FILE = 300_000
 DUMMY = UNIT.pack(0, 0x7FFFFFFF, 0)
 """Fills the first file of a queue that does not start at 0, up to its first unit. Never a message."""
-_SCAN_FILES = 16  # more than one write-back ever reaches over, so a hole can't lie before them (Apache: 3)
+_SCAN_FILES = 16  # one write-back never spans this many files, so earlier files have no hole (Apache: 3)
 _pack = UNIT.pack
 
 
 class LostUnit(Unreadable):
-    """The disk gives zeros for a unit amid a queue. They would look like a message that has expired."""
+    """A unit in the middle of a queue reads as zeros. Without this error it would look like an expired message."""
 
     def __init__(self, folder: str, offset: int) -> None:
         super().__init__(f"queue {folder}: its file holds zeros in place of unit {offset}; {REMEDY}")
@@ -43,8 +43,8 @@ class LostUnit(Unreadable):
 class QueueIndex:
     """One queue. `min_offset` is the first unit that may be asked for, `max_offset` the next one to be appended.
 
-    Neither ever decreases, except by `truncate` and when a new life of the topic begins. `end_phy` is the end (exclusive,
-    log bytes) of the last record indexed; no unit points below `corrected_phy`. A new object knows nothing: call `recover` first.
+    Both decrease only in `truncate` and when the topic is created again. `end_phy` is the exclusive log end of the last indexed record. No
+    unit points below `corrected_phy`. Call `recover` first to read the files.
 
     This class is long because every operation depends on the border between the units in files and the units in memory.
     """
@@ -62,7 +62,7 @@ class QueueIndex:
         self.min_offset = self.max_offset = 0
         self.end_phy = self.corrected_phy = 0
         self.new_folders: set[str] = set()
-        """Folders in which a name was made or removed since the caller last took them; to be synced after the files."""
+        """Folders in which a name was created or removed. The caller takes them and syncs them after the files."""
         self._disk = disk
         self._files = FileCache(disk) if files is None else files
         self._on_dirty = on_dirty
@@ -73,16 +73,16 @@ class QueueIndex:
         self._tail = bytearray()  # units [_base, max_offset)
         self._fill_from: int | None = None  # dummies go into [_fill_from, _base)
         self._fill_alone = False  # dummies are written although no unit follows yet
-        self._rest_unknown = False  # something stale may lie behind _base in its file
-        self._cut_due = False  # that is cut off although no unit may follow
+        self._rest_unknown = False  # the file may hold stale units from _base on
+        self._cut_due = False  # truncate the file even if no unit follows
         self._unlisted = False  # there may be other files than those in _starts
         self._unsynced: dict[str, File] = {}
 
     # --- append
 
     def append(self, queue_offset: int, phy: int, size: int, tags: int) -> bool:
-        """Add the unit of a record (`phy`, `size` in log bytes). True if the unit is there now, new or already built; False if
-        the record belongs to a deleted life of the topic. Raises `CorruptIndex` for a gap or a contradiction."""
+        """Add the unit of a record (`phy`, `size` in log bytes). Returns True if the queue now has the unit, and False if the record
+        belongs to a deleted topic of the same name. Raises `CorruptIndex` for a gap or a contradiction."""
         if queue_offset != self.max_offset or phy < self.end_phy:
             built = self._built(queue_offset, phy)
             if built is not None:
@@ -96,7 +96,7 @@ class QueueIndex:
         return True
 
     def extend(self, queue_offset: int, phy: int, end: int, units: bytes) -> None:
-        """Add the units of consecutive messages whose records lie in [phy, end) of the log. As `append`, one after the other."""
+        """Add the units of consecutive messages whose records lie in [phy, end) of the log, by the rules of `append`."""
         if queue_offset != self.max_offset or phy < self.end_phy:
             for number, (at, size, tags) in enumerate(UNIT.iter_unpack(units)):
                 self.append(queue_offset + number, at, size, tags)
@@ -108,13 +108,13 @@ class QueueIndex:
         self.end_phy = end
 
     def _built(self, queue_offset: int, phy: int) -> bool | None:
-        """What to answer about a record that is not simply the next one; None if the queue starts anew with it."""
-        behind = phy >= self.end_phy  # behind everything indexed so far
+        """The result of `append` for a record that is not the next one. None if the queue restarts with it."""
+        behind = phy >= self.end_phy  # after all indexed records
         if behind and queue_offset == 0:
             return None  # deleted and created again
         if queue_offset >= self.max_offset:
             if not behind:
-                return False  # an earlier life reached further than this one
+                return False  # the deleted topic's queue was longer than this one
             if self.min_offset == self.max_offset:
                 return None  # nothing below is retained: a queue may start in the middle
             raise CorruptIndex(
@@ -178,7 +178,7 @@ class QueueIndex:
         return int.from_bytes(bytes(self.units(offset, 1))[:8], "big")
 
     def behind_end(self, count: int, skip: int = 0) -> bytes:
-        """What the file holds where the next `count` units will be, after `skip` others."""
+        """The file's bytes for `count` units, from `skip` units after the queue's end."""
         at = self.max_offset % self._per_file
         start = self.max_offset - at
         return bytes(self._file(start).read_at((at + skip) * UNIT_SIZE, count * UNIT_SIZE)) if start in self._starts else b""
@@ -199,14 +199,14 @@ class QueueIndex:
         return len(self._tail) // UNIT_SIZE
 
     def write_back(self, below: int | None = None, units_max: int = 1 << 62) -> list[File]:
-        """Put the tail into files, or its first `units_max` units, but no unit of a record at or behind log offset `below`.
+        """Write at most `units_max` units of the tail to files, but only units below log offset `below`.
 
         Returns the files to be synced (then the folders in `new_folders`), each once.
 
         Raises `DiskFull` or `DiskFailed`; nothing is forgotten then, and a later call writes everything again."""
         end = self._base + min(self.units_due, units_max)
         if below is not None and self.end_phy > below:
-            end = first_true(self._base, end, lambda i: self._phy(i) >= below)  # in memory: what is in files stays there
+            end = first_true(self._base, end, lambda i: self._phy(i) >= below)  # search only the units in memory
         self._write_until(end)
         files = list(self._unsynced.values())
         self._unsynced.clear()
@@ -230,17 +230,17 @@ class QueueIndex:
         self._base, self._cut_due = end, False
 
     def _open_to_write(self, at: int) -> File:
-        """The file of unit `at`, made if missing, with nothing stale behind `at`, noted as unsynced."""
+        """The file of unit `at`. It is created if missing, cleared from `at` on, and noted as unsynced."""
         start = at // self._per_file * self._per_file
         if start not in self._starts:
-            if self._unlisted:  # what stands there was not durable when power went
+            if self._unlisted:  # an existing file was not durable at the power cut
                 self._disk.remove(f"{self.folder}/{start * UNIT_SIZE:020d}")
             self._starts.append(start)
             self._starts.sort()
             self._note_names(with_parents=len(self._starts) == 1)
         elif self._rest_unknown:
             self._cut_file(at)
-        if self._rest_unknown:  # first write since the start: a killed predecessor may have made the file and not synced its name
+        if self._rest_unknown:  # first write since the start: a killed broker may not have synced the file's name
             self._note_names(with_parents=True)
         self._rest_unknown = False
         file = self._file(start)
@@ -259,8 +259,8 @@ class QueueIndex:
     # --- the two ends
 
     def truncate(self, phy: int, *, followed: bool = False) -> None:
-        """Drop the units of all records at or behind log offset `phy`. The next `write_back` cuts the file, so that none is held open for
-        each queue. With `followed` the caller appends at once, and the file is left alone until that is written."""
+        """Drop the units from log offset `phy` on. The next `write_back` truncates the file, so that no handle stays open per queue.
+        `followed` means that the caller appends at once. The file then stays unchanged until those units are written."""
         if self.end_phy <= phy:
             return
         end = self.find(phy)
@@ -285,8 +285,8 @@ class QueueIndex:
         self._touched()
 
     def correct_min(self, min_phy: int) -> None:
-        """Raise `min_offset` to the first unit at or behind log offset `min_phy` and remove files that lie wholly below it. An
-        emptied queue keeps its numbering, and the last file stays."""
+        """Raise `min_offset` to the first unit at or after log offset `min_phy`, and remove the files below it. An emptied queue keeps its
+        numbering and its last file."""
         if min_phy > self.corrected_phy:
             self.min_offset = first_true(self.min_offset, self.max_offset, lambda i: not expired(self, i, min_phy))
             self.corrected_phy = min_phy
@@ -296,7 +296,7 @@ class QueueIndex:
             self._touched()
 
     def find(self, phy: int) -> int:
-        """The first unit that points at or behind log offset `phy`; `max_offset` if none does."""
+        """The first unit that points at or after log offset `phy`, or `max_offset` if there is none."""
         return first_true(self.min_offset, self.max_offset, lambda i: self._phy(i) >= phy)
 
     def holds_below(self, offset: int, phy: int) -> bool:
@@ -306,10 +306,10 @@ class QueueIndex:
     def remove_all(self) -> None:
         """Remove every file and the folder; the queue is empty and starts at 0 again."""
         self._remove_files(0)
-        rest = self._disk.names(self.folder) if self._disk.is_folder(self.folder) else []  # of one that could not be read
+        rest = self._disk.names(self.folder) if self._disk.is_folder(self.folder) else []  # files of an unreadable queue
         for path in (*(f"{self.folder}/{name}" for name in rest), self.folder):
             self._files.drop(path)
-            with suppress(OSError):  # a folder that somebody has put something in
+            with suppress(OSError):  # the folder holds other files
                 self._disk.remove(path)
         self.forget()
         self.new_folders = {self.folder.rpartition("/")[0]}
@@ -322,7 +322,7 @@ class QueueIndex:
         self._base = self.min_offset = self.max_offset = self.end_phy = 0
 
     def begin_at(self, queue_offset: int) -> None:
-        """Of a queue without units: go on at `queue_offset`, as after all its messages expired. Put into files by the next `write_back`."""
+        """Let an empty queue continue at `queue_offset`, as if all its messages had expired. The next `write_back` writes this."""
         self._remove_files(0)
         self._base = self.min_offset = self.max_offset = queue_offset
         self._fill_from = queue_offset // self._per_file * self._per_file
@@ -332,10 +332,10 @@ class QueueIndex:
     # --- recovery
 
     def recover(self, *, clean: bool = False, min_phy: int = 0, below: int | None = None, counter: UnitCounter | None = None) -> None:
-        """Find the ends of what is on disk. After an unclean stop the last files are scanned for holes; units that were not proven durable
-        are to be left out: those of records at or behind log offset `below`, which the caller appends again at once. Records below log
-        offset `min_phy` are gone, so files of them alone may be missing. Raises `StoreMismatch` for files of another size, `CorruptIndex`
-        if another file in the middle is missing. `counter` is that of an earlier attempt which had to wait for the disk."""
+        """Find the queue's ends in its files. After an unclean stop, scan the last files for holes. Leave out the unproven units, from log
+        offset `below` on: the caller appends them again at once. Files that point only below log offset `min_phy` may be missing. Raises
+        `CorruptIndex` if another file in the middle is missing, and `StoreMismatch` for files of another size. `counter` holds the progress
+        of an earlier attempt that had to wait for the disk."""
         self._starts = self._list_files()
         if not self._starts:
             return
@@ -345,7 +345,7 @@ class QueueIndex:
         few = self._read_few(first) if len(self._starts) == 1 else None
         if few is None:
             self._base = end = self._find_end(clean, counter or UnitCounter(self._disk))
-        else:  # looked at in memory: a start may have to do this for 100,000 queues
+        else:  # search in memory: a start may have to do this for 100,000 queues
             end = first + len(few) // UNIT_SIZE
             self._base, self._tail = first, few
         self.max_offset = end
@@ -362,8 +362,8 @@ class QueueIndex:
             self._base, self._tail = self.max_offset, bytearray()
 
     def resume(self, end: int, min_phy: int, below: int) -> bool:
-        """The same for a queue of few units: `end` of them, of records between log offsets `min_phy` and `below`. It takes one look at the
-        first file. False if that does not show just this: then nothing is known yet."""
+        """A fast `recover` with one read, for a short queue that should have `end` units between log offsets `min_phy` and `below`. Returns
+        False and changes nothing if the first file does not confirm that."""
         if not 0 < end <= min(self._per_file, CHUNK_UNITS):
             return False
         data = self._disk.head(f"{self.folder}/{0:020d}", (end + 1) * UNIT_SIZE)
@@ -406,7 +406,7 @@ class QueueIndex:
         for name in names:
             position, path = int(name), f"{self.folder}/{name}"
             size = self._disk.size_of(path)
-            # a shorter file whose name fits is one that a crash left half cut or half made: the scan ends in it
+            # a crash may leave a shorter file, half truncated or half created: the scan ends in it
             if position % self._file_size or size > self._file_size:
                 raise StoreMismatch(
                     f"{path} has {size} bytes where queue files of {self._file_size} are configured; "
@@ -416,7 +416,7 @@ class QueueIndex:
         return starts
 
     def _drop_expired(self, min_phy: int) -> None:
-        """A file missing in the middle, and all before it is expired: retention removed several, and a power cut brought some back."""
+        """Remove expired files before a gap. They appear when retention removed several files and a power cut brought some back."""
         for before, after in reversed(list(pairwise(self._starts))):
             if after != before + self._per_file:
                 last = bytes(self._file(before).read_at(self._file_size - UNIT_SIZE, UNIT_SIZE))
@@ -426,7 +426,7 @@ class QueueIndex:
                     return
 
     def _mend_names(self, clean: bool) -> None:
-        """A file missing in the middle: its name was not durable when power went, so neither counts what comes after it."""
+        """Remove the files after a gap. The missing file's name was not durable at the power cut, so later files are unproven too."""
         for before, after in pairwise(self._starts):
             if after != before + self._per_file:
                 if clean:
@@ -440,7 +440,7 @@ class QueueIndex:
         return self._files.get(f"{self.folder}/{start * UNIT_SIZE:020d}", self._file_size)
 
     def _remove_files(self, from_unit: int) -> None:
-        """Remove the files that start at or behind a unit, the newest first: what a crash leaves is a shorter queue."""
+        """Remove the files that start at or after a unit. The newest goes first, so a crash leaves a shorter queue without a gap."""
         for start in reversed(self._starts):
             if start >= from_unit:
                 self._remove_file(start)

@@ -1,7 +1,7 @@
 """All consume queues of a store, by (topic, queue id): opened when first asked for, written back when dirty.
 
-A start costs one look at the folder names; a queue is read when it is first needed. Open handles are bounded by the shared
-`FileCache`, so 5,000 queues live with 1,024 file descriptors. Queues are visited in sorted order wherever order can be seen.
+A start only lists the folders. A queue is read on first use. The shared `FileCache` limits the open handles, so 5,000 queues work with
+1,024 file descriptors. Queues are visited in sorted order wherever the order has an effect.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from trmq.log.queue_index import UNITS_PER_FILE, QueueIndex
 from trmq.log.queue_writer import QUEUES_A_STEP, QueueWriter
 
 REMOVED = "trmq/removed"
-"""Where the folders of deleted topics wait for their removal, under numbers."""
+"""The folders of deleted topics are moved here and numbered, until the cleaner removes them."""
 
 
 class QueueIndexSet:
@@ -29,21 +29,21 @@ class QueueIndexSet:
     ) -> None:
         self.folder = folder
         self.bins = REMOVED, f"{folder}/.removed"
-        """The second is for queues on a file system of their own. No topic has a dot in its name."""
+        """Folders for deleted topics. The second is used if the queues have their own file system. No topic name has a dot."""
         self.files = FileCache(disk, open_files_max)
         self._disk = disk
         self._per_file = units_per_file
         self._open: dict[tuple[str, int], QueueIndex] = {}
-        self._closed: dict[tuple[str, int], UnitCounter | None] = {}  # on disk, not looked at yet or only in part
+        self._closed: dict[tuple[str, int], UnitCounter | None] = {}  # on disk, not yet read or read in part
         self._writer = QueueWriter(self.files)
-        self._numbers = count(1)  # of folders in `bins`
+        self._numbers = count(1)  # for the folders in `bins`
         self._clean = True
         self.min_phy = 0
-        """Where the log begins. A queue has no units below when it is first asked for; one in use has to be told, see `correct_min`."""
+        """The log's start. A queue drops the units below it when it is opened. An open queue needs `correct_min`."""
         self.check_end: Callable[[QueueIndex, str, int], None] | None = None
-        """For a queue that is first read, if nothing says how far it reached: see `end_check`."""
-        self._expected: dict[tuple[str, int], tuple[int, int]] = {}  # of queues not looked at yet
-        self._expected_at = 0  # where the log began when that was noted
+        """Checks a queue when it is opened, if its end was not recorded: see `end_check`."""
+        self._expected: dict[tuple[str, int], tuple[int, int]] = {}  # recorded ends of unopened queues
+        self._expected_at = 0  # the log's start when those ends were recorded
 
     def load(self, *, clean: bool) -> None:
         """Learn which queues exist; their files are read when first asked for. `clean` says how the store was stopped."""
@@ -54,8 +54,8 @@ class QueueIndexSet:
                     self._closed[topic, int(name)] = None
 
     def get(self, topic: str, queue_id: int, below: int | None = None) -> QueueIndex | None:
-        """The queue, or None if no record of it was ever dispatched. Raises `CorruptIndex`, `StoreMismatch` when it is first read; units of
-        records at or behind log offset `below` are then left out, see `QueueIndex.recover`."""
+        """The queue, or None if it never had a record. Opening it may raise `CorruptIndex` or `StoreMismatch`, and leaves out the units
+        from log offset `below` on: see `QueueIndex.recover`."""
         key = (topic, queue_id)
         queue = self._open.get(key)
         if queue is None and key in self._closed:
@@ -70,8 +70,7 @@ class QueueIndexSet:
         return queue
 
     def expect(self, ends: Ends, min_phy: int) -> None:
-        """How far the queues reached at the clean stop just before, when the log began at `min_phy`: a queue that is first read and says
-        something else is refused."""
+        """Set the queue ends of the last clean stop, when the log began at `min_phy`. A queue with other ends is refused on opening."""
         self._expected = {key: ends[key] for key in ends if key not in self._open}
         self._expected_at = min_phy
 
@@ -86,18 +85,18 @@ class QueueIndexSet:
         )
 
     def unknown(self) -> list[tuple[str, int]]:
-        """The queues of which `ends` cannot say anything before `correct_min`."""
+        """The queues that need `correct_min` before `ends` is right for them."""
         moved = self.min_phy != self._expected_at
         return [key for key in self.stale() if moved or key in self._open or key not in self._expected]
 
     def ends(self) -> dict[tuple[str, int], tuple[int, int]]:
-        """(min offset, max offset) by (topic, queue id): of queues in use as they are, of the others as they were at the last stop."""
+        """(min offset, max offset) by (topic, queue id). Unopened queues have the values of the last stop."""
         found = {key: self._expected[key] for key in self._closed if key in self._expected}
         found.update((key, (queue.min_offset, queue.max_offset)) for key, queue in self._open.items() if queue.max_offset)
         return found
 
     def begin_of(self, key: tuple[str, int]) -> int:
-        """The min offset that `ends` has of one queue, else 0."""
+        """One queue's min offset as in `ends`, or 0 if it is unknown."""
         queue = self._open.get(key)
         if queue is not None:
             return queue.min_offset
@@ -110,8 +109,8 @@ class QueueIndexSet:
         return queue
 
     def resume(self, topic: str, queue_id: int, queue_offset: int, below: int) -> QueueIndex:
-        """The queue without the units of records at or behind log offset `below`, the first of which has `queue_offset`: the caller appends
-        them again. A start may have to do this for 100,000 queues."""
+        """Open the queue without the units from log offset `below` on. The caller appends them again, beginning with `queue_offset`. A
+        start may have to do this for 100,000 queues."""
         key = (topic, queue_id)
         if key in self._closed and key not in self._expected:
             queue = self._make(topic, queue_id)
@@ -132,14 +131,14 @@ class QueueIndexSet:
         return sorted([*self._closed, *self._open])
 
     def topics(self) -> set[str]:
-        """Those that have queues."""
+        """The topics that have queues."""
         return {topic for topic, _ in chain(self._closed, self._open)}
 
     def of_topic(self, topic: str) -> list[tuple[str, int]]:
         return sorted(key for key in chain(self._closed, self._open) if key[0] == topic)
 
     def of_topics(self, topics: Container[str]) -> dict[str, list[int]]:
-        """The queue ids of those of them that have queues."""
+        """The queue ids of these topics. Topics without queues are left out."""
         found: dict[str, list[int]] = {}
         for topic, queue_id in sorted(key for key in chain(self._closed, self._open) if key[0] in topics):
             found.setdefault(topic, []).append(queue_id)
@@ -160,11 +159,11 @@ class QueueIndexSet:
         return self._writer.dirty
 
     def write_back(self, below: int | None = None, batch: int = QUEUES_A_STEP, stop: Callable[[], bool] = bool) -> Iterator[ToSync]:
-        """Write every queue that is dirty now (only units of records below log offset `below`), a bounded number at a time. Sync what
-        each step yields before asking for the next; when the iterator is exhausted, every such unit appended before the call is
-        durable. Appends may go on in between. It ends early when `stop` returns True.
+        """Write the dirty queues in steps, but only units below log offset `below`. Sync the files of each step before taking the next. At
+        the end, every such unit appended before the call is durable. Appends may go on between steps. The iterator ends early when `stop`
+        returns True.
 
-        Raises `DiskFull` or `DiskFailed`; what was not written stays dirty, what was not synced is yielded again next time."""
+        Raises `DiskFull` or `DiskFailed`. Unwritten queues then stay dirty, and the next call yields the unsynced files again."""
         return self._writer.write_back(below, batch, stop)
 
     def write_truncations(self, keys: list[tuple[str, int]]) -> Iterator[ToSync]:
@@ -172,8 +171,8 @@ class QueueIndexSet:
         return self._writer.write_truncations([self._open[key] for key in keys if key in self._open])
 
     def truncate(self, phy: int) -> None:
-        """Drop every unit of records at or behind log offset `phy`, in all queues: after an unclean stop with the last proven
-        point, so that what is dispatched again is also written again. Opens every queue."""
+        """Drop the units from log offset `phy` on, in all queues. After an unclean stop `phy` is the last proven point, so units that are
+        dispatched again are also written again. Opens every queue."""
         for queue in self:
             queue.truncate(phy)
 
@@ -186,7 +185,7 @@ class QueueIndexSet:
         return [key for key, queue in self._open.items() if queue.end_phy > phy]
 
     def stale(self) -> list[tuple[str, int]]:
-        """The queues of which nobody has looked yet whether they begin where the log does, in no order that means anything."""
+        """The queues whose minimum was not yet compared with the log's start, in any order."""
         return [*self._closed, *(key for key, queue in self._open.items() if queue.corrected_phy < self.min_phy)]
 
     def correct_min(self, topic: str, queue_id: int) -> None:
@@ -213,8 +212,8 @@ class QueueIndexSet:
         self._writer.removals |= queue.new_folders
 
     def delete_topic(self, topic: str) -> None:
-        """Remove all queues of a topic. The names are gone for good after the next `write_back` was synced. It may have thousands of
-        files, so its folder is only put aside; `StoreService.cleaner` removes it."""
+        """Remove all queues of a topic. The next `write_back` makes this durable. A topic may have thousands of files, so its folder is
+        only moved. `StoreService.cleaner` removes it later."""
         folder = f"{self.folder}/{topic}"
         if self._put_aside(folder):
             self.files.drop_below(folder)
@@ -228,13 +227,13 @@ class QueueIndexSet:
         else:
             for _, queue_id in self.of_topic(topic):
                 self.remove_queue(topic, queue_id)
-            with suppress(OSError):  # something else was put there
+            with suppress(OSError):  # the folder holds other files
                 self._disk.remove(folder)
         self._writer.forget_folder(folder)
         self._writer.removals.add(self.folder)
 
     def _put_aside(self, folder: str) -> bool:
-        """Move a topic's folder to one of `bins`, under a name that nobody takes for a queue id; False if it stays. Takes no descriptor."""
+        """Move a topic's folder to one of `bins`, under a name that is no queue id. Returns False if it stays. Needs no descriptor."""
         for place in self.bins:
             aside = next(path for number in self._numbers if not self._disk.exists(path := f"{place}/topic-{number}"))
             try:
@@ -248,5 +247,5 @@ class QueueIndexSet:
         return False
 
     def close(self) -> None:
-        """Give back all handles. Nothing is written: `write_back` comes before."""
+        """Close all handles without writing. Call `write_back` first."""
         self.files.close()

@@ -11,9 +11,9 @@ from trmq.log.queue_index import QueueIndex
 QUEUES_A_STEP = 8
 """Queues that are written before other tasks get their turn."""
 MANY_DUMMIES = 30_000
-"""They also get it before a queue that begins with more dummy units."""
+"""Other tasks also run before a queue that begins with more dummy units than this."""
 UNITS_A_STEP = 50_000
-"""And after so many units of one queue."""
+"""Other tasks also run after this many units of one queue."""
 
 
 class QueueWriter:
@@ -79,7 +79,7 @@ class QueueWriter:
             self._unsynced.update((file.path, file) for file in queue.write_back(below, UNITS_A_STEP))
             self._folders |= queue.new_folders
             queue.new_folders = set()
-            if not queue.dirty:  # else it has more units, perhaps behind `below`
+            if not queue.dirty:  # else it has more units, perhaps beyond `below`
                 self.discard(queue)
 
     def _sync_step(self, paths: list[str], folders: set[str]) -> Iterator[ToSync]:

@@ -1,4 +1,4 @@
-"""What `Durability` needs from the scheduler that runs it."""
+"""The scheduler's tools that `Durability` uses."""
 
 from __future__ import annotations
 

@@ -1,16 +1,16 @@
 """`Store`: one broker's messages on disk, as plain synchronous calls. The Trio half is `service.py`.
 
-**A put exists once `commit` has returned.** `append` encodes, assigns both offsets from memory and remembers what the indexes will need;
-`commit` writes, dispatches what `confirm` allows and tells `on_arrival` once per touched queue. If it raises `DiskFull`,
-nothing appended since the last commit exists, and no queue offset was used up (P-LOG-5). `DiskFailed` is fatal.
+**A put exists once `commit` has returned.** `append` encodes the record, assigns both offsets from memory and keeps the index entries.
+`commit` writes, dispatches up to `confirm` and calls `on_arrival` once per changed queue. If it raises `DiskFull`, no record appended since
+the last commit exists, and no queue offset was used up (P-LOG-5). `DiskFailed` is fatal.
 
-**Three marks.** `max_phy`: written, and visible to a later incarnation of this process. `flushed`: durable. `confirm`: dispatched, and what
-consumers may see; it follows `max_phy` under ASYNC_FLUSH and `flushed` under SYNC_FLUSH, and replication may hold it back further.
+**Three marks.** `max_phy`: written, so it survives a kill of the process. `flushed`: durable. `confirm`: dispatched and visible to
+consumers. `confirm` follows `max_phy` under ASYNC_FLUSH and `flushed` under SYNC_FLUSH. Replication may hold it back further.
 
-**Queues are opened when first touched**, so a store with thousands of queues starts as fast as one with a single queue. The next
-queue offset of a queue is its index's max offset plus what waits for dispatch.
+**A queue is opened on first use**, so a store with thousands of queues starts as fast as one with a single queue. A queue's next offset is
+the max offset of its index plus the number of its messages that wait for dispatch.
 
-Store times do not fall within the log, but for a wall clock that was wrong by much and is set right (`clock.stamp_ms`, ref:store#S5).
+Store times never decrease within the log, except after a large correction of the wall clock (`clock.stamp_ms`, ref:store#S5).
 
 Source: `DefaultMessageStore`, `CommitLog`; ref:store#1.1, #4, #14.
 """
@@ -75,7 +75,7 @@ class Store(StoreReader):
         self.on_arrival: Callable[[str, int, int], None] | None = None
         self.on_commit: Callable[[int], None] | None = None
         """Called with the new max_phy after each commit that wrote something (the flusher waits for it)."""
-        self.on_backlog: Callable[[], None] = lambda: None  # more is to be dispatched than in one step: `set_confirm` again, soon
+        self.on_backlog: Callable[[], None] = lambda: None  # dispatch needs another step: call `set_confirm` again soon
         self.flushed = log.max_phy
         self.confirm = log.max_phy
         self.confirm_limit: int | None = None
@@ -93,7 +93,7 @@ class Store(StoreReader):
         self._batch: list[Entry] = []
         self._touched: dict[Queue, None] = {}
         self._held: tuple[list[Entry], list[tuple[Queue, int]]] = [], []
-        """What the system keeps waiting, and the next offsets of its queues without it."""
+        """The entries of a held write, and the next offsets that their queues had before it."""
         self._waiting: deque[Entry] = deque()  # committed, above confirm
         self._gone: set[Queue] = set()  # deleted, while entries below `_gone_end` may still name them
         self._gone_end = 0
@@ -132,8 +132,8 @@ class Store(StoreReader):
         prepared_offset: int = 0,
         again: bool = False,
     ) -> Put:
-        """Gather one record. Raises `MessageIllegal`, `DiskFull`, `LogError` when closed, `Held` if it has to wait; then nothing has
-        changed. `again`: its body was accepted before, and may be larger than is allowed now.
+        """Gather one record. Raises `MessageIllegal`, `DiskFull`, `LogError` when closed, or `Held`; nothing has changed then. `again`
+        means that the body was accepted before, so it may exceed the present size limit.
 
         Records of prepared and rolled-back transactions get no queue unit and queue offset 0 (ref:store#2).
         """
@@ -195,7 +195,7 @@ class Store(StoreReader):
         prepared_offset: int,
         store_ms: int,
     ) -> Put:
-        """The same for long topics, IPv6 hosts and transactions."""
+        """The general path of `append`, for long topics, IPv6 hosts and transactions."""
         transaction = sys_flag & TRANSACTION_MASK
         queued = transaction not in UNQUEUED
         store_host = self.config.store_host
@@ -232,8 +232,8 @@ class Store(StoreReader):
         return Put(phy, queue_offset, size)
 
     def append_prepared(self, batch: Batch) -> Put:
-        """Gather a batch: all or nothing, in one segment, consecutive (P-LOG-6). Returns the place of its first record, and the size of
-        all. Raises as `append`."""
+        """Gather a batch: all or nothing, in one segment, consecutive (P-LOG-6). Returns the offsets of its first record and the total
+        size. Raises the errors of `append`."""
         queue = self._queues.get((batch.topic, batch.queue_id)) or self._open_for_append(batch.topic, batch.queue_id)
         queue_offset = queue.next_offset if batch.queued else 0
         units, indexed = batch.place(self.log, queue_offset, self._group_ms if self._batch else self._begin_group())
@@ -255,14 +255,14 @@ class Store(StoreReader):
         return self._group_ms
 
     def look_at_clock(self) -> None:
-        """What is appended from now on is stored under the present time, not under that of the first that waits. Raises as `append`."""
+        """Give later appends the present store time, not that of the group's first record. Raises the errors of `append`."""
         if self._batch:
             self._begin_group()
 
     def commit(self) -> int:
-        """Write what was gathered, dispatch what `confirm` allows; returns max_phy. Raises `DiskFull` (then nothing of it
-        exists), `DiskFailed`, or `Held`: call it again when that is over, to learn what became of the same group. What is appended
-        meanwhile goes with it if it is refused, and is committed by the call after that."""
+        """Write the gathered records, dispatch up to `confirm` and return `max_phy`. Raises `DiskFull` (none of them exists), `DiskFailed`
+        or `Held`. After `Held`, wait and call again to get the result of the same group. If that group is refused, records appended
+        meanwhile are dropped too. Otherwise the following call commits them."""
         if self.log.held is not None:
             return self._settle()
         batch = self._batch
@@ -282,7 +282,7 @@ class Store(StoreReader):
         return end
 
     def _settle(self) -> int:
-        """What became of the group that was held, if that is known."""
+        """Finish the held group. Raises `Held` while its write is running."""
         batch, before = self._held
         try:
             end = self.log.commit()
@@ -304,16 +304,16 @@ class Store(StoreReader):
 
     def _tell(self, batch: list[Entry], end: int) -> None:
         try:
-            if self.on_commit is not None:  # before the indexes are built: slaves write what is new meanwhile
+            if self.on_commit is not None:  # before dispatch, so that slaves write the records meanwhile
                 self.on_commit(end)
-        finally:  # it is committed: whatever those who were told run into, no queue offset of it may be given out again
+        finally:  # the records are committed: even if the callback fails, their queue offsets must not be assigned again
             sync_flush = self.config.sync_flush
             if not batch:
-                pass  # a follower has none, and dispatches from the log
+                pass  # a follower has no entries: it dispatches from the log
             elif not self._waiting and not sync_flush and (self.confirm_limit is None or self.confirm_limit >= end):
                 self.confirm = end
                 self._dispatch(batch)
-            else:  # of what may be dispatched and waits, as much is as comes: it never grows
+            else:  # dispatch as many entries as arrive, so that the backlog never grows
                 self._waiting += batch
                 self.set_confirm(self.flushed if sync_flush else end, len(batch))
 
@@ -328,7 +328,7 @@ class Store(StoreReader):
     # --- dispatch
 
     def set_confirm(self, offset: int, at_once: int = DISPATCHED_AT_ONCE) -> None:
-        """Dispatch what lies below `offset` (never more than is written, never backwards), the first of it if that is very much."""
+        """Dispatch the written records below `offset`, or their first part if they are many. `confirm` never moves back."""
         if self.follows:
             return
         if offset > self.log.max_phy:
@@ -344,7 +344,7 @@ class Store(StoreReader):
             self._dispatch(ready)
 
     def confirm_all(self) -> None:
-        """Dispatch everything that is written: nobody is waited for any more."""
+        """Dispatch all written records, without waiting for slaves or the disk."""
         self.confirm_limit = None
         self.set_confirm(self.log.max_phy, 1 << 62)
 
@@ -376,11 +376,11 @@ class Store(StoreReader):
 
     @property
     def keys_behind(self) -> bool:
-        """Whether so many keys wait that nobody should add many more."""
+        """Whether so many keys wait for the index that senders of many keys should wait."""
         return self.index is not None and self.index.keys_waiting > WAITING_MAX
 
     def put_keys(self) -> bool:
-        """Index more of the keys that were too many for one step; whether some are left."""
+        """Index the next part of the waiting keys. Returns whether some are left."""
         return self.index is not None and self.index.put_more()
 
     @property
@@ -389,9 +389,9 @@ class Store(StoreReader):
         return bool(self._waiting) or self.flushed < self.log.max_phy or self.confirm < self.log.max_phy
 
     def segment_ages(self, now_ms: int) -> list[int | None]:
-        """Age (ms) of each segment's last record but for the last segment, oldest first; None where it can't be told. It is taken from
-        the record behind it, the first of the next segment. Left out are segments that are not wholly durable, since a flush may be at
-        work on them, and those with records that are not indexed yet: a slave copies faster than it indexes."""
+        """The age (ms) of each full segment, oldest first, or None if unknown. It is the age of the next segment's first record. Segments
+        that are not fully durable are left out, because a flush may be using them. So are segments that are not fully indexed, because a
+        slave copies faster than it indexes."""
         done = min(self.flushed, self.confirm)
         return ages([self.begun_ms(segment, now_ms) for segment in self.log.segments if segment.base <= done], now_ms)[1:]
 
@@ -410,7 +410,7 @@ class Store(StoreReader):
         return self._queues.get((topic, queue_id)) or at_hand(self.disk, partial(self.open_queue, topic, queue_id))
 
     def open_queue(self, topic: str, queue_id: int) -> Queue:
-        """The queue, from memory or from its files; a new one if it has none."""
+        """Get the queue from memory or from its files. Create it if it has none."""
         queue = self._queues.get((topic, queue_id))
         if queue is None:
             self._opened += 1
@@ -418,7 +418,7 @@ class Store(StoreReader):
         return queue
 
     def find_queue(self, topic: str, queue_id: int) -> Queue | None:
-        """The queue if it has ever held a message; asking does not make one."""
+        """The queue, if it has ever held a message. This call never creates one."""
         queue = self._queues.get((topic, queue_id))
         if queue is None and self.indexes.get(topic, queue_id) is not None:
             queue = self.open_queue(topic, queue_id)
@@ -429,8 +429,7 @@ class Store(StoreReader):
         return self.indexes.keys()
 
     def delete_topic(self, topic: str) -> None:
-        """Remove the topic's queues. Its records stay in the log until they expire, those that are not committed yet too; they are in no
-        queue any more."""
+        """Remove the topic's queues. Its records, also uncommitted ones, stay in the log until they expire, but are in no queue."""
         self._forget([key for key in self._queues if key[0] == topic])
         self.indexes.delete_topic(topic)
 

@@ -23,7 +23,7 @@ UNFINISHED = "trmq/tail.new"
 
 
 def tail_path(start: int, end: int, number: int = 1) -> str:
-    """`number` counts the tails that begin and end there."""
+    """`number` distinguishes tails with the same offsets."""
     return f"trmq/tail-{start}-{end}{'' if number == 1 else f'-{number}'}.log"
 
 
