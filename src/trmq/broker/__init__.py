@@ -1,5 +1,5 @@
-"""The broker: stores what producers send, answers what consumers ask, keeps topics, groups and offsets.
+"""The broker: stores messages from producers, serves them to consumers, and keeps topics, groups and offsets.
 
-Pure tables (topics, groups, offsets, clients, locks, holds, acks) and plain handler functions do the work;
-`service.Broker` is the Trio shell that owns them and runs the few background tasks.
+`requests` maps each request code to a function in `handlers`. Handlers use the tables and services of `state.BrokerState`. `service.Broker`
+opens the store, and `round` runs the tasks of the current role.
 """

@@ -1,6 +1,6 @@
-"""Attributes of topics and groups: what a change says, and what may be said. Java writes `+name=value` to set and `-name` to remove.
+"""Parses and checks the attributes of topics and groups. `+name=value` sets an attribute, and `-name` removes it.
 
-A change that cannot be honoured is refused rather than stored: what a client reads in `attributes` is how the topic behaves.
+The broker refuses an attribute that it does not implement. So the stored attributes always describe the real behaviour.
 Source: `AttributeParser`, `AttributeUtil`, `TopicAttributes`, `SubscriptionGroupAttributes`.
 """
 
@@ -18,7 +18,7 @@ TOPIC_VALUES: dict[str, frozenset[str] | None] = {
     "message.type": MESSAGE_TYPES,
     "reserve.time": frozenset({"-1"}),
 }
-"""Attributes of a topic and the values served here (None: any)."""
+"""The supported topic attributes and their allowed values (None: any)."""
 GROUP_VALUES: dict[str, frozenset[str] | None] = {"priority.factor": None}
 
 
@@ -38,12 +38,12 @@ def parse(text: str | None) -> dict[str, str]:
 
 
 def changed(kept: Mapping[str, str], changes: Mapping[str, str], known: Mapping[str, frozenset[str] | None]) -> dict[str, str]:
-    """`kept` with `changes` applied; names without a sign are set. Raises `RemoteProtocolError` for what isn't in `known`."""
+    """`kept` with `changes` applied; names without a sign are set. Raises `RemoteProtocolError` if `known` forbids one."""
     result = dict(kept)
     for signed, value in changes.items():
         name = signed.lstrip("+-")
         if name not in known:
-            raise _refused(f"unsupported attribute {name}; there are {', '.join(sorted(known))}")
+            raise _refused(f"unsupported attribute {name}; supported are {', '.join(sorted(known))}")
         if signed.startswith("-"):
             result.pop(name, None)
             continue

@@ -1,10 +1,9 @@
-"""Who is connected: producers and consumers by group, kept alive by heartbeats.
+"""The registry of connected producers and consumers, by group. Heartbeats keep them registered.
 
-A client is its connection: one TCP connection is one member of every group it announces. It leaves when it says so,
-when its connection ends, or when it has not been heard for 120 s. The registry is pure: connections are opaque
-keys, times are seconds of one monotonic clock, and what has to be told to whom is returned, not sent.
+One TCP connection is one member of each group that it announces. It leaves when it unregisters, when it closes, or after 120 s without a
+heartbeat. The registry does no I/O: connections are opaque keys, times are seconds of a monotonic clock, and the caller sends the notices.
 
-Anybody may come and say anything, so what is kept of all clients together has limits. Whoever comes when one is reached is refused.
+Clients are not trusted, so the registry's size is limited. At a limit, new registrations are refused.
 
 The newest heartbeat wins: two members of one group with different subscriptions flap, as in Apache RocketMQ.
 Source: ref:client#2; `ConsumerManager`, `ConsumerGroupInfo`, `ProducerManager`.
@@ -31,30 +30,30 @@ from .subscription import Subscription, from_heartbeat
 EXPIRY_S = 120.0
 BROADCASTING = "BROADCASTING"
 NAMED_MAX = 5
-"""Topics that a log line names."""
+"""The most topics that one log line names."""
 NANOSECONDS = 10**15
-"""What a time in milliseconds does not reach for thirty thousand years."""
+"""A larger timestamp is in nanoseconds. In milliseconds it would be 30,000 years from now."""
 
 GROUPS_MAX = 5_000
 """Groups of one connection."""
 MEMBERS_MAX = 300_000
 """Members of all groups together; each takes half a KiB."""
 CHARS_A_MEMBER = 256
-"""A member counts once more for so many characters of its id and its group's name."""
+"""A member counts as one more member for each 256 characters of its client id and group name."""
 WEIGHT_MAX, GROUP_WEIGHT_MAX = 1_000_000, 60_000
-"""What all groups subscribe to, and one of them, as `weight` counts it."""
+"""The largest `weight` of the subscriptions of all groups, and of one group."""
 GROUP_TOPICS_MAX = 5_000
-"""To register so many is one step, of about ten milliseconds."""
+"""The most topics of one group. Registering them takes one step of about 10 ms."""
 NO_ROOM = "there is no room for so many topics and tags"
 ASKED_BYTES_MAX, QUESTION_BYTES = 64 << 20, 2048
-"""Of all questions that clients have not answered yet, and what one counts besides its size."""
+"""The memory limit for all unanswered requests to clients, and the overhead of one request."""
 
 C = TypeVar("C")
 
 
 @attrs.define
 class ClientMembership(Generic[C]):
-    """One client in one group. `heard` is when its last heartbeat came, `since_ms` when it subscribed, by its own clock."""
+    """One client in one group. `heard` is the time of its last heartbeat. `since_ms` is when it subscribed, by the client's clock."""
 
     conn: C
     client_id: str
@@ -66,7 +65,7 @@ class ClientMembership(Generic[C]):
 
 @attrs.define
 class ConsumerGroup(Generic[C]):
-    """The consumers of one group and what they subscribe to."""
+    """The consumers of one group and their subscriptions."""
 
     name: str
     consume_type: str
@@ -77,9 +76,9 @@ class ConsumerGroup(Generic[C]):
     weight: int = 0
     fingerprint: int = 0
     speaker: C | None = None
-    """Whose subscriptions these are: the member's that was heard last."""
+    """The member whose heartbeat last set the subscriptions."""
     at_odds: str = ""
-    """Topics to which not all members subscribe, or not with the same filter, as it was first seen."""
+    """The first topics found on which the members' subscriptions or filters differ."""
     _listed: bytes | None = None
 
     @property
@@ -94,12 +93,12 @@ class ConsumerGroup(Generic[C]):
         return self._listed
 
     def add(self, member: ClientMembership[C]) -> bool:
-        """Take in a member, or its next heartbeat; True if it is new."""
+        """Add or refresh a member. Returns True if it is new."""
         before = self.members.get(member.conn)
         if before is None or before.client_id != member.client_id:
             self._listed = None
         if before is not None:
-            member.since_ms = before.since_ms  # it may say less from its second heartbeat on
+            member.since_ms = before.since_ms  # later heartbeats may omit the subscriptions
         self.members[member.conn] = member
         return before is None
 
@@ -113,7 +112,7 @@ class ConsumerGroup(Generic[C]):
         return self.message_model == BROADCASTING
 
     def subscribe(self, announced: Iterable[Subscription], speaker: C) -> bool:
-        """Take over what a member's heartbeat announces; True if a topic came or went."""
+        """Apply the subscriptions of a heartbeat. Returns True if a topic was added or removed."""
         wanted = {one.topic: one for one in announced}
         if speaker != self.speaker and self.speaker in self.members and not self.at_odds:
             self.at_odds = self._differences(wanted)
@@ -128,7 +127,7 @@ class ConsumerGroup(Generic[C]):
         return changed
 
     def kept_of(self, data: ConsumerData) -> ConsumerData:
-        """`data` with the subscriptions that the group has after `subscribe`: only a newer one replaces what is there."""
+        """`data` with the subscriptions that the group will have after `subscribe`. Only a newer version replaces a subscription."""
         kept = {}
         for one in data.subscription_data_set:
             old = self.subscriptions.get(one.topic)
@@ -146,7 +145,7 @@ class ConsumerGroup(Generic[C]):
 
 
 def weight(data: ConsumerData) -> int:
-    """What is kept of a consumer's subscriptions, in units of a hundred bytes or two."""
+    """The memory that a consumer's subscriptions need, in units of 100 to 200 bytes."""
     texts, count = [data.consume_type, data.message_model, data.consume_from_where], 0
     for one in data.subscription_data_set:
         texts += one.topic, one.sub_string, one.expression_type or "", one.filter_class_source or "", *one.tags_set
@@ -155,7 +154,7 @@ def weight(data: ConsumerData) -> int:
 
 
 def since_ms(data: ConsumerData) -> int:
-    """When a consumer subscribed first: the version of a subscription is its time, in Go's client in nanoseconds."""
+    """When a consumer first subscribed. A subscription's version is a timestamp; the Go client gives it in nanoseconds."""
     first = min((one.sub_version for one in data.subscription_data_set), default=0)
     return first // 1_000_000 if first > NANOSECONDS else first
 
@@ -167,7 +166,7 @@ class Clients(Generic[C]):
         self.expiry_s = expiry_s
         self.producers: dict[str, dict[C, ClientMembership[C]]] = {}
         self.consumers: dict[str, ConsumerGroup[C]] = {}
-        self._groups: dict[C, dict[tuple[str, str], int]] = {}  # connection -> ("p" or "c", group) -> for how many members it counts
+        self._groups: dict[C, dict[tuple[str, str], int]] = {}  # connection -> ("p" or "c", group) -> its weight, in members
         self._heard: dict[C, float] = {}
         self._producer_ids: dict[C, str] = {}
         self._by_producer_id: dict[str, C] = {}
@@ -177,10 +176,10 @@ class Clients(Generic[C]):
 
     @contextmanager
     def asking(self, size: int, count: int = 1) -> Iterator[None]:
-        """While so many clients are asked a question of `size` bytes. Raises `RemoteProtocolError` if there is no room."""
+        """Reserve memory for `count` requests of `size` bytes to clients. Raises `RemoteProtocolError` at the limit."""
         size = count * (size + QUESTION_BYTES)
         if self._asked + size > ASKED_BYTES_MAX:
-            raise RemoteProtocolError("too many questions wait for the answers of consumers", ResponseCode.SYSTEM_BUSY)
+            raise RemoteProtocolError("too many requests to clients are unanswered: try again later", ResponseCode.SYSTEM_BUSY)
         self._asked += size
         try:
             yield
@@ -220,7 +219,7 @@ class Clients(Generic[C]):
     def register_consumer(self, data: ConsumerData, member: ClientMembership[C], *, without_subscriptions: bool = False) -> bool:
         """Register `member` in the group of `data`; True if the group's members or topics changed. Raises `RemoteProtocolError` if there is
         no room."""
-        if len(data.subscription_data_set) > GROUP_TOPICS_MAX:  # before they are weighed, which takes long
+        if len(data.subscription_data_set) > GROUP_TOPICS_MAX:  # check this first, because `weight` is slow
             raise RemoteProtocolError(NO_ROOM, ResponseCode.SYSTEM_BUSY)
         group = self.consumers.get(data.group_name)
         before = 0 if group is None else group.weight
@@ -260,7 +259,7 @@ class Clients(Generic[C]):
         return True
 
     def drop(self, conn: C, count_max: int = GROUPS_MAX) -> list[str]:
-        """Remove a connection from its groups, or from the first of them; the consumer groups it left."""
+        """Remove a connection from up to `count_max` of its groups. Returns the consumer groups that it left."""
         left = []
         for kind, group in list(islice(self._groups.get(conn, ()), count_max)):
             if kind == "p":
@@ -270,7 +269,7 @@ class Clients(Generic[C]):
         return left
 
     def silent(self, now: float) -> list[C]:
-        """Connections that announced a group and have not been heard in any of their groups for `expiry_s`."""
+        """The registered connections that have sent no heartbeat for `expiry_s`."""
         return [conn for conn, heard in self._heard.items() if now - heard > self.expiry_s]
 
     def find_consumer(self, group: str, client_id: str) -> ClientMembership[C] | None:
@@ -284,7 +283,7 @@ class Clients(Generic[C]):
         return sorted(name for name, group in self.consumers.items() if topic in group.subscriptions)
 
     def __contains__(self, conn: C) -> bool:
-        """Whether it is in some group."""
+        """Whether the connection is a member of any group."""
         return conn in self._groups
 
     def _forget(self, conn: C, entry: tuple[str, str]) -> None:

@@ -1,9 +1,9 @@
-"""What a broker asks the name servers about its own group, and whether it may start at all.
+"""A broker's queries about its own replica group, and the check for a duplicate broker.
 
-Two brokers under one name and id would each take half of the messages and of the routes. Name servers take whoever registered last,
-so the newcomer looks first: if another address holds its place and somebody answers there as that very broker, it does not start.
+Two brokers with the same name and id would each get a part of the messages, because name servers keep the latest registration. So a broker
+does not start if its name and id are registered at another address, and that broker answers.
 
-Source: ref:name-server#2 to #4; Apache starts and lets the registrations fight (ref:name-server#3).
+Source: ref:name-server#2 to #4. Apache starts, and the two registrations overwrite each other (ref:name-server#3).
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from .turns import finished
 
 ASK_S = 1.0
 ABOUT_BYTES_MAX = 512 << 10
-"""Of a broker's configuration or runtime info. Anybody can register an address, and is then asked for them."""
+"""The size limit for another broker's configuration or runtime info. Registered addresses are not trusted."""
 DESCRIBING = re.compile(r"^(brokerClusterName|brokerName|brokerId|mappedFileSizeCommitLog)=([^\r\n]*)", re.MULTILINE)
 
 
 async def refuse_duplicate_broker(host: Host, config: BrokerConfig, own: str | None) -> None:
-    """Raises `ConfigError` if a living broker at another address than `own` ("ip:port", None if not known yet) holds this broker's name
-    and id. A name server that does not answer within a second is taken to know nothing."""
+    """Raises `ConfigError` if another running broker has this broker's name and id. `own` is this broker's "ip:port", or None if it is not
+    known yet. A name server that does not answer within a second is ignored."""
     if not config.namesrv_addresses:
         return
     found: list[str] = []
@@ -63,7 +63,7 @@ async def _find_duplicate(client: RemotingClient, name_server: str, config: Brok
 
 
 async def cluster_info(client: RemotingClient, name_server: str) -> ClusterInfo | None:
-    """Everything a name server knows of brokers; None if it does not answer."""
+    """All brokers that a name server lists, or None if it does not answer."""
     try:
         answer = await client.request(name_server, RequestCode.GET_BROKER_CLUSTER_INFO, timeout=ASK_S)
         return await finished(decode_in_steps(answer.body, ClusterInfo)) if answer.code == ResponseCode.SUCCESS else None
@@ -72,12 +72,12 @@ async def cluster_info(client: RemotingClient, name_server: str) -> ClusterInfo 
 
 
 async def broker_config(client: RemotingClient, address: str) -> dict[str, str]:
-    """The keys of `DESCRIBING` in the configuration that a broker answers with; {} if nobody answers there."""
+    """The `DESCRIBING` keys of a broker's configuration, or {} if it does not answer."""
     return dict(DESCRIBING.findall((await _about(client, address, RequestCode.GET_BROKER_CONFIG)).decode("utf-8", "replace")))
 
 
 async def _about(client: RemotingClient, address: str, code: int) -> bytes:
-    """What a broker says of itself; empty if none answers there."""
+    """The body of a broker's answer to `code`. Empty if the request fails."""
     try:
         answer = await client.request(address, code, timeout=ASK_S)
     except (TrmqError, OSError):
@@ -102,8 +102,8 @@ async def slaves_registered(client: RemotingClient, config: BrokerConfig, name_s
 
 
 async def newer_master(client: RemotingClient, config: BrokerConfig, own: str, state_version: int) -> str | None:
-    """Where another master of this broker's group is that took over later, if a name server shows one. trmq's name servers say so by
-    themselves; Apache's show whoever registered last."""
+    """The address of a master of this group that was promoted later than this one, or None. trmq's name servers report such a master by
+    themselves. Apache's only list the latest registration."""
     for name_server in config.namesrv_addresses:
         info = await cluster_info(client, name_server)
         group = info.broker_addr_table.get(config.broker_name) if info is not None else None
@@ -127,7 +127,7 @@ async def vacant(client: RemotingClient, config: BrokerConfig, own: str) -> bool
 
 
 async def _state_version(client: RemotingClient, address: str) -> int:
-    """The state version of the master at an address; -1 if nobody answers there, or an Apache broker does."""
+    """The state version of the master at an address. -1 if it does not answer or is an Apache broker."""
     try:
         info = await finished(decode_in_steps(await _about(client, address, RequestCode.GET_BROKER_RUNTIME_INFO), KVTable))
         return int(info.table.get("haReign", "-1"))

@@ -1,8 +1,8 @@
-"""Requests that read what may not be in memory any more: they wait for the disk in a thread, not on the event loop.
+"""Handlers that may read data outside the page cache. They wait for the disk in a thread, not on the event loop.
 
-Such a handler is run with `Disk.memory_only` set. Mostly everything is in the page cache and it answers at once. If not, its answer
-becomes a `Job`: a thread loads the missing bytes, then the handler runs again from its beginning. So it must not have changed anything
-before it reads. When a connection has many such requests, the next one waits for one of them, and what comes behind it does too.
+Such a handler runs with `Disk.memory_only` set. Usually its data is cached and it answers at once. Otherwise a `Job` loads the missing
+bytes in a thread and runs the handler again. So the handler must change nothing before it reads. If a connection has `WAITING_MAX` jobs,
+the request waits for one of them to end, and the connection's later requests wait too.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from trmq.wire.command import Command
 from .state import BrokerState, Handler
 
 WAITING_MAX = 32
-"""Requests of one connection that wait for something, while another one may begin to wait for the disk."""
+"""The number of jobs at which a connection may start no more disk reads."""
 
 
 def waits_for_the_disk(handler: Handler) -> Handler:
-    """`handler`, which reads first and changes something afterwards, with its reads off the event loop."""
+    """Wrap `handler` so that its disk reads leave the event loop. It must finish reading before it changes anything."""
 
     def run(broker: BrokerState, conn: Connection, command: Command) -> Answer:
         disk = broker.host.disk
@@ -34,14 +34,14 @@ def waits_for_the_disk(handler: Handler) -> Handler:
             disk.memory_only = False
         if len(conn.jobs) >= WAITING_MAX:
             raise Held(partial(conn.jobs.fewer_than, WAITING_MAX))
-        command.body = b""  # such a request has no use for one, and it may wait for long
+        command.body = b""  # the body is not needed, and the wait may be long
         return Job(lambda: _load_and_run(handler, broker, conn, command, first))
 
     return run
 
 
 def waits_in_order(handler: Handler) -> Handler:
-    """The same for a request that nothing of its connection may overtake: what comes behind it waits with it."""
+    """Wrap `handler` so that later requests of the connection wait while a thread loads its data."""
     return lambda broker, conn, command: at_hand(broker.host.disk, partial(handler, broker, conn, command))
 
 

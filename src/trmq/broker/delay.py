@@ -47,7 +47,7 @@ PATH = "config/delayOffset.json"
 
 @attrs.frozen
 class DelayStatistics:
-    """`behind` is how many messages wait, due or not; `lost` how many records could not be read or delivered any more."""
+    """`behind` counts the waiting messages, due or not. `lost` counts the records that could not be read or delivered."""
 
     offsets: dict[int, int]
     behind: int
@@ -148,7 +148,7 @@ class DelayService(QueueWork[Level]):
     # --- the file
 
     def load(self, data: bytes | None) -> None:
-        """Take over the text of the file (None: there is none), and fit the offsets to the queues."""
+        """Load the file's text (None if there is no file), and fit the offsets to the queues."""
         offsets = self._take(DelayOffsetWrapper() if data is None else decode_body(data, DelayOffsetWrapper))
         self._find_retired_levels()
         for level in self.levels:
@@ -156,13 +156,13 @@ class DelayService(QueueWork[Level]):
         self.worker.fit_to_queues()
 
     def replace(self, data: bytes) -> None:
-        """A slave takes over how far its master has delivered. Raises `RemoteProtocolError`."""
+        """Copy the master's delay progress. Raises `RemoteProtocolError`."""
         for number, offset in self._take(decode_body(data, DelayOffsetWrapper)).items():
             if number > 0:
                 self.level(number).offset = offset
 
     def _take(self, found: DelayOffsetWrapper) -> Mapping[int, int]:
-        """Take over the version and the skipped messages. Returns the offsets by level."""
+        """Load the version and the skipped messages. Returns the offsets by level."""
         self.version = found.data_version or self.version
         self.worker.skipped.replace((self.level(number).queue_id, offset) for number, offset in found.owed or () if number > 0)
         return found.offset_table
@@ -183,7 +183,7 @@ class DelayService(QueueWork[Level]):
             self.level(number).offset = min(offset, self.level(number).offset)
 
     def text(self) -> bytes:
-        """How far delivery has come, in Apache's format."""
+        """The delay progress, in Apache's format."""
         offsets = {level.number: level.offset for level in self.levels}
         skipped = [(queue_id + 1, offset) for queue_id, offset in self.worker.skipped.places()]
         return encode_body(DelayOffsetWrapper(data_version=self.version, offset_table=offsets, owed=skipped or UNSET))

@@ -16,7 +16,7 @@ from trmq.record import decode_record
 from .queue_cursor import Cursor, unit_at
 
 SEEN_STEPS = 64
-"""How finely, in parts of its delay, a level remembers when its messages came."""
+"""A level records arrival times with a precision of its delay divided by this number."""
 
 
 class Level(Cursor):
@@ -43,7 +43,7 @@ class Level(Cursor):
             self.delay_s = self._head_delay_s(store) or self.delay_s
 
     def _head_delay_s(self, store: Store) -> float:
-        """The delay of the head, 0 if it cannot be told."""
+        """The delay of the head, 0 if it is unknown."""
         with suppress(CorruptRecord, *UNUSABLE):
             if self.index is not None and self.offset < self.end:
                 unit = unit_at(self.index, self.offset)
@@ -59,7 +59,7 @@ class Level(Cursor):
             self.note(self.end, now)
 
     def note(self, end: int, now: float) -> None:
-        """Messages up to queue offset `end` (exclusive) are there."""
+        """Record that the messages below queue offset `end` have arrived."""
         self._forget_delivered()  # a slave never asks for `latest`
         step = self.delay_s / SEEN_STEPS
         if len(self.seen) > 1 and now - self.seen[-2][1] < step:

@@ -23,7 +23,7 @@ def source_field(level: int, offset: int) -> int:
 
 
 def source_of(log: CommitLog, record: Scanned) -> tuple[int, int] | None:
-    """Level and queue offset of the message of which this record is the delivered copy; None: of none."""
+    """The level and queue offset of the original, or None if this record is not a delivered copy."""
     if record.topic == SCHEDULE_TOPIC or record.sys_flag & TRANSACTION_MASK or REAL_TOPIC.encode() not in record.properties:
         return None
     view = log.read(record.phy, record.size)
@@ -32,8 +32,8 @@ def source_of(log: CommitLog, record: Scanned) -> tuple[int, int] | None:
 
 
 def delivered_properties(properties: Mapping[str, str]) -> dict[str, str]:
-    """The properties of the delivered copy: no delay any more, and nobody waits for it. REAL_* stay, as in Apache. They are never longer
-    than the stored ones, so the copy fits a record whenever the message did."""
+    """The properties of the delivered copy: no delay, and WAIT=false. REAL_* stay, as in Apache. They are never longer than the stored
+    properties, so the copy always fits a record."""
     kept = {name: value for name, value in properties.items() if name != DELAY and name not in TIMERS}
     if WAIT in kept:
         kept[WAIT] = "false"

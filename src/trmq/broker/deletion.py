@@ -1,16 +1,15 @@
-"""Deleted topics: what the log still holds of them belongs to nobody any more.
+"""Deleted topics: their records stay in the log, but must never be served again.
 
-A deletion removes the topic, its queues and what groups consumed of it, but its messages stay in the log until they expire. Whoever builds
-queues from the log again would bring them back: a start after a crash, a slave that copies the log. So the broker writes down where the log
-ended when a topic was deleted: records below that are of a former life. Slaves copy this with the table of topics.
+A deletion removes the topic, its queues and its consumer offsets. Its records stay in the log until they expire. Recovery and slaves build
+queues from the log, and would bring the messages back. So the broker saves the log's end at each deletion. The topic's records below this
+deletion offset are ignored. Slaves copy the deletion offsets with the topic table.
 
-**No such offset lies behind the log's end when something is stored there** (`end_with_log`): it would be taken for a former life, too. A
-slave hears of a deletion before it has the log up to there, and may then become the master or follow another one. The log of an old master
-is cut.
+**No deletion offset is beyond the log's end when new records are stored** (`end_with_log`). Otherwise they would be ignored too. A slave
+may learn of a deletion before it has that much log, and then be promoted or follow another master. A former master may truncate its log.
 
-**The offsets of a former life are gone from the disk before the next life can begin**: else a broker that is killed would start with old
-offsets, and the topic's first new messages would be passed over. Consumers that run meanwhile bring them, too: a pull that waits is sent to
-the beginning of the next life, and what else consumers of the former one bring is looked at (`DeletedTopics.seen`, `offset_guard`).
+**The old consumer offsets leave the disk before the topic can be created again.** Otherwise a killed broker would restart with them, and
+groups would skip the first new messages. Running consumers hold old offsets too. A held pull is sent to the start of the new topic, and
+other pulls and commits are checked (`DeletedTopics.seen`, `offset_guard`).
 """
 
 from __future__ import annotations
@@ -34,24 +33,24 @@ from trmq.wire.bodies import body_pieces
 
 __all__ = ["PATH", "WITH_DELETED", "DeletedTopics", "remove_deleted_queues"]
 QUEUES_A_STEP = 16
-"""Queues that are opened or removed before others get their turn."""
+"""The number of queues that are opened or removed between two checkpoints."""
 GROUP = "@"
-"""Stands before the name of a group whose offsets were deleted. No topic has it in its name."""
+"""The prefix that marks a deleted group in the table. No topic name contains it."""
 TOPIC_DELETED, GROUP_DELETED = "topicDeleted", "groupDeleted"
-"""Fields of a commit that a slave hands back: the last deletions that it knows of."""
+"""Fields of a commit that a slave forwards to its master: the last deletion offsets that the slave knows."""
 WITH_DELETED = "withDeleted"
 """A field of GET_ALL_TOPIC_CONFIG: the slave that asks understands `TopicsAndDeleted`."""
 
 
 class DeletedTopics:
-    """topic -> where the log ended when it was deleted last, the oldest deletion first. Also groups, as `GROUP` and their name."""
+    """Topic -> the log's end at its last deletion, oldest first. A deleted group's key is `GROUP` plus its name."""
 
     def __init__(self, changed: Callable[[], None]) -> None:
         self.table: dict[str, int] = {}
         self.seen: dict[str, int] = {}
-        """When this process deleted them, ms: consumers that are older may bring offsets of the former life."""
+        """When (ms) this process deleted each topic. Older consumers may still hold offsets of the deleted topic."""
         self.turn = trio.Lock()
-        """One deletion at a time: the end of one would let the offsets be written that another keeps from the disk."""
+        """Allows one deletion at a time. Otherwise one could clear a name from `OffsetTable.unwritten` while another needs it."""
         self._changed = changed
 
     def note(self, topic: str, log_end: int) -> None:
@@ -60,38 +59,38 @@ class DeletedTopics:
         self._changed()
 
     def heard(self, topic: str, log_end: int, now_ms: int) -> None:
-        """A deletion that consumers may not know of yet."""
+        """Record a deletion that running consumers may not know yet."""
         self.note(topic, log_end)
         self.seen[topic] = max(now_ms, self.seen.get(topic, 0) + 1)
 
     def expire(self, min_phy: int) -> None:
-        """The log begins at `min_phy` now: deletions below that have nothing to say."""
+        """Forget the deletions up to `min_phy`, the new start of the log."""
         for topic in [topic for topic, _ in takewhile(lambda deleted: deleted[1] <= min_phy, self.table.items())]:
             del self.table[topic]
             self.seen.pop(topic, None)
 
     def end_at(self, log_end: int) -> bool:
-        """The log ends here: whatever it has of the topics that were deleted behind that is of a former life. True if it changed any."""
+        """Lower the deletion offsets beyond `log_end` to it. Returns True if one changed."""
         late = [topic for topic, end in self.table.items() if end > log_end]
         self.table.update(dict.fromkeys(late, log_end))
         return bool(late)
 
     def covers(self, topic: str, phy: int) -> bool:
-        """Whether the record at `phy` belongs to a former life of the topic."""
+        """Whether the record at `phy` was stored before the topic was deleted."""
         return phy < self.table.get(topic, 0)
 
     def known(self, topic: str, group: str, min_phy: int) -> dict[str, str]:
-        """What a slave says with a commit that it hands back."""
+        """The fields that a slave adds to a commit that it forwards."""
         names = {TOPIC_DELETED: topic, GROUP_DELETED: f"{GROUP}{group}"}
         return {field: str(max(min_phy, self.table.get(name, 0))) for field, name in names.items()}
 
     @property
     def latest(self) -> int:
-        """Where the log ended when a topic was deleted last."""
+        """The log offset of the latest deletion."""
         return next(reversed(self.table.values()), 0)
 
     def knows(self, said: Mapping[str, str], topic: str, group: str) -> bool:
-        """Whether that slave had heard of the last deletion of both; else its commit may be of a former life."""
+        """Whether the slave knew the last deletions of topic and group. If not, its commit may be older than one of them."""
         return all(_number(said.get(field, "")) >= int(last) for field, last in self.known(topic, group, 0).items())
 
     def encode(self) -> Iterator[bytes]:
@@ -104,20 +103,20 @@ def _number(text: str) -> int:
 
 
 def _only_origin(properties: memoryview) -> dict[str, str]:
-    """RETRY_TOPIC alone: a message may have thousands of others."""
+    """Decode only RETRY_TOPIC, because a message may have thousands of properties."""
     _, found, rest = (b"\x02" + properties).rpartition(f"\x02{RETRY_TOPIC}\x01".encode())
     return {RETRY_TOPIC: rest.partition(b"\x02")[0].decode("utf-8", "replace")} if found else {}
 
 
 def without_deleted(pull: Pull, deleted: DeletedTopics) -> Pull:
-    """Of a retry topic: without the messages that came from a topic which was deleted since they were given back."""
+    """Filter a pull of a retry topic: drop the messages whose original topic was deleted after they were sent back."""
     kept: list[memoryview] = []
     for view in pull.slices:
         at = 0
         while at < len(view):
             try:
                 message = decode_record(view, at, check_crc=False, read_properties=_only_origin)
-            except CorruptRecord:  # its consumer says so
+            except CorruptRecord:  # the consumer reports the damage
                 kept.append(view[at:])
                 break
             if not deleted.covers(message.properties.get(RETRY_TOPIC, ""), message.phy_offset):
@@ -130,8 +129,8 @@ def without_deleted(pull: Pull, deleted: DeletedTopics) -> Pull:
 
 
 async def remove_deleted_queues(store: Store, deleted: Mapping[str, int]) -> None:
-    """Remove what queues hold of a former life of their topic, and those queues that hold nothing else. By turns, so a slave may index
-    the next life meanwhile: what goes is judged in the step in which it goes."""
+    """Remove the units of deleted topics, and the queues that have no others. A slave may index new messages of the topic between two
+    steps, so each queue is checked in the step that removes it."""
     for topic, ids in store.indexes.of_topics(deleted).items():
         is_former = partial(_is_former, store, topic, end=deleted[topic])
         only_former = True
@@ -150,8 +149,8 @@ async def remove_deleted_queues(store: Store, deleted: Mapping[str, int]) -> Non
 
 
 def _is_former(store: Store, topic: str, queue_id: int, end: int) -> bool:
-    """Whether all of a queue lies below log offset `end`; else only what lies behind is left of it."""
-    with suppress(*UNUSABLE):  # left for a person to look at
+    """Whether the whole queue is below log offset `end`. If not, drop its units below `end`."""
+    with suppress(*UNUSABLE):  # a damaged queue is left for the operator
         queue = store.queue(topic, queue_id)
         if queue is None or queue.end_phy <= end:
             return True

@@ -1,9 +1,9 @@
-"""What is left of a connection that has ended: the groups that its client was in, and pulls that it waits for no more.
+"""Cleans up after a closed connection: removes its group memberships and its held pulls.
 
-Mostly that is little, and forgotten at once. But a connection may be in thousands of groups and hold a hundred thousand pulls, and many may
-end at one moment: then some of it is forgotten in each round of the event loop.
+Usually this is done at once. But a connection may have thousands of groups and 100,000 held pulls, and many connections may close together.
+Then a task does the work in steps.
 
-The broker ends connections, too: of clients that have fallen silent, and those of which it has to remember too much.
+This module also closes connections that send no heartbeats, or whose `ConnectionHistory` is too large.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from .offset_guard import ConnectionHistory
 from .offsets import OffsetTable
 
 AT_ONCE = 100
-"""Groups, and held pulls."""
+"""The number of groups, and of held pulls, that one step removes."""
 CLIENT_SCAN_S = 10.0
 HISTORIES_MAX = 2_000_000
-"""What all connections together are remembered to know (`ConnectionHistory.size`); each takes some hundred bytes."""
+"""The limit for the sum of `ConnectionHistory.size` over all connections. An entry takes a few hundred bytes."""
 
 
 class Departures:
-    """`run` must be running, or what is much stays."""
+    """`run` must be running to finish large clean-ups."""
 
     def __init__(
         self, clients: Clients[Connection], groups: GroupTable, offsets: OffsetTable, holds: Holds[Connection], notices: Notices
@@ -39,19 +39,19 @@ class Departures:
         self._holds = holds
         self._notices = notices
         self.histories: dict[Connection, ConnectionHistory] = {}
-        """Of each connection that is open."""
+        """The history of each open connection."""
         self._unfinished: list[Connection] = []
         self._work = Signal()
 
     def ended(self, conn: Connection) -> None:
-        """Forget `conn`, as far as that is quickly done."""
+        """Do the first step of the clean-up, and leave the rest to `run`."""
         self.histories.pop(conn, None)
         if not self._forget_some(conn):
             self._unfinished.append(conn)
             self._work.set()
 
     def _forget_some(self, conn: Connection) -> bool:
-        """Whether that was all."""
+        """Do one step. Returns True if the clean-up is complete."""
         held = self._holds.drop(conn, AT_ONCE)
         for group in self._clients.drop(conn, AT_ONCE):
             config = self._groups.get(group)
@@ -69,15 +69,15 @@ class Departures:
                     self._unfinished.pop()
 
     async def watch(self) -> None:
-        """Never returns. What pulls leave behind is counted here, now and then, so that no pull has to."""
+        """Check heartbeats and memory limits at an interval, so that pulls do not have to. Never returns."""
         while True:
             await trio.sleep(CLIENT_SCAN_S)
             await close_by_turns(self._clients.silent(trio.current_time()), "no heartbeat")
-            await close_by_turns(self._largest_histories(), "too much has to be remembered of the queues that it has asked for")
+            await close_by_turns(self._largest_histories(), "it has asked for too many different queues")
             self._offsets.limit_pulled()
 
     def _largest_histories(self) -> list[Connection]:
-        """Those that know the most, without which the rest is within the limit."""
+        """The connections to close, largest history first, so that the rest fit `HISTORIES_MAX`."""
         over, found = sum(one.size for one in self.histories.values()) - HISTORIES_MAX, []
         rest = sorted(self.histories, key=lambda conn: self.histories[conn].size) if over > 0 else []
         while over > 0:

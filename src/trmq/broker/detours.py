@@ -59,7 +59,7 @@ class Draft(msgspec.Struct, frozen=True):
 
     @classmethod
     def copy_of(cls, message: StoredMessage, topic: str, queue_id: int, properties: Mapping[str, str], **changes: int) -> Draft:
-        """A stored message for another queue. It keeps its body, flags, birth and count of retries, unless `changes` name them."""
+        """A stored message for another queue. It keeps its body, flags, born time and host, and retry count, unless `changes` name them."""
         born = message.born_ms, encode_host(message.born_host)
         kept = cls(topic, queue_id, message.body, properties, message.flag, message.sys_flag, *born, message.reconsume_times)
         return replace(kept, again=True, **changes)

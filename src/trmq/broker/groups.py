@@ -1,8 +1,8 @@
 """Subscription groups: how a consumer group may consume. Persisted as Apache's config/subscriptionGroup.json.
 
-A group that nobody created comes into being with defaults at its first heartbeat or pull, unless
-autoCreateSubscriptionGroup is off. There may be as many of these as autoCreateSubscriptionGroupMax says: then the oldest one without a
-consumer makes room. Nothing is lost with it, since it had the defaults and comes back when it is asked for; its offsets stay.
+An unknown group is created with defaults at its first heartbeat or pull, unless autoCreateSubscriptionGroup is off. At
+autoCreateSubscriptionGroupMax such groups, the oldest one without consumers is removed. That loses nothing: its offsets stay, and its next
+request creates it again.
 
 Source: ref:store#9; `SubscriptionGroupManager`.
 """
@@ -23,7 +23,7 @@ PATH = "config/subscriptionGroup.json"
 READ_BIT = 1 << 2
 """The bit of `forbiddenTable` that forbids reading (`PermName.INDEX_PERM_READ`)."""
 LOOKS_MAX = 16
-"""Groups that are looked at to find one without a consumer."""
+"""The most groups that are checked to find one without consumers."""
 
 
 class GroupTable:
@@ -39,7 +39,7 @@ class GroupTable:
         in_use: Callable[[str], bool] = lambda group: False,
     ) -> None:
         self.auto_create = auto_create
-        self._made: dict[str, None] = {}  # groups that nobody configured, oldest first
+        self._made: dict[str, None] = {}  # auto-created groups, oldest first
         self._made_max = made_max
         self._in_use = in_use
         self._now_ms = now_ms
@@ -69,13 +69,13 @@ class GroupTable:
         return self.auto_create or group.startswith(SYSTEM_GROUP_PREFIX)
 
     def _has_room(self) -> bool:
-        """Whether one more group may be made by asking; an old one that nobody consumes with leaves for it."""
+        """Whether one more group may be auto-created. At the limit, this removes an old unused group."""
         if len(self._made) < self._made_max:
             return True
         for oldest in list(islice(self._made, LOOKS_MAX)):
             del self._made[oldest]
             if self._in_use(oldest) or oldest in self.forbidden or not self._comes_by_asking(oldest):
-                self._made[oldest] = None  # it is the youngest now
+                self._made[oldest] = None  # move it to the end
             else:
                 self.table.pop(oldest, None)
                 return True
@@ -104,7 +104,7 @@ class GroupTable:
         self._next()
 
     def load(self, data: bytes | None) -> None:
-        """Take over the text of the file (None: there is none). Raises `RemoteProtocolError` naming what is wrong."""
+        """Load the file's text (None if there is no file). Raises `RemoteProtocolError` if it is invalid."""
         if data is None:
             return
         found = decode_body(data, SubscriptionGroupWrapper)
@@ -116,7 +116,7 @@ class GroupTable:
                 self._made[name] = None
 
     def replace(self, found: SubscriptionGroupWrapper) -> None:
-        """A slave's: have what the master has, in one step; groups that only this slave has met stay until then."""
+        """Replace a slave's table with its master's, in one step. This drops the groups that only the slave auto-created."""
         own = {name: self.table[name] for name in BROKER_GROUPS if name in self.table}
         self.table = own | found.subscription_group_table
         self.forbidden = dict(found.forbidden_table)

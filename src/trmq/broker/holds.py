@@ -1,8 +1,7 @@
 """Held pulls: a pull that found nothing waits here for a message in its queue, its deadline, or its connection's end.
 
-Nothing polls. An arrival marks a queue once however many messages came; the driver looks at the marked queues only, so
-a thousand held pulls that nothing arrives for cost nothing. One heap of deadlines serves all of them; entries of
-holds that have left are skipped, and swept when they outnumber the living.
+Nothing polls. An arrival marks its queue, and the driver checks only marked queues. So idle held pulls cost nothing. One heap has all
+deadlines. Entries of removed holds are skipped, and swept out when they are the majority.
 
 `Holds` is pure (deadlines are plain numbers, seconds of Trio's clock); `HoldDriver` is its one task.
 Source: ref:client#4; `PullRequestHoldService`, `NotifyMessageArrivingListener`.
@@ -21,7 +20,7 @@ import trio
 from trmq.signals import Signal
 
 C = TypeVar("C")
-"""Who waits: a connection (hashable)."""
+"""A connection. It must be hashable."""
 
 QueueKey = tuple[str, int]
 
@@ -30,7 +29,7 @@ class HeldRequest(Protocol[C]):
     """A request that waits for messages. Both methods post their answer; the driver writes it to the connection."""
 
     def look(self, hold: Hold[C]) -> bool:
-        """Messages have arrived. True if the request is answered, False if it waits on."""
+        """Messages have arrived. True if the request is answered, False if it keeps waiting."""
         ...
 
     def end(self, hold: Hold[C]) -> None:
@@ -39,8 +38,8 @@ class HeldRequest(Protocol[C]):
 
 
 class Hold(Generic[C]):
-    """One pull that waits. `offset` moves on past messages its filter rejected, so that they are looked at once. `weight`: for how many it
-    counts."""
+    """One held pull. `offset` moves past the messages that its filter rejected, so each is checked once. `weight` is its share of
+    `holds_max`."""
 
     __slots__ = ("alive", "conn", "deadline", "key", "offset", "request", "weight")
 
@@ -72,7 +71,7 @@ class Holds(Generic[C]):
         return self._size
 
     def add(self, hold: Hold[C]) -> bool:
-        """Keep `hold`; False (and nothing kept) when the broker holds as many as it may."""
+        """Add a hold. Returns False, and adds nothing, if it would exceed `holds_max`."""
         if self._weight + hold.weight > self.holds_max:
             return False
         self._by_queue.setdefault(hold.key, {})[hold] = None
@@ -98,12 +97,12 @@ class Holds(Generic[C]):
                 del table[key]  # type: ignore[arg-type]  # as above
 
     def forget(self, hold: Hold[C]) -> None:
-        """Remove a living one for good. The heap has it until its deadline and nothing counts it there, so it lets go of its request."""
+        """Remove an active hold and free its request. Its heap entry stays until the deadline and counts against no limit."""
         self.remove(hold)
         del hold.request
 
     def mark(self, topic: str, queue_id: int) -> bool:
-        """Note that messages arrived; True if somebody waits for them."""
+        """Note that messages arrived. Returns True if a pull waits for them."""
         key = (topic, queue_id)
         if key not in self._by_queue:
             return False
@@ -111,7 +110,7 @@ class Holds(Generic[C]):
         return True
 
     def queues_of(self, topics: Container[str]) -> list[QueueKey]:
-        """Those of their queues at which somebody waits."""
+        """The queues of these topics that have held pulls."""
         return [key for key in self._by_queue if key[0] in topics]
 
     def take_arrived(self) -> list[Hold[C]]:
@@ -124,7 +123,7 @@ class Holds(Generic[C]):
         return sum(len(self._by_queue.get(key, ())) for key in self.arrived)
 
     def take_expired(self, now: float, count_max: int = 1 << 62) -> list[Hold[C]]:
-        """The holds whose deadline has passed, among the first `count_max` deadlines; they are held no more."""
+        """Remove and return the expired holds among the first `count_max` heap entries."""
         late: list[Hold[C]] = []
         rest = max(0, len(self._heap) - count_max)
         while len(self._heap) > rest and (not self._heap[0][2].alive or self._heap[0][0] <= now):
@@ -135,7 +134,7 @@ class Holds(Generic[C]):
         return late
 
     def drop(self, conn: C, count_max: int = 1 << 62) -> int:
-        """Forget what a connection that ended was waiting for, or the first of it; how many that were."""
+        """Remove up to `count_max` holds of a closed connection. Returns their number."""
         gone = list(islice(self._by_conn.get(conn, ()), count_max))
         for hold in gone:
             self.forget(hold)
@@ -143,22 +142,22 @@ class Holds(Generic[C]):
 
     @property
     def next_deadline(self) -> float:
-        """Not later than the earliest deadline of a living hold; infinity when nothing is held."""
+        """A lower bound for the earliest deadline of an active hold. Infinity if the heap is empty."""
         return self._heap[0][0] if self._heap else math.inf
 
 
 AT_ONCE_MAX = 16
-"""Held pulls that a commit serves itself; more are left to the driver, so that the sender's answer is not held up."""
+"""The most held pulls that a commit serves itself. The driver serves more than that, so the producer's answer is not delayed."""
 
 
 HOLDS_A_STEP = 50
-"""Held pulls that the driver looks at before other tasks get their turn: a queue may have a hundred thousand."""
+"""The number of held pulls that the driver checks in one step. A queue may have 100,000."""
 STEP_S = 0.005
-"""Fewer, once they have taken so long: a message may have megabytes, and a filter thousands of tags."""
+"""A step also ends after this time. A message may have megabytes, and a filter thousands of tags."""
 
 
 class HoldDriver(Generic[C]):
-    """The one task that runs held pulls again; a few at a time are run by `serve_at_once`, without waking it.
+    """The task that retries held pulls. `serve_at_once` retries a few without waking the task.
 
     `write(conn)` is called once for each connection that got answers.
     """
@@ -169,10 +168,10 @@ class HoldDriver(Generic[C]):
         self._work = Signal()
         self._armed = math.inf
         self.quiet = False
-        """Set around a commit that is followed by `serve_at_once`: arrivals are marked but wake nobody."""
+        """Set around a commit that is followed by `serve_at_once`: arrivals are marked but do not wake the task."""
 
     def hold(self, hold: Hold[C]) -> bool:
-        """Keep `hold`; False when the broker is full of them."""
+        """Add a hold. Returns False at the limit."""
         if not self.holds.add(hold):
             return False
         if hold.deadline < self._armed:
@@ -185,7 +184,7 @@ class HoldDriver(Generic[C]):
             self._work.set()
 
     def serve_at_once(self) -> None:
-        """Run the pulls again that arrivals were marked for while `quiet`, or leave them to the driver if they are many."""
+        """Retry the pulls of the queues that were marked while `quiet` was set. If they are many, wake the task instead."""
         if not self.holds.arrived:
             return
         if len(self.holds) > AT_ONCE_MAX and self.holds.count_arrived() > AT_ONCE_MAX:
@@ -197,7 +196,7 @@ class HoldDriver(Generic[C]):
                 self._work.set()
 
     def _serve(self, arrived: list[Hold[C]]) -> int:
-        """Look at the first of them, as many as one step has time for; how many that were."""
+        """Retry holds for at most `STEP_S`. Returns how many were retried."""
         answered: dict[C, None] = {}
         done, until = 0, trio.current_time() + STEP_S if len(arrived) > 1 else math.inf
         for hold in arrived:
@@ -212,7 +211,7 @@ class HoldDriver(Generic[C]):
         return done
 
     def _end_some(self) -> bool:
-        """End the first holds that are late; whether there may be more."""
+        """Answer some expired holds. Returns True if there may be more."""
         now = trio.current_time()
         answered: dict[C, None] = {}
         for _ in range(HOLDS_A_STEP):

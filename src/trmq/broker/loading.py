@@ -1,14 +1,14 @@
-"""Taking over the tables that an earlier run left in config/.
+"""Loads the tables from config/, and makes them consistent with the log.
 
-**No group stands behind the end of a queue.** The messages that come next would take the places between, and the group would never be given
-them. Where the log lost its end, offsets are therefore lowered to the end of what is left. Offsets that this version wrote are durable only
-after their messages (`metadata`); those of Apache and of earlier versions are compared with each queue once, which has to open it.
+**No consumer offset is beyond the end of its queue.** Otherwise the group would skip the next messages. So if the log lost its end, the
+offsets are lowered. Offsets that this version wrote are durable only after their messages (`metadata`). Offsets that Apache or an earlier
+version wrote are compared once with each queue, which opens the queue.
 
-A queue that is not there at all begins at 0 again, whoever wrote the offsets: its messages had expired before a slave copied the log, or
-before the queues were built again. The same holds for the levels of delayed messages.
+A missing queue always starts at 0 again. Its messages expired before a slave copied the log, or before the queues were rebuilt. This also
+applies to delay levels.
 
-A slave gets the next life of a deleted topic whether or not its file is rid of the former one's offsets. So that file says where the log
-ended: of a queue that began behind that, nothing had been consumed.
+A slave may copy messages of a re-created topic while its file still has the deleted topic's offsets. So that file includes the log's end.
+The offsets of a queue that began after it are set to 0.
 
 Source: `BrokerController#initializeMetadata`; ref:store#9.
 """
@@ -37,11 +37,11 @@ from .turns import finished
 
 logger = logging.getLogger("trmq.broker")
 UNSERVED = (HALF_TOPIC, TIMER_TOPIC, REVIVE_TOPIC_PREFIX)
-"""What topics begin with in which Apache's broker keeps transactions, timer messages, and what pop consumers have not acknowledged."""
+"""Prefixes of the topics in which Apache's broker keeps transactions, timer messages and unacknowledged pop messages."""
 
 
 async def load_tables(broker: BrokerState) -> None:
-    """Take over what an earlier run (ours or Apache's) left in config/."""
+    """Load the tables that trmq or Apache left in config/."""
     had_topics, how = load_json_text(broker.host.disk, topics.PATH) is not None, broker.last_stop
     _read_files(broker)
     await _fit_topics(broker, adopt=not had_topics or how not in ("clean", "new"))
@@ -53,7 +53,7 @@ async def load_tables(broker: BrokerState) -> None:
 
 
 async def refit_tables(broker: BrokerState) -> None:
-    """Between two rounds: make the corrections of a start to the tables in memory."""
+    """Make the tables in memory consistent with the log, between two rounds."""
     await _fit_topics(broker, adopt=False)
     log_end = broker.offsets.log_end
     if not broker.is_slave or (log_end is not None and log_end < broker.store.max_phy):
@@ -74,7 +74,7 @@ def _read_files(broker: BrokerState) -> None:
         try:
             load(load_json_text(disk, path, broker.metadata.whole))
         except RemoteProtocolError as error:
-            remedy = "restore it from a replica or a backup, or move it and its .bak away to go on without what it says"
+            remedy = "restore it from a replica or a backup, or move it and its .bak away to start without it"
             raise StoreMismatch(f"{path} in the store cannot be used: {error}; {remedy}") from None
     broker.deleted.table = read_deleted_topics(disk)
 
@@ -92,7 +92,7 @@ async def _fit_topics(broker: BrokerState, *, adopt: bool) -> None:
 
 
 async def _save_delay(broker: BrokerState) -> None:
-    if broker.delay.moved:  # else the file would hide what comes first from the start after a crash
+    if broker.delay.moved:  # otherwise the old offsets would skip new messages after a crash
         broker.metadata.mark(delay.PATH)
         await broker.metadata.write_or_wait()
 
@@ -101,13 +101,13 @@ def _tell_of_replaced(broker: BrokerState) -> None:
     if replaced := broker.store_service.report.replaced:
         logger.warning(
             "%d messages are in no queue: after a loss of power Apache's broker gave their queue offsets out again, and the later messages "
-            "have these places",
+            "now have these offsets",
             replaced,
         )
 
 
 async def prepare_master_tables(broker: BrokerState) -> None:
-    """Be the master: note what consumers may have read elsewhere, and be newer than the master that this store has followed."""
+    """Set up the offset guard for a master. After a promotion, also raise the state version and open an epoch."""
     identity, end = broker.identity, broker.store.max_phy
     broker.offsets.become_master()
     broker.metadata.register(offsets.PATH, broker.offsets.encode)
@@ -118,7 +118,7 @@ async def prepare_master_tables(broker: BrokerState) -> None:
     parted = identity.part(broker.host, broker.last_stop, end)
     if parted and not identity.began_empty:
         guard.parted_at, guard.own_from = identity.parted_at, end
-    else:  # another may have been the master meanwhile, who is gone: nothing here would tell
+    else:  # another broker may have been the master meanwhile, and this store would not show it
         guard.parted_at, guard.began_ms, guard.empty_ms = end, broker.now_ms(), identity.parted_ms if parted else 0
     if identity.takes_over:
         broker.topics.take_over()
@@ -128,8 +128,8 @@ async def prepare_master_tables(broker: BrokerState) -> None:
 
 
 async def _lower_offsets(broker: BrokerState, *, only_missing: bool) -> None:
-    """Have no offset behind the end of its queue; what changes is durable when it returns. `only_missing`: those of queues that are there
-    are right, and no queue is opened, unless a slave's file is older than its log."""
+    """Lower each offset to at most the end of its queue, durably. `only_missing` trusts the offsets of existing queues. Then no queue is
+    opened, unless a slave's file is older than its log."""
     store = broker.store
     if only_missing:
         ends = dict.fromkeys(store.queues(), (0, 1 << 63))
@@ -147,19 +147,19 @@ async def _lower_offsets(broker: BrokerState, *, only_missing: bool) -> None:
     broker.offsets.log_end = None
     if lowered:
         logger.warning(
-            "%d consumer offsets lay behind the ends of their queues and were lowered to them: messages have expired or are lost", lowered
+            "%d consumer offsets were beyond the ends of their queues and were lowered to them: messages have expired or are lost", lowered
         )
         broker.metadata.mark(offsets.PATH)
         await broker.metadata.write_or_wait()
 
 
 def _tell_of_unserved(broker: BrokerState) -> None:
-    """Whoever changes from Apache's broker to this one has to know what is not delivered any more."""
+    """Warn an operator who migrates from Apache about messages that trmq does not deliver."""
     found = sorted({topic for topic, _ in broker.store.queues() if topic.startswith(UNSERVED)})
     if found and broker.store_service.report.how.startswith("apache"):
         logger.warning(
-            "Apache's broker kept messages in %s that it may still have had to deliver: this one does not, since transactions, timers and "
-            "pop consumption are not there yet; if they are needed, start Apache's again and let it finish",
+            "Apache's broker may have left undelivered messages in %s. trmq does not deliver them, because transactions, timers and "
+            "pop consumption are not supported yet. If you need them, start Apache's broker again and let it finish",
             ", ".join(found),
         )
 
@@ -175,12 +175,12 @@ def _end_of(store: Store, topic: str, queue_id: int) -> int | None:
     try:
         queue = store.queue(topic, queue_id)
     except UNUSABLE:
-        return None  # its offsets are no worse for that
+        return None  # its offsets stay unchanged
     return 0 if queue is None else queue.max_offset
 
 
 def _adopt_queues(broker: BrokerState) -> None:
-    """Have queues read that a topic got after the table's last change: they have younger messages. One that was taken away has not."""
+    """Make the queues readable that were added after the table was saved. Unlike removed queues, they have messages newer than it."""
     changed_ms = broker.topics.version.timestamp
     for topic, queue_id in broker.store.queues():
         config = broker.topics.get(topic)
@@ -194,7 +194,7 @@ def _adopt_queues(broker: BrokerState) -> None:
 
 
 def _adopt_topics(broker: BrokerState) -> None:
-    """After a crash, a stop without room for the table, or at a slave that takes over, a topic may have messages but no entry yet."""
+    """Add the topics that have messages but no entry. This happens after a crash, a stop on a full disk, or a promotion."""
     found: dict[str, int] = {}
     for topic, queue_id in broker.store.queues():
         if topic not in broker.topics:

@@ -1,9 +1,8 @@
-"""Queue locks for orderly consumers: who may consume a queue of a group, for how long. Pure; times are ms of one monotonic clock.
+"""Queue locks for orderly consumers: one client of a group consumes a queue at a time. No I/O; times are ms of a monotonic clock.
 
-A lock lives 60 s after it was last taken (`QUEUE_LOCK_MS`); its holder refreshes it every 20 s and gives it up by unlocking. An
-expired lock may be taken over by anybody, an unexpired one only refreshed by its holder. Locks are per group: two groups
-never see each other's. They live in memory only, as in Apache RocketMQ: after a restart everybody locks again. Expired ones are
-swept out when there are many, and beyond `LOCKS_MAX` no new one is given.
+A lock expires 60 s after it was last taken (`QUEUE_LOCK_MS`). Its holder refreshes it every 20 s, or unlocks it. Any client may take an
+expired lock. Each group has its own locks. They are in memory only, as in Apache RocketMQ, so clients lock again after a restart. Expired
+locks are removed when the table grows. At `LOCKS_MAX`, no new lock is granted.
 
 Source: ref:client#6; `RebalanceLockManager`.
 """
@@ -20,7 +19,7 @@ from trmq.message import QUEUE_LOCK_MS, MessageQueue
 LOCKS_MAX = 200_000
 """Locks of all groups together."""
 CHARS_A_LOCK = 256
-"""A lock counts once more for so many characters of its names."""
+"""A lock counts as one more lock for each 256 characters of its names."""
 SWEPT_AT_ONCE = 5_000
 SWEEP_MS = 10_000
 """The least time between two sweeps."""
@@ -31,9 +30,9 @@ class QueueLock:
     client_id: str
     taken_ms: int
     weight: int
-    """For how many it counts."""
+    """Its share of `LOCKS_MAX`."""
     wanted: bool = False
-    """Another member has asked for it in vain."""
+    """Another member asked for this lock and was refused."""
 
 
 class QueueLocks:
@@ -41,13 +40,13 @@ class QueueLocks:
 
     def __init__(self, life_ms: int = QUEUE_LOCK_MS) -> None:
         self.life_ms = life_ms
-        self._groups: dict[str, dict[MessageQueue, QueueLock]] = {}  # of each group in the order in which they were taken
+        self._groups: dict[str, dict[MessageQueue, QueueLock]] = {}  # each group's locks, oldest first
         self._count = 0
         self._sweep_at = 1000
         self._swept_ms = -SWEEP_MS
 
     def lock(self, group: str, queues: Iterable[MessageQueue], client_id: str, now_ms: int) -> list[MessageQueue]:
-        """Try to take each of `queues` for `client_id`; the ones it holds now, in the given order."""
+        """Try to lock `queues` for `client_id`. Returns those that it holds now, in the given order."""
         if self._count >= self._sweep_at and now_ms - self._swept_ms >= SWEEP_MS:
             self._sweep(now_ms)
         table = self._groups.get(group, {})
@@ -66,14 +65,14 @@ class QueueLocks:
             self._count += weight - held.weight
             held.client_id, held.taken_ms, held.weight = client_id, now_ms, weight
             table.pop(queue, None)
-            table[queue] = held  # the last one
+            table[queue] = held  # move it to the end
             taken.append(queue)
         if table:
             self._groups[group] = table
         return taken
 
     def unlock(self, group: str, queues: Iterable[MessageQueue], client_id: str) -> bool:
-        """Give up the ones of `queues` that `client_id` holds; others stay as they are. Whether somebody waits for one of them."""
+        """Release the locks that `client_id` holds on `queues`. Returns True if another client wants one of them."""
         table, wanted = self._groups.get(group, {}), False
         for queue in queues:
             held = table.get(queue)
@@ -86,7 +85,7 @@ class QueueLocks:
         return wanted
 
     def _sweep(self, now_ms: int) -> None:
-        """Remove what has expired, or some of it; when all is looked at, the next time is when there are twice as many as then."""
+        """Remove up to `SWEPT_AT_ONCE` expired locks. After a complete sweep, the next is due when the table has doubled."""
         before = self._count
         for group in list(islice(self._groups, SWEPT_AT_ONCE)):
             table = self._groups.pop(group)
@@ -94,7 +93,7 @@ class QueueLocks:
             for queue, _ in list(islice(late, SWEPT_AT_ONCE - (before - self._count))):
                 self._count -= table.pop(queue).weight
             if table:
-                self._groups[group] = table  # the last one
+                self._groups[group] = table  # move it to the end
             if before - self._count >= SWEPT_AT_ONCE:
                 self._sweep_at = 0  # go on with the next request
                 return

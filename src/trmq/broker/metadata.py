@@ -1,12 +1,10 @@
 """The broker's tables on disk: written in the background when they change, and once more at a clean stop.
 
-**A table is durable only after the log that it speaks of.** Offsets and delay progress say of messages: up to here they are consumed,
-delivered. If that survives a loss of power and the messages do not, the next messages take their places and are never consumed. So a
-write takes three steps, for every table, on masters and slaves alike: encode the table, make the log durable up to its present end, and
-only then put the new file in place.
+**A table becomes durable only after the log that it refers to.** If consumer offsets or the delay progress survived a power loss and their
+messages did not, new messages would get the same offsets and be skipped. So every write, on master and slave, has three steps: encode the
+table, flush the log up to its current end, and then put the new file in place.
 
-Whatever the table's size, a write costs the event loop a short step at a time. Other tasks run between two pieces, and may change the
-table: what they change is marked again, and written again.
+A table is encoded in short steps. Other tasks may change it between two steps. They mark it, and it is written again.
 
 Changes that come while a file is being written are gathered into one more write, so a burst of new topics costs a few
 writes, not one each. A failed disk stops the broker; on a full one the tables stay in memory until there is room.
@@ -36,7 +34,7 @@ CONFIRMED_S = 15.0
 
 
 class Metadata:
-    """The files of `config/` this broker writes: path -> how to make its text, in pieces. `flush_log` makes all of the log durable."""
+    """Writes the registered tables to their files. `flush_log` makes the whole log durable."""
 
     def __init__(self, disk: Disk, flush_log: Callable[[], Awaitable[object]]) -> None:
         self._disk = disk
@@ -47,17 +45,17 @@ class Metadata:
         self._writing = trio.Lock()
         self._marks = 0
         self._saved = Watermark()
-        """Tables are durable as they were at this mark."""
+        """The number of marks whose changes are durable."""
         self.full = False
-        """The last write found no room: what is marked is in memory only."""
+        """The last write failed on a full disk, so marked changes are in memory only."""
         self._after: set[str] = set()
         self.whole: set[str] = set()
-        """Files that this process found whole or put in place: they need no `.bak`."""
+        """The files that this process has found valid or has written. They need no `.bak`."""
         self.on_mark: Callable[[str], None] | None = None
-        """Told of every path that is marked: whoever copies these tables wants to know."""
+        """Called with each marked path. A master uses it to notify its slaves."""
 
     def register(self, path: str, encode: Callable[[], Iterable[bytes]], *, after_all: bool = False) -> None:
-        """From now on `mark(path)` leads to a write of what `encode` yields then; `after_all`: never while another table finds no room."""
+        """Set the encoder of a file. With `after_all`, the file is written last, and only if all other tables fitted on the disk."""
         self._encoders[path] = encode
         if after_all:
             self._after.add(path)
@@ -68,7 +66,7 @@ class Metadata:
         return self._encoders
 
     def mark(self, path: str) -> None:
-        """The table behind `path` changed. Cheap; may be called at any time."""
+        """Schedule a write of the table at `path`. This is cheap, and allowed at any time."""
         assert path in self._encoders, f"{path} was never registered"
         self._dirty[path] = None
         self._marks += 1
@@ -77,12 +75,12 @@ class Metadata:
             self.on_mark(path)
 
     async def saved(self) -> None:
-        """Return once all that was marked is durable, after 2 s at the latest: on a full disk that may take long."""
+        """Wait until all marked changes are durable, but at most 2 s, because the disk may be full."""
         with trio.move_on_after(SAVED_S):
             await self._saved.reach(self._marks)
 
     async def saved_within(self, seconds: float) -> bool:
-        """Whether all that was marked becomes durable in that time. A full disk is waited for no longer than by `saved`."""
+        """Whether all marked changes become durable within `seconds`. On a full disk this waits at most 2 s."""
         marks = self._marks
         with trio.move_on_after(seconds):
             await self.saved()
@@ -92,26 +90,26 @@ class Metadata:
         return False
 
     async def confirmed(self) -> None:
-        """Before an answer that says a change will last. Raises `RemoteProtocolError` if it does not become durable."""
+        """Wait until a change is durable, before the client gets its answer. Raises `RemoteProtocolError` on a timeout."""
         if not await self.saved_within(CONFIRMED_S):
             state = "full" if self.full else "slow"
-            remark = f"the change holds, but the disk is {state} and does not have it yet: a crash would undo it"
+            remark = f"the change is in effect, but the disk is {state} and does not have it yet: a crash would undo it"
             raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
 
     async def run(self) -> None:
-        """Write what is marked, for ever. Raises `DiskFailed`; a full disk is waited out."""
+        """Write marked tables until cancelled. Retries on a full disk. Raises `DiskFailed`."""
         while True:
             await self._marked.wait()
             try:
                 await self.write()
             except DiskFull:
-                await trio.sleep(FULL_DISK_PAUSE_S)  # nothing tells when there is room again
+                await trio.sleep(FULL_DISK_PAUSE_S)  # no event reports free space
                 self._marked.set()
 
     async def write(self, *, everything: bool = False) -> None:
-        """Write what is marked (or all) now; returns when it is durable. Raises `DiskFailed`, or `DiskFull` after all that fitted were
-        written: the others stay marked."""
-        async with self._writing:  # one at a time, as `Replacement` asks for
+        """Write the marked tables, or all, durably. Raises `DiskFailed` or `DiskFull`. On a full disk, the tables that fit are written and
+        the others stay marked."""
+        async with self._writing:  # `Replacement` allows one write at a time
             marks = self._marks
             full: DiskFull | None = None
             for path in sorted(self._encoders if everything else self._dirty, key=self._after.__contains__):
@@ -132,27 +130,27 @@ class Metadata:
             self._saved.advance(marks)
 
     async def write_or_wait(self) -> None:
-        """The same at the start, which goes on without room: then it is written as soon as there is some. Raises `DiskFailed`."""
+        """Write the marked tables. On a full disk, log a warning and leave them to `run`. Raises `DiskFailed`."""
         try:
             await self.write()
         except DiskFull as error:
             logger.warning("tables in config/ are written when there is room: %s", error)
 
     async def write_last(self) -> None:
-        """Write all at an orderly stop, which goes on if there is no room: what is stored is safe. Raises `DiskFailed`."""
+        """Write all tables at an orderly stop. A full disk causes only a warning, because the messages are safe. Raises `DiskFailed`."""
         try:
             await self.write(everything=True)
         except DiskFull as error:
-            logger.warning("stopped with a table in config/ as it was before its last changes: %s", error)
+            logger.warning("stopped without saving the last changes of a table in config/: %s", error)
 
     async def _write(self, path: str) -> None:
-        """On a full disk the copy before the last one gives its room: what groups consumed must not depend on there being more."""
+        """Write one table. On a full disk, delete its `.bak` and try again, so that consumer offsets can still be saved."""
         try:
             await self._replace(path)
         except DiskFull:
-            if path not in self.whole or not self._disk.exists(path):  # the `.bak` is all there is
+            if path not in self.whole or not self._disk.exists(path):  # the `.bak` is the only valid copy
                 raise
-            await self._disk.sync_directory(path.rpartition("/")[0])  # a killed predecessor may have left its names in the page cache
+            await self._disk.sync_directory(path.rpartition("/")[0])  # the renames of a killed process may not be durable yet
             self._disk.remove(f"{path}.bak")
             await self._replace(path)
         self.whole.add(path)
@@ -170,5 +168,5 @@ class Metadata:
             fresh.close()
 
     async def _log_is_durable(self) -> None:
-        """What was encoded speaks of the log as it is now at most."""
+        """Flush the log. The encoded table refers to nothing beyond its current end."""
         await self._flush_log()

@@ -1,4 +1,4 @@
-"""A disk without room for messages: who sends one is told, and so is the operator, by the log and by what monitoring asks."""
+"""Reports a full disk to the operator, in the log and in the runtime info."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ import trio
 logger = logging.getLogger("trmq.broker")
 
 AGAIN_S = 60.0
-"""How often the log says it while it lasts."""
+"""The interval between warnings while the disk stays full."""
 
 
 class NoRoom:
-    """`refused` for each request that found no room; `last` is emptied when something is stored. `says`: why all is refused, if it is."""
+    """Call `refused` for each refused request, and clear `last` after a commit. `says` returns why the store refuses all writes."""
 
     def __init__(self, says: Callable[[], str | None]) -> None:
         self._says = says
         self.last = ""
-        """What was said to the last one who found no room, if nothing was stored since."""
+        """The last error text, or "" if a commit has succeeded since."""
         self._told_at = -AGAIN_S
 
     @property

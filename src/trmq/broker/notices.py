@@ -1,8 +1,7 @@
-"""Telling the members of a consumer group that it has changed, so that they share the queues anew.
+"""Notifies the members of a consumer group that it has changed, so that they rebalance.
 
-Each notice makes a member ask for the list of all members. A thousand that start one after the other would cause half a million notices and
-as many lists. So changes are gathered: the first is told at once, those that come meanwhile together after a pause, which is the longer the
-more members were told.
+After each notice, a member asks for the member list. If 1,000 members start one by one, that makes 500,000 notices and lists. So only the
+first change is sent at once. Later changes are combined after a pause, which grows with the number of notices sent.
 
 Source: `DefaultConsumerIdsChangeListener`.
 """
@@ -32,7 +31,7 @@ LOGGED_MAX = 20
 
 
 class Notices:
-    """Tells the consumers among `clients`, unless they broadcast, as long as `enabled`."""
+    """Sends the notices while `enabled` returns True. Broadcasting groups get none."""
 
     def __init__(self, clients: Clients[Connection], enabled: Callable[[], bool]) -> None:
         self._clients = clients

@@ -1,23 +1,22 @@
-"""Offsets that consumers bring from another history of a queue.
+"""Detects consumer offsets that come from another log.
 
-A queue offset means something only in the log that gave it out. When a slave is made the master, or a master has lost the end of its log
-with its power, or all of it with its disk, the offsets of what was lost are given out once more, to other messages. A consumer that had
-read up to 30 where the log now ends at 20 would then never get what is stored at 20 to 29.
+A queue offset is valid only in the log that assigned it. After a failover, a power loss or a lost disk, the offsets of lost messages are
+assigned again to new messages. A consumer that had read up to 30, in a queue that now ends at 20, would skip the new messages 20 to 29.
 
-So a broker whose log may be shorter than what consumers have seen (`doubtful`) knows where its log ended when it took over, and looks at
-the first pull of each consumer from each queue. An offset behind that end is good if this broker gave it out itself: to this client in
-an earlier answer, as the queue's end, as the offset of a time, or as what the group has committed. Any other is from another history: the
-consumer is sent back (PULL_OFFSET_MOVED) to where the histories part, or to what its group has committed since. Official clients store
-that offset and take the queue anew. Commits are judged in the same way, since a client may send one before it pulls.
+So a broker whose log may be shorter (`doubtful`) remembers where the log ended when it became the master. It checks each consumer's first
+pull of each queue. An offset beyond that end is valid if it came from this broker: in an earlier answer to this client, as the queue's end,
+as the offset for a time, or as the group's committed offset. Otherwise PULL_OFFSET_MOVED sends the consumer back to where the logs diverge,
+or to a later commit of its group. Apache's clients store that offset and restart the queue. Commits get the same check, because a client
+may commit before it pulls.
 
-trmq's own consumers bring more than an offset: some messages that they have read, with their places in the log (`trmq.wire.trail`). Those
-are compared with what lies there (`compare`), on masters and slaves, and no guess is needed.
+trmq's consumers also send the log offsets of some messages that they have read (`trmq.wire.trail`). Masters and slaves compare these with
+their log (`compare`), and need not guess.
 
-A master that is started again cannot know whether another one stood in for it and is gone, nor an empty one whether there was another
-before. Mostly there was none: a consumer comes back with an offset that the log has, and one that began after the broker is believed at
-once (their heartbeats say when they subscribed), and so is a commit of a program that is no consumer.
+A restarted or empty master cannot know whether the group had another master before. Usually it had none, and consumers return with offsets
+that the log has. The broker trusts a consumer that subscribed after the broker started; the heartbeat has that time. It also trusts commits
+from clients that are not consumers.
 
-Where the guess is wrong, messages come twice; none is left out. Upholds P-ALO-1, P-OFF-4.
+A wrong guess delivers messages twice, but skips none. Upholds P-ALO-1, P-OFF-4.
 """
 
 from __future__ import annotations
@@ -29,26 +28,26 @@ from typing import NamedTuple, Protocol
 from trmq.wire.trail import Mark
 
 FINDS_S = 600.0
-"""Clients look for a new master every 30 s; some were away longer."""
+"""How long a slave checks offsets after a failover. Clients look for a new master every 30 s, but some are offline for longer."""
 TOLD_MAX = 8
 HISTORY_MAX = 10_000
-"""Queues that one connection is remembered to know."""
+"""The most entries in each table of a `ConnectionHistory`."""
 CLIENTS_MAX = 100_000
-"""So many (client, group, queue) are remembered. A client that was forgotten and connects anew may get some messages twice."""
+"""The most (client, group, queue) entries. A forgotten client that reconnects may get some messages twice."""
 
 
 class Units(Protocol):
     def find(self, phy: int) -> int:
-        """The first queue offset that points at or behind a log offset."""
+        """The first queue offset that points at or after a log offset."""
         ...
 
     def holds_below(self, offset: int, phy: int) -> bool:
-        """Whether that is not before `offset`: cheaper, where it mostly is not."""
+        """Whether `find(phy) >= offset`. Usually cheaper than `find`."""
         ...
 
 
 class OpenedQueue(Protocol):
-    """A queue that is in use. `number` is another one after its topic was deleted and made again."""
+    """An open queue. It gets a new `number` if its topic is deleted and created again."""
 
     number: int
 
@@ -57,42 +56,39 @@ class OpenedQueue(Protocol):
 
 
 class Compared(NamedTuple):
-    """What a consumer has read lies here as well below queue offset `same`, and at `differs` no more; None: nothing is known to differ."""
+    """The consumer's messages match this queue below offset `same`. `differs` is the first known mismatch, or None."""
 
     same: int
     differs: int | None
 
 
 def compare(marks: Sequence[Mark], low: int, end: int, is_here: Callable[[Mark], bool]) -> Compared:
-    """Of a queue that holds messages from `low` up to `end`. Whoever has one message has all before it, so a few looks are enough.
-
-    marks: in the order of their offsets
-    """
+    """Compare sorted marks with a queue that spans `low` to `end`. A match implies all earlier matches, so a binary search is enough."""
     known = [mark for mark in marks if low <= mark.offset < end]
     same = bisect_left(known, True, key=lambda mark: not is_here(mark))
     return Compared(known[same - 1].offset + 1 if same else 0, known[same].offset if same < len(known) else None)
 
 
 class ConnectionHistory:
-    """What one connection has learned from this broker about queues, by their number."""
+    """The queues and offsets that this broker has served on one connection. Queues are identified by their number."""
 
     __slots__ = ("served", "shows", "told")
 
     def __init__(self) -> None:
         self.shows: set[str] = set()
-        """Groups whose consumers say here what they have read."""
+        """The groups whose consumers send trails on this connection."""
         self.served: dict[tuple[str, int], None] = {}
-        """(group, queue) that it was answered a pull of."""
+        """Each (group, queue) for which a pull was answered."""
         self.told: dict[int, tuple[int, ...]] = {}
-        """Queue -> the offsets that it was told last, as the queue's end or for a time: a consumer may begin at one of them. What lies
-        below them says nothing: programs ask for a queue's end to know how far behind they are."""
+        """Queue -> the latest offsets returned as the queue's end or for a time. A consumer may start at exactly these. Lower offsets are
+        not trusted, because clients also ask for the end to measure their lag."""
 
     @property
     def size(self) -> int:
         return len(self.shows) + len(self.served) + len(self.told)
 
     def shown(self, group: str) -> None:
-        """Any name is a group for the asking. Of those beyond the limit it is guessed what they have read, as of official clients."""
+        """Note that a group sends trails. Clients can invent groups, so those beyond the limit are treated like Apache's clients."""
         if len(self.shows) < HISTORY_MAX:
             self.shows.add(group)
 
@@ -105,33 +101,33 @@ class ConnectionHistory:
 
 
 class OffsetGuard:
-    """See the module. `doubtful`: consumers may have read another log; this one shares with it what lies below `parted_at`."""
+    """If `doubtful` is set, consumers may have read another log. Both logs are equal below `parted_at`."""
 
     def __init__(self) -> None:
         self.doubtful = False
         self.parted_at = 0
         self.own_from = 0
-        """Of a master that may have lost messages, else 0: who has read one from this log offset on has read it in this log."""
+        """A master that may have lost messages wrote the records from this log offset on itself. 0 on other brokers."""
         self.began_ms = 0
-        """When this broker was started; 0 if the log surely has not all that consumers have read."""
+        """When this broker started. 0 if its log is known to lack messages that consumers may have read."""
         self.empty_ms = 0
-        """When its store began empty, if that was lately: who is older has read none of it."""
+        """When the store was created, if that was recently. The offsets of older consumers come from another log."""
         self.doubtful_until = 0.0
-        """A slave's, by the steady clock: so long a consumer may come that has not found the new master yet."""
+        """A slave expects consumers of the previous master until this time of the monotonic clock."""
         self._clients: dict[tuple[str, str, int], None] = {}
 
     def follow(self, parted_at: int | None, now: float) -> None:
-        """A slave's: where its master's log parts from that of the master before, None if it goes on with that."""
+        """Tell a slave where its master's log diverges from the previous master's. None means that it does not."""
         if parted_at is not None and parted_at != self.parted_at:
             self.parted_at, self.doubtful_until = parted_at, now + FINDS_S
 
     def place(
         self, history: ConnectionHistory, client: str, group: str, queue: OpenedQueue, offset: int, *, committed: int, since_ms: int = 0
     ) -> int:
-        """Where a consumer that brings `offset` goes on: there, or where the histories part.
+        """The offset at which a consumer continues: its own `offset`, or the point where the logs diverge.
 
-        `client` is its id, or for one that has not introduced itself yet the address of its machine. `committed`: the group's committed
-        offset, 0 for none; `since_ms`: when the consumer subscribed.
+        `client` is its id, or its IP address before its first heartbeat. `committed` is the group's committed offset, 0 for none.
+        `since_ms` is when the consumer subscribed.
         """
         key = (group, queue.number)
         if key in history.served or (client, *key) in self._clients:
@@ -141,14 +137,14 @@ class OffsetGuard:
         return self.parting(queue, committed, since_ms)
 
     def parting(self, queue: OpenedQueue, committed: int, since_ms: int = 0) -> int:
-        """Up to where a consumer of another log has seen what this queue holds."""
+        """The queue offset at which a consumer of another log can safely continue."""
         return max(queue.index.find(self._parted(since_ms)), committed)
 
     def _parted(self, since_ms: int) -> int:
         return 0 if since_ms < self.empty_ms else self.parted_at
 
     def serve(self, history: ConnectionHistory, names: Iterable[str], group: str, queue: OpenedQueue) -> None:
-        """The consumer is told where to go on in this log: what it brings from now on is good. `names`: each `client` it may come as."""
+        """Trust this consumer's offsets from now on, because it got one from this log. `names` are its possible `client` values."""
         key = (group, queue.number)
         if key in history.served:
             return

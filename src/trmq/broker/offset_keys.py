@@ -1,4 +1,4 @@
-"""Which keys (`topic@group`) of a table of offsets belong to what is deleted. There may be a million to look at."""
+"""Selects the keys (`topic@group`) of deleted topics and groups in an offset table, which may have a million keys."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from trmq.wire.fastjson import Steps
 
 Choice: TypeAlias = Callable[[Iterable[str]], list[str]]
 LOOKS_A_STEP = 20_000
-"""Pairs of topic and group that are looked through before others get their turn."""
+"""The number of keys that are checked between two checkpoints."""
 
 
 def of_group(group: str) -> Choice:
@@ -24,12 +24,12 @@ def of_topic(topic: str) -> Choice:
 
 
 def of_any(names: Container[str]) -> Choice:
-    """Any number of topics, and of groups as `@` and their name."""
+    """Select the keys of several topics and groups. A group is given as `@` plus its name."""
     return lambda keys: [key for key in keys if key[: (at := key.rfind("@"))] in names or key[at:] in names]
 
 
 def prepared(choice: Choice, table: Iterable[str]) -> Steps[Choice]:
-    """The same choice, with the work done ahead: while the table only grows, just its new keys are left to look at."""
+    """Apply `choice` in steps, and return a faster equivalent. If the table has only grown since, that checks only the new keys."""
     seen, found = list(table), []
     for first in range(0, len(seen), LOOKS_A_STEP):
         if first:

@@ -13,14 +13,14 @@ from trmq.wire.bodies.group import OffsetsAndResets
 Offsets = dict[str, dict[int, int]]
 """`topic@group` -> queue id -> offset."""
 KEYS_MAX = 200
-"""Groups of a topic that are encoded in one go, about 0.2 ms."""
+"""The number of keys that one step encodes, in about 0.2 ms."""
 LARGE_QUEUES = 1_000
 """A topic with more queues is encoded by itself."""
 
 
 def decode_offsets(data: Buffer) -> OffsetsAndResets:
-    """The table in Apache's shape. Its bare integer keys need the slow reader, unless quotes are put around them first; a text that they
-    would damage is then no JSON any more, and goes to that reader as it is. Raises `RemoteProtocolError` naming what is wrong."""
+    """Decode Apache's format. This quotes the integer keys, so that the fast decoder can read them. If that damages the text, it is not
+    valid JSON, and the slow decoder reads the original. Raises `RemoteProtocolError`."""
     text = bytes(data)
     for digit in (b"%d" % number for number in range(10)):
         text = text.replace(b"{" + digit, b'{"' + digit).replace(b"," + digit, b',"' + digit).replace(digit + b":", digit + b'":')
@@ -41,7 +41,7 @@ def joined(entries: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def _entries(part: dict[str, dict[int, int]]) -> bytes:
-    """`"topic@group":{0:7,1:9}` of each. The encoder takes integer keys but quotes them; in a map of numbers nothing else has quotes."""
+    """Encode entries as `"topic@group":{0:7,1:9}`. The encoder quotes integer keys, so all quotes in the inner maps are removed."""
     names = msgspec.json.encode(list(part))[2:-2].split(b'","')
     queues = msgspec.json.encode(list(part.values())).replace(b'"', b"")[2:-2].split(b"},{")
     return b",".join([b'"%b":{%b}' % pair for pair in zip(names, queues, strict=True)])

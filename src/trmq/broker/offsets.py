@@ -1,14 +1,14 @@
 """How far each group has consumed: `topic@group` -> {queue id: offset}, persisted as Apache's config/consumerOffset.json.
 
-An offset is the next message to consume. A commit to a smaller value is accepted (somebody rewound). The file is written every 5 s and at a
-clean stop; a crash takes the commits since, which means redelivery. A group's first offset of a queue is written at once: without it the
-group would be unknown, and begin at the queue's end.
+An offset names the next message to consume. A commit may lower it. The file is written every 5 s and at a clean stop. A crash loses the
+later commits, so messages are delivered again. A group's first offset of a queue is written at once, because a group without an offset
+would start at the queue's end.
 
-A queue of which a group stored no offset begins with what came since that group came to the topic. So the table knows that time, too.
+The table also has the time at which each group began to consume a topic. In a queue without an offset, the group starts at that time.
 
-Until a consumer goes where an administrator reset its offset to, its commits to that queue are ignored, and each of its pulls is told: an
-answer may be lost. The file knows of such resets, too, or a consumer that outlives the broker would undo them. Only the master tells of a
-reset; a slave that knows of one sends the consumer there. How far each group has *pulled* is in memory only, for statistics.
+After an operator's reset, commits to the queue are ignored until a consumer pulls from the new offset. Each pull gets the reset, because an
+answer may be lost. Pending resets are saved, or a running consumer would undo them after a broker restart. Only the master announces a
+reset; a slave sends the consumer to the master. The *pulled* offsets are in memory only, for statistics.
 
 Source: ref:store#9, ref:client#13; `ConsumerOffsetManager`.
 """
@@ -39,26 +39,25 @@ PATH = "config/consumerOffset.json"
 WITH_RESETS = "withResets"
 """A field of GET_ALL_CONSUMER_OFFSET by which a trmq slave asks for pending resets too."""
 MAX_PHY = "maxPhyOffset"
-"""A field that a trmq master adds to its answers of offsets: where its log ended then."""
+"""A field that a trmq master adds to answers with offset tables: the end of its log at that time."""
 QUEUES_MAX = 1_000_000
-"""Offsets that clients may add to those that were there at the start: of each queue one for each group. What is known already moves on when
-there are so many."""
+"""The most offsets (one per group and queue) that clients may add after the start. At the limit, existing offsets still change."""
 COUNTED_EVERY = 1_000
 """Requests that are refused before the offsets are counted again."""
 KEYS_PER_STEP = 20
-"""Pairs of topic and group that are looked through in one step where each queue may have to be opened."""
+"""The number of keys that one step checks if it may have to open their queues."""
 BEGAN_MAX = 200_000
-"""Pairs of topic and group of which it is remembered since when they are one. Beyond that consumers say themselves where they begin."""
+"""The most start times (one per topic and group) that are kept. Beyond that, consumers choose their own start."""
 BEGINNINGS_A_STEP = 2_000
-"""So many of them a slave compares with its master's before others get their turn."""
+"""The number of start times that a slave compares with its master's in one step."""
 TOLD_MAX = 10
-"""So often a consumer is told of a reset. One that has not gone there by then has offsets of its own."""
+"""The most times that a reset is announced. A consumer that still ignores it manages its own offsets."""
 PULLED_MAX = 100_000
 """Pairs of topic and group whose pulled offsets are remembered; they serve statistics only."""
 
 
 class OffsetTable:
-    """The consumer offsets of one broker. `dirty` says whether `encode` would give something new.
+    """The consumer offsets of one broker. `dirty` means that they have changed since the last `encode`.
 
     This class is long because offsets, resets and start times share their keys: a commit, a reset and a deletion each change several of
     them in one step.
@@ -69,7 +68,7 @@ class OffsetTable:
     ) -> None:
         self._now_ms = now_ms
         self._make_room = make_room
-        """Called when there is no room for more queues of groups; see `spare_offsets`."""
+        """Called when the table reaches `QUEUES_MAX`; see `spare_offsets`."""
         self.may_make_room = True
         self._soon = soon
         """Called when something changed that should not wait for the next regular write."""
@@ -78,24 +77,24 @@ class OffsetTable:
         self.pulled: dict[str, dict[int, int]] = {}
         self.guard = OffsetGuard()
         self.resets: dict[str, dict[int, int]] = {}
-        """Offsets set by an administrator to which no consumer has gone yet."""
+        """Pending resets: offsets that an operator has set, and from which no consumer has pulled yet."""
         self._resets_told: dict[str, dict[int, int]] = {}
-        """How often consumers were told of them."""
+        """How often each reset was announced."""
         self._room = self._asked_in_vain = self._at_start = 0
         self.dirty = False
         self.unwritten: set[str] = set()
-        """Topics, and groups as `@` and their name, that are about to be deleted: the file says nothing of them any more."""
+        """Topics and groups (`@` plus the name) that are being deleted. Their offsets are left out of the file."""
         self.slave_commits: SlaveCommits | None = None
         self.heard: dict[str, dict[int, int]] = {}
-        """A slave's: the master's table, of a log that may not be here yet. In memory only."""
+        """On a slave: the master's latest offsets, which may be ahead of the local log. In memory only."""
         self.began: dict[str, int] = {}
         """Since when (ms) groups consume topics; see `since_ms`."""
         self.log_end: int | None = None
         """The log end that a slave's offsets were valid for, until `loading` has compared them with the queues."""
 
     def commit(self, group: str, topic: str, queue_id: int, offset: int, *, hand_back: bool = True) -> bool:
-        """Remember that `group` consumed up to `offset` (exclusive); False, and nothing changed, while a reset is pending. `hand_back`: a
-        slave tells its master."""
+        """Record that `group` consumed up to `offset` (exclusive). Returns False, and changes nothing, if a reset is pending or the table
+        is full. With `hand_back`, a slave forwards the commit to its master."""
         key = f"{topic}@{group}"
         if self.resets and queue_id in self.resets.get(key, ()):
             return False
@@ -104,7 +103,7 @@ class OffsetTable:
             if not self._has_room():
                 return False
             if queues is None:
-                self.begin(group, topic)  # deleted, it may commit before it says again that it is there
+                self.begin(group, topic)  # a deleted group may commit before its next heartbeat
                 queues = self.table[key] = {}
             self._soon()
         if queues.get(queue_id) != offset:
@@ -115,13 +114,13 @@ class OffsetTable:
         return True
 
     def since_ms(self, group: str, topic: str) -> int | None:
-        """Since when the group consumes the topic: 0 if it always did, as far as is known; None if it never did."""
+        """When the group began to consume the topic. 0 if the time is unknown, None if it never did."""
         key = f"{topic}@{group}"
         return self.began.get(key, 0 if key in self.table else None)
 
     def begin(self, group: str, topic: str, ms: int | None = None) -> None:
-        """The group consumes the topic, now or since `ms`. Of several times the earliest holds, or a clock that is set back would hide what
-        comes next."""
+        """Record that the group consumes the topic since `ms`, or since now. The earliest time wins. Otherwise the group would skip new
+        messages after the clock is set back."""
         ms, known = self._now_ms() if ms is None else ms, self.since_ms(group, topic)
         if len(self.began) < BEGAN_MAX if known is None else ms < known:
             self.began[f"{topic}@{group}"] = ms
@@ -129,7 +128,7 @@ class OffsetTable:
             self._soon()
 
     def _has_room(self, count: int = 1) -> bool:
-        """For so many more queues of a group. Counted now and then, since offsets leave in many ways."""
+        """Reserve room for `count` more offsets. The table is recounted at intervals, because many operations remove offsets."""
         if self._room < count:
             self._asked_in_vain += 1
             if self._asked_in_vain % COUNTED_EVERY == 1:
@@ -139,8 +138,8 @@ class OffsetTable:
                     self._make_room()
                 if self._room < count and self._asked_in_vain == 1:
                     logger.error(
-                        "there is no room for more consumer offsets: groups that are new keep no progress. Delete groups and topics that "
-                        "nobody uses, or start the broker again"
+                        "there is no room for more consumer offsets: new groups cannot save their progress. Delete groups and topics that "
+                        "are unused, or restart the broker"
                     )
             if self._room < count:
                 return False
@@ -149,9 +148,9 @@ class OffsetTable:
         return True
 
     def forget_expired(self, begin_of: Callable[[tuple[str, int]], int], living: Container[str]) -> Steps[int]:
-        """Of each group without members, and of each topic of which all that it handled has expired, forget all offsets but one; how many.
+        """Keep only one offset of a topic for each idle group whose consumed messages have all expired. Returns the number removed.
 
-        Were only some of its queues behind their beginning, it would pass over what is left in the others when it is back."""
+        This must be true of all the topic's queues. Otherwise the returning group would skip the messages left in the others."""
         forgotten = looks = 0
         for key in list(self.table):
             looks += 1 + len(queues := self.table.get(key, {}))
@@ -160,7 +159,7 @@ class OffsetTable:
             if idle and all(offset <= begin_of((topic, queue_id)) for queue_id, offset in queues.items()):
                 for queue_id in list(queues)[1:]:
                     del queues[queue_id]
-                    self.began.pop(key, None)  # it goes on with all that is left, also with what is older than the group
+                    self.began.pop(key, None)  # the group continues with all remaining messages, even those older than itself
                     forgotten += 1
             if looks >= LARGE_QUEUES:
                 looks = 0
@@ -183,8 +182,8 @@ class OffsetTable:
         self.dirty = True
 
     def end_with(self, end_of: Callable[[str, int], int | None]) -> Generator[None, None, int]:
-        """Have no group stand behind the end that `end_of` tells of a topic's queue; None: it cannot be told. In steps; returns how many
-        offsets were lowered."""
+        """Lower each offset to at most `end_of(topic, queue_id)`, which returns None for an unknown end. Works in steps, and returns how
+        many offsets were lowered."""
         lowered = 0
         for table in (self.table, self.resets, self.slave_commits.kept if self.slave_commits else {}):
             for count, (key, queues) in enumerate(list(table.items())):
@@ -192,7 +191,7 @@ class OffsetTable:
                 for queue_id, offset in queues.items():
                     end = end_of(topic, queue_id)
                     if end is not None and offset > end:
-                        queues[queue_id] = end  # no key comes or goes
+                        queues[queue_id] = end  # adds no key, so the iteration is safe
                         lowered += 1
                 if count % KEYS_PER_STEP == 0:
                     yield
@@ -200,7 +199,7 @@ class OffsetTable:
         return lowered
 
     def query(self, group: str, topic: str, queue_id: int) -> int | None:
-        """The committed offset, None if the group never committed. A pending reset is what counts already."""
+        """The pending reset, or else the committed offset. None if the group never committed."""
         key = f"{topic}@{group}"
         reset = self.resets.get(key, {}).get(queue_id)
         return reset if reset is not None else self.table.get(key, {}).get(queue_id)
@@ -215,7 +214,7 @@ class OffsetTable:
         queues[queue_id] = offset
 
     def limit_pulled(self) -> None:
-        """Begin anew when more queues were pulled than can have offsets: who still pulls is back at once."""
+        """Clear the pulled offsets if there are too many. Active consumers restore theirs with the next pull."""
         if sum(map(len, self.pulled.values())) > QUEUES_MAX + self._at_start:
             self.pulled.clear()
 
@@ -227,7 +226,7 @@ class OffsetTable:
         self.reset_all(group, topic, {queue_id: offset})
 
     def reset_all(self, group: str, topic: str, moved: dict[int, int]) -> None:
-        """The same in many queues at once."""
+        """Reset a group's offsets in several queues."""
         key = f"{topic}@{group}"
         told = self._resets_told.get(key, {})
         for queue_id in told.keys() & moved.keys():
@@ -238,16 +237,16 @@ class OffsetTable:
         self._soon()
 
     def takes(self, group: str, topic: str, queues: dict[int, int]) -> bool:
-        """Whether there is room for these offsets, which are counted then."""
+        """Reserve room for these offsets. Returns False if the table is full."""
         new = len(queues.keys() - self.queues_of(group, topic).keys())
         return not new or self._has_room(new)
 
     def follow_resets(self, master: dict[str, dict[int, int]]) -> None:
-        """A slave's: what the master has not told consumers of yet."""
+        """Copy the master's pending resets to this slave."""
         self.resets = master
 
     def follow_beginnings(self, master: OffsetsAndResets) -> Steps[None]:
-        """A slave's: have `since_ms` say what the master's does, also of groups whose offsets are not here yet."""
+        """Copy the master's start times to this slave, also for groups whose offsets are not copied yet."""
         for count, key in enumerate([*self.began, *master.began, *master.offset_table], 1):
             ms = master.began.get(key, 0 if key in master.offset_table and key not in self.table else None)
             if ms != self.began.get(key):
@@ -263,7 +262,7 @@ class OffsetTable:
         return queue_id in self.resets.get(f"{topic}@{group}", ())
 
     def tell_reset(self, group: str, topic: str, queue_id: int, at: int | None) -> int | None:
-        """Where a consumer has to go that pulls from `at`; None: there was a reset, and that is done. `at` is None for a pull that is older
+        """The reset offset for a consumer that pulls from `at`, or None if the reset is now complete. `at` is None for a pull that is older
         than the reset."""
         key = f"{topic}@{group}"
         offset, told = self.resets[key][queue_id], self._resets_told.setdefault(key, {})
@@ -275,7 +274,7 @@ class OffsetTable:
         return offset
 
     def take_reset(self, group: str, topic: str, queue_id: int) -> int | None:
-        """The pending reset of a queue, which is pending no more; None if there is none."""
+        """Remove and return the pending reset of a queue. None if there is none."""
         if not self.resets:
             return None
         key = f"{topic}@{group}"
@@ -300,7 +299,7 @@ class OffsetTable:
         return sorted(found)
 
     def topics_by_group(self) -> Steps[dict[str, list[str]]]:
-        """The same of all groups."""
+        """Group -> the topics for which it has committed offsets."""
         found: dict[str, list[str]] = {}
         for keys in self._keys():
             for topic, _, group in (key.rpartition("@") for key in keys):
@@ -309,7 +308,7 @@ class OffsetTable:
         return found
 
     def _keys(self) -> Iterator[list[str]]:
-        """Those of the table, `LOOKS_A_STEP` at a time."""
+        """The table's keys, `LOOKS_A_STEP` at a time."""
         keys = list(self.table)
         return (keys[first : first + LOOKS_A_STEP] for first in range(0, len(keys), LOOKS_A_STEP))
 
@@ -334,7 +333,7 @@ class OffsetTable:
         return not queues
 
     def removal(self, choice: Choice) -> Steps[Callable[[], None]]:
-        """Search in steps, and change nothing. What is returned removes all that is chosen at once, also what has come meanwhile."""
+        """Search in steps, without changes. The returned function removes all chosen keys in one step, including those added since."""
         choices = []
         for table in self._tables():
             quick = yield from prepared(choice, table)
@@ -342,7 +341,7 @@ class OffsetTable:
         return lambda: self._remove(choices)
 
     def load(self, data: bytes | None) -> None:
-        """Take over the text of the file (None: there is none). Raises `RemoteProtocolError` naming what is wrong."""
+        """Load the file's text (None if there is no file). Raises `RemoteProtocolError` if it is invalid."""
         if data is not None:
             found = decode_offsets(data)
             self.table, self.resets, self.began, self.log_end = found.offset_table, found.resets, found.began, found.log_end
@@ -350,8 +349,8 @@ class OffsetTable:
             self._at_start = sum(map(len, self.table.values()))
 
     def pieces(self, *, complete: bool = False, quoted_keys: bool = False, log_end: Callable[[], int] | None = None) -> Iterator[bytes]:
-        """The table as text in Apache's shape (integer keys unquoted), `KEYS_MAX` groups at a time. `complete`: with what only trmq knows,
-        and Apache passes over. `quoted_keys`: as standard JSON, which a trmq slave reads many times faster."""
+        """Encode the table in Apache's format (unquoted integer keys), `KEYS_MAX` keys at a time. `complete` adds trmq's own fields, which
+        Apache ignores. `quoted_keys` gives standard JSON, which a trmq slave decodes much faster."""
         yield b'{"dataVersion":' + encode_body(self.version) + b',"offsetTable":{'
         yield from joined(entries_of(self._parts(self.table), quoted_keys))
         if complete and self.resets:

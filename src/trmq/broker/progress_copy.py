@@ -33,11 +33,11 @@ class ProgressCopy:
         self._follower = follower
         self._early_offsets: list[tuple[int, OffsetsAndResets]] = []
         self._early_delay: list[tuple[int, bytes]] = []
-        """What came before its log, oldest first, and where that ends."""
+        """Tables that are ahead of the local log, oldest first, each with the log end that it needs."""
         self._offsets_end = broker.store.max_phy
-        """The offsets know of all deletions below this log offset."""
+        """The offsets reflect all deletions below this log offset."""
         self._consumed: dict[str, set[int]] = {}
-        """topic -> queues that had messages, by the master's offsets. All may have expired before this slave came."""
+        """topic -> queues that had messages, by the master's offsets. All may have expired before this slave joined."""
         self._first = True
         self._commits = broker.offsets.become_slave()
 
@@ -61,7 +61,7 @@ class ProgressCopy:
         return self._broker.offsets.encode(partial(self._log_end_from, self._copied_end()))
 
     def log_end(self) -> int:
-        """The offsets are valid for the log below this. A queue that begins behind it may belong to a topic that was created again."""
+        """The offsets are valid for the log below this. A queue that begins after it may belong to a topic that was created again."""
         return self._log_end_from(self._copied_end())
 
     def _copied_end(self) -> int:
@@ -107,7 +107,7 @@ class ProgressCopy:
         for key, queues in ahead.items():
             for queue_id, offset in queues.items():
                 if newest.offset_table.get(key, {}).get(queue_id, -1) < found.offset_table.get(key, {}).get(queue_id, -1):
-                    continue  # the group was set back since
+                    continue  # the group was reset since
                 await self._hand_back(key, queue_id, offset)
 
     async def _hand_back(self, key: str, queue_id: int, offset: int) -> None:
@@ -126,7 +126,7 @@ class ProgressCopy:
 
     def _note_consumed(self, table: Mapping[str, Mapping[int, int]]) -> Steps[None]:
         looks = 0
-        for key in list(table):  # a deletion may take some meanwhile
+        for key in list(table):  # a deletion may remove keys meanwhile
             topic, queues = key.rpartition("@")[0], table.get(key, {})
             self._consumed.setdefault(topic, set()).update([queue_id for queue_id, offset in queues.items() if offset > 0])
             looks += 1 + len(queues)

@@ -45,7 +45,7 @@ class Cursor:
 
     @property
     def end(self) -> int:
-        """The queue offset behind the last message."""
+        """The queue offset after the last message."""
         return 0 if self.index is None else self.index.max_offset
 
     def fit(self, store: Store) -> None:

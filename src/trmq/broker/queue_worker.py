@@ -1,4 +1,4 @@
-"""`QueueWorker`: reads the queues of a system topic in order, has each message put again, and has its progress saved.
+"""`QueueWorker`: reads the queues of a system topic in order, passes each due message to a feature, and saves its progress.
 
 A feature brings a `QueueWork`, which says when a message is due and what to append for it. Delay levels are the first such feature.
 Half messages, timer messages and pop checkpoints wait in system topics in the same way (ref:features#1.4, #2.3, #3.3).
@@ -166,7 +166,7 @@ class QueueWorker(Generic[C]):
         self._scope.cancel()
 
     async def stopped(self) -> None:
-        """Stop, and return when the cursors are behind all handled messages."""
+        """Stop, and return when the cursors have passed all handled messages."""
         self.stop()
         if self._ended is not None:
             await self._ended.wait()
@@ -185,7 +185,7 @@ class QueueWorker(Generic[C]):
                 wake_at, appended = await self._round()
             except DiskFull:
                 self._idle.clear()  # no message of the round was handled, not the last of a queue either
-                await trio.sleep(FULL_DISK_PAUSE_S)  # nothing tells when the cleaner or the operator has made room
+                await trio.sleep(FULL_DISK_PAUSE_S)  # no event reports free space
                 continue
             await self._wait_for_store(appended)
             with trio.move_on_at(wake_at):
@@ -241,7 +241,7 @@ class QueueWorker(Generic[C]):
                 self._fit(cursor)
             if cursor.index is None or cursor.offset >= cursor.index.min_offset:
                 return self._fill(cursor, batch)
-            batch.lost = cursor.index.min_offset - cursor.offset  # they expired while the broker was away
+            batch.lost = cursor.index.min_offset - cursor.offset  # they expired while the broker was down
         except Held as held:
             self._held = held
         except DiskFull:
@@ -284,7 +284,7 @@ class QueueWorker(Generic[C]):
     # --- faults of the disk
 
     def _held_up(self, cursor: C, error: Exception) -> float:
-        """An index that this queue needs cannot be used until an operator has looked. Nothing is skipped. Returns when to try again."""
+        """An index that this queue needs cannot be used until an operator repairs it. Nothing is skipped. Returns when to try again."""
         sentence = f"messages of {cursor} wait: {error}"
         if sentence != self._last_error:
             logger.error("%s", sentence)

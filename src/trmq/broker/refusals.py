@@ -1,4 +1,4 @@
-"""The answers of a broker that is not the working master to requests that need one. Upholds P-SLV-3."""
+"""Refusals of master-only requests by a slave, a replaced master, or a master that is leaving its role. Upholds P-SLV-3."""
 
 from __future__ import annotations
 

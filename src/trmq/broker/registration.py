@@ -1,9 +1,8 @@
-"""Telling the name servers what this broker has: to each of them alone, all of the time.
+"""Registers this broker and its topics with each name server.
 
-Each name server has one task. It registers everything at the start and every 30 s, tells at once of topics that changed (only
-those, once the server knows the rest), tries again with growing pauses while the server is away, and registers everything
-anew as soon as its connection was lost: a name server forgets a broker whose connection ends. Name servers don't talk to
-each other, so one that is slow or gone must not hold up the others. On a clean stop the broker says goodbye to all.
+Each name server has its own task, so a slow or dead one does not delay the others. The task registers all topics at the start and every 30
+s. In between, it sends changed topics at once. After a failure it retries with growing pauses. After a lost connection it registers
+everything again, because the name server then forgets the broker. A clean stop unregisters the broker everywhere.
 
 Source: ref:name-server#2; `BrokerOuterAPI#registerBrokerAll`, `BrokerController#registerBrokerAll`.
 """
@@ -42,9 +41,9 @@ RETRY_MIN_S, RETRY_MAX_S = 0.25, 5.0
 UNREGISTER_S = 3.0
 TELL_S = 3.0
 TOPICS_A_PART = 10_000
-"""Topics of one request, with the longest names some 5 MB. Name servers take 16 MB at most."""
+"""The most topics in one request: about 5 MB with the longest names. Name servers accept 16 MB."""
 PART_COUNTER = -(1 << 40)
-"""Versions of parts count down from here, where no table's and no name server's own ever are."""
+"""The versions of partial registrations count down from here. No real table has such a version."""
 
 
 @attrs.frozen
@@ -56,7 +55,7 @@ class LinkStatistics:
 
 
 class Link:
-    """One name server: what it has not been told yet, and the task that tells it."""
+    """The registration task for one name server, and the changes that it still has to send."""
 
     def __init__(self, owner: Registration, address: str) -> None:
         self.owner = owner
@@ -71,7 +70,7 @@ class Link:
         self._changes = 0
         self._told = Watermark()
         self._version: DataVersion | None = None
-        """Of the table that the server has."""
+        """The version of the table that the name server has."""
 
     def tell(self, topics: Iterable[str]) -> None:
         self._pending.update(dict.fromkeys(topics))
@@ -79,19 +78,19 @@ class Link:
         self._due.set()
 
     async def told(self) -> None:
-        """Return once the server knows all that `tell` was called with; at once while it is away, after 3 s at the latest."""
+        """Wait at most 3 s until the name server has all changes passed to `tell`. Returns at once if the broker is not registered."""
         if self.registered:
             with trio.move_on_after(TELL_S):
                 await self._told.reach(self._changes)
 
     def lost(self) -> None:
-        """The connection ended: whatever the server knew of us is gone."""
+        """The connection closed, so the name server has forgotten this broker."""
         self.registered = False
-        self._all_at = -math.inf  # also if the rest of a registration in parts arrives
+        self._all_at = -math.inf  # even if the remaining parts of a registration succeed
         self._due.set()
 
     def ask(self) -> None:
-        """Register again for the sake of the answer; the server has all topics already, if it knows this broker."""
+        """Register again to get a fresh answer. Topics that the name server already has are not sent."""
         self._due.set()
 
     async def run(self) -> None:
@@ -108,7 +107,7 @@ class Link:
                 pause = RETRY_MIN_S
                 with trio.move_on_at(self._all_at):
                     await self._due.wait()
-            else:  # whatever rings: a connection that ends does, and a proxy takes and ends each while the name server behind it is away
+            else:  # ignore `_due`: each closed connection sets it, and a proxy for a dead name server accepts and closes every connection
                 await trio.sleep(pause)
                 pause = min(pause * 2, RETRY_MAX_S)
         await self.unregister()
@@ -135,7 +134,7 @@ class Link:
         owner = self.owner
         names = list(owner.topics.table) if topics is None else topics
         wrapper = owner.topics.registration(names[:TOPICS_A_PART])
-        for first in range(TOPICS_A_PART, len(names), TOPICS_A_PART):  # what changes meanwhile is told again, with a newer version
+        for first in range(TOPICS_A_PART, len(names), TOPICS_A_PART):  # a topic that changes meanwhile is sent again, with a newer version
             await trio.lowlevel.checkpoint()
             wrapper.topic_config_table |= owner.topics.registration(names[first : first + TOPICS_A_PART]).topic_config_table
         return wrapper
@@ -162,8 +161,8 @@ class Link:
 
 
 def parts(wrapper: TopicConfigSerializeWrapper, *, known: bool) -> Iterator[TopicConfigSerializeWrapper]:
-    """One registration as several, if it has very many topics. A name server looks at topics that come with another version than the one
-    before; the last part has the table's own, so that all come again if one was lost. `known`: it has this table already."""
+    """Split a large registration. A name server reads the topics only if their version differs from the previous one. Only the last part
+    has the real version, so all parts are read again after a loss. `known`: the name server already has this version."""
     table, version = wrapper.topic_config_table, wrapper.data_version
     names = list(table)
     for first in range(0, len(names) - TOPICS_A_PART, TOPICS_A_PART):
@@ -175,7 +174,7 @@ def parts(wrapper: TopicConfigSerializeWrapper, *, known: bool) -> Iterator[Topi
 
 
 class Registration:
-    """This broker at all its name servers. `run` is called when the bound port is known, which is part of the broker's address."""
+    """The links to all name servers. Call `run` when the port is bound, because it is part of the broker's address."""
 
     def __init__(self, config: BrokerConfig, topics: TopicTable) -> None:
         self.config = config
@@ -186,12 +185,12 @@ class Registration:
         self.broker_addr = ""
         self.ha_port = config.ha_listen_port
         self.master: tuple[str, str] | None = None
-        """A slave's: (address, HA address) of its master, as the name servers last said."""
+        """On a slave: the master's address and HA address, from the latest answer of a name server."""
         self.on_master: Callable[[], None] = lambda: None
         self.answered = trio.Event()
         """A name server has answered a registration."""
         self.replaced = False
-        """A master's: another one took its place, so that nobody is to be sent here any more."""
+        """Another master has replaced this one, so routes must not lead here."""
         self.on_replaced: Callable[[str], None] = lambda address: None
         self.client: RemotingClient
         self._registering = trio.CancelScope()
@@ -205,7 +204,7 @@ class Registration:
             link.lost()
 
     def heard(self, answer: Command) -> None:
-        """A name server answered a registration: a slave learns from it where its master is, a master that there is a newer one."""
+        """Read a name server's answer. It tells a slave its master's address, and a master that it was replaced."""
         self.answered.set()
         told = answer.header(RegisterBrokerResponse)
         if not self.config.is_slave:
@@ -217,18 +216,18 @@ class Registration:
             self.on_master()
 
     def withdraw(self) -> None:
-        """Say goodbye to all and register no more."""
+        """Unregister from all name servers, and stop registering."""
         self.replaced = True
         self.refresh()
 
     def notified(self, conn: Connection, command: Command) -> Answer:
-        """A name server says something by itself: that another broker took this one's place. It is asked whether that is so."""
+        """Handle a name server's notice that this broker was replaced. A new registration verifies it."""
         if command.code == RequestCode.NOTIFY_MIN_BROKER_ID_CHANGE:
             self.refresh()
         return None
 
     def refresh(self) -> None:
-        """Ask now who the master is: a slave that has none to follow does so every second."""
+        """Ask for the master's address now. A slave without a master does this every second."""
         for link in self.links:
             link.ask()
 
@@ -239,7 +238,7 @@ class Registration:
             link.tell(names)
 
     async def told(self) -> None:
-        """Return once every name server that can be reached knows the topics of `topics_changed`: then the route is there."""
+        """Wait until every reachable name server has routes for the topics passed to `topics_changed`."""
         async with trio.open_nursery() as nursery:
             for link in self.links:
                 nursery.start_soon(link.told)
@@ -250,7 +249,7 @@ class Registration:
                 link.lost()
 
     async def run(self, client: RemotingClient, broker_addr: str) -> None:
-        """Keep every name server informed until `unregister`. `broker_addr` is what clients will dial."""
+        """Keep every name server informed until `unregister`. `broker_addr` is the address for clients."""
         self.client = client
         self.broker_addr = broker_addr
         with self._registering:
@@ -259,7 +258,7 @@ class Registration:
                     nursery.start_soon(link.run)
 
     async def unregister(self) -> None:
-        """Register no more and say goodbye to all, each within 3 s. The client of `run` must still be open."""
+        """Stop registering, and unregister from each name server within 3 s. The client of `run` must still be open."""
         if not self.broker_addr:
             return
         self._registering.cancel()

@@ -160,7 +160,7 @@ def _has_large_tables(broker: BrokerState) -> bool:
 
 
 def in_steps(handler: Handler, *, copies_table: bool) -> Handler:
-    """The same handler as work after which others get their turn. Refuses a body that no request of this kind needs."""
+    """Wrap a handler so that other connections get a turn after it. Refuses a body above requestBodyBytesMax."""
 
     def steps(broker: BrokerState, conn: Connection, command: Command) -> Steps:
         size_max = broker.config.request_body_bytes_max
@@ -173,7 +173,7 @@ def in_steps(handler: Handler, *, copies_table: bool) -> Handler:
         while isinstance(answer, Generator):
             answer = yield from answer
         if isinstance(answer, Job):
-            command.body = b""  # read already, and it may wait for long
+            command.body = b""  # the body is decoded, and the job may wait long
         return answer
 
     return steps

@@ -1,6 +1,6 @@
-"""Where the queues of a topic are, on all brokers, as the name servers say it: a client may leave it to the broker to assign its share.
+"""A cache of topic routes from the name servers. The broker needs them to assign queues to consumers.
 
-An answer is good for a while: the members of a group ask one after the other, and should be told the same.
+The members of a group ask one after the other. The cache gives them all the same route.
 Source: `TopicRouteInfoManager` of Apache's broker.
 """
 
@@ -25,7 +25,7 @@ ASK_S = 3.0
 
 
 class Queues:
-    """The readable queues of a topic by their place in the order of all. None is made before it is needed: a route may say any number."""
+    """The readable queues of a topic, by position. Each is built on demand, because a route may claim any number of queues."""
 
     def __init__(self, topic: str, route: TopicRouteData) -> None:
         counts = {one.broker_name: max(0, one.read_queue_nums) for one in route.queue_datas if one.perm & READ}

@@ -1,4 +1,4 @@
-"""What the broker's configuration means for the rooms below it."""
+"""Derives the settings of remoting and of the store from the broker's configuration."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""Room for the offsets of new groups, once there are as many as there may be.
+"""Frees room for the offsets of new groups when the offset table is full.
 
-Groups come and go for years, some with a new name each day, and their offsets stay. Most of these say nothing any more: the messages behind
-them have expired, and the group would go on at the queue's beginning. So would it without them, as long as the broker knows that the group
-had begun the topic, and for that one of its queues is enough. All others are forgotten, unless the group has members, or has handled
-something of the topic that is still there.
+Offsets of unused groups pile up over the years. Most point to expired messages, so the group would continue at the start of each queue. It
+does the same if just one of its offsets for the topic remains. So the others are removed, unless the group has members or has consumed a
+message of the topic that has not expired.
 """
 
 from __future__ import annotations
@@ -21,15 +20,15 @@ from .turns import finished
 logger = logging.getLogger("trmq.broker")
 
 PAUSE_S = 60.0
-"""Between two looks at the whole table."""
+"""The pause between two scans of the table."""
 
 
 async def make_room(offsets: OffsetTable, store: Store, active_groups: Container[str]) -> None:
-    """Started when there is none; returns when it may be started again."""
+    """Scan the table once, then pause. No other scan starts until this returns."""
     try:
         forgotten = await finished(offsets.forget_expired(store.indexes.begin_of, active_groups))
         if forgotten:
-            logger.info("%d consumer offsets were forgotten: the messages behind them have expired", forgotten)
+            logger.info("%d consumer offsets were forgotten: their messages have expired", forgotten)
         await trio.sleep(PAUSE_S)
     finally:
         offsets.may_make_room = True

@@ -66,7 +66,7 @@ from .topics import TopicTable
 from .transitions import Transitions
 
 ROLE_FROM_UPDATE = (
-    f"A role change set one of the two: configure both as they shall be, or remove {updates.PATH} and its .bak from the store"
+    f"A role change set one of the two: set both in the configuration, or remove {updates.PATH} and its .bak from the store"
 )
 Handler: TypeAlias = Callable[["BrokerState", Connection, Command], Answer]
 
@@ -86,9 +86,9 @@ class BrokerState:
             raise ConfigError(config.role_problem)
         self.host = host
         self.budget: Budget[Connection] | None = None
-        """What the clients may cost, if other servers of the process share it."""
+        """The limits for connections and buffers, if they are shared with other servers in this process."""
         self.configured = Loaded(config, dict.fromkeys(attributes(BrokerConfig), "default") | dict(origins or {}), ())
-        """What file, environment and flags say, without the updates by admin commands."""
+        """The configuration from file, environment and flags, without the updates by admin commands."""
         loaded, self.config_updates = updated(self.configured, read_updates(load_json_text(host.disk, updates.PATH)))
         if loaded.config.role_problem is not None:
             raise ConfigError(f"{loaded.config.role_problem}. {ROLE_FROM_UPDATE}")
@@ -120,7 +120,7 @@ class BrokerState:
         self.metadata.register(delay.PATH, lambda: self.delay.encode())
         self.metadata.register(deletion.PATH, self.deleted.encode)
         self.metadata.register(updates.PATH, lambda: [msgspec.json.encode(self.config_updates)])
-        self.metadata.mark(updates.PATH)  # some may hold no more
+        self.metadata.mark(updates.PATH)  # some updates may no longer apply
         self.config_version = DataVersion(counter=0, state_version=0, timestamp=self.now_ms())
 
     def _make_services(self, config: BrokerConfig) -> None:
@@ -129,8 +129,8 @@ class BrokerState:
         self.holds: HoldDriver[Connection] = HoldDriver(Holds(config.holds_max), Connection.flush_now)
         self.departures = Departures(self.clients, self.groups, self.offsets, self.holds.holds, self.notices)
         self.offset_writer = OffsetWriter(self.offsets, self.metadata, lambda: self.config.flush_consumer_offset_interval / 1000)
-        self.long_work = trio.Lock()  # of jobs that read or write something large in steps
-        self.searches = trio.CapacityLimiter(4)  # of queries by key that take more than a step
+        self.long_work = trio.Lock()  # held by jobs that read or write large data in steps
+        self.searches = trio.CapacityLimiter(4)  # limits the queries by key that take more than one step
         self.locks = QueueLocks()
         self.routes = Routes()
         self.stats = BrokerStats(self.now_ms)
@@ -145,7 +145,7 @@ class BrokerState:
             CLUSTER: config.broker_cluster_name,
         }
         self.properties_suffix = encode_properties(self.own_properties)
-        """What every stored message gets at the end of its properties."""
+        """The bytes that the broker appends to the properties of every message."""
         self.message_id_prefix = ""
         """Hex of the store host: an offset message id without its offset."""
         self._unique_keys = UniqueKeys(config.broker_ip1, self.host.process_id, self.host.random.getrandbits(32))
@@ -184,10 +184,10 @@ class BrokerState:
         self.acks = AckService(self.config, self.replication.replicas, service.flushed, service.request_flush, self.stats.stored)
         self.commits.committed = self.acks.pending.add
 
-    # --- what handlers and services use
+    # --- for handlers and services
 
     def reconfigure(self, config: BrokerConfig) -> None:
-        """Go on with `config`, which differs from the present one in keys that may change while running."""
+        """Apply `config`. It may differ only in keys that can change at run time."""
         self.use_config(config)
         self.groups.auto_create = config.auto_create_subscription_group
         self.topics.reconfigure(config)
@@ -199,7 +199,7 @@ class BrokerState:
         self.readable = bool(config.broker_permission & READ)
         self.writable = bool(config.broker_permission & WRITE)
         self.memory_reach = self.host.memory_bytes() * config.access_message_in_memory_max_ratio // 100
-        """Bytes before the log's end that are taken to be in memory."""
+        """The number of bytes at the log's end that are assumed to be in the page cache."""
 
     @property
     def public_address(self) -> str:
@@ -211,7 +211,7 @@ class BrokerState:
         return self.host.wall_ms()
 
     def clock_ms(self) -> int:
-        """A clock that never jumps, ms: for lives and leases."""
+        """Monotonic clock, ms: for the expiry of locks."""
         return int(trio.current_time() * 1000)
 
     def unique_key(self) -> str:
@@ -219,7 +219,7 @@ class BrokerState:
         return self._unique_keys.next(self.host.wall_ms())
 
     def put(self, draft: Draft) -> Put:
-        """Append a message, after its detour if it asks for one. `commit` makes it exist; a handler leaves that to its port.
+        """Append a message, after its detour if it asks for one. `commit` writes it; a handler leaves that to its port.
 
         Raises `MessageIllegal`, `DiskFull`, or the `RemoteProtocolError` of a detour.
         """
@@ -235,17 +235,17 @@ class BrokerState:
         return put
 
     async def commit(self) -> None:
-        """Make everything appended since the last commit exist. Raises `DiskFull`: then none of it does."""
+        """Write all appended records. Raises `DiskFull`: then none is stored."""
         await self.commits.commit()
 
     async def note_role(self, *, stands_back: bool = False, changed: bool = False) -> None:
-        """Write down what this store is used as."""
+        """Save the current role in the store; see `save_identity`."""
         self.identity = await save_identity(self.host, self.identity, self.config, self.metadata, stands_back=stands_back, changed=changed)
 
     # --- callbacks of the store, the tables and the services
 
     def _commit(self) -> int:
-        """Commit what was appended, and serve the pulls that waited for it."""
+        """Commit the appended records, and serve the pulls that waited for them."""
         self.holds.quiet = True
         try:
             end = self.store.commit()
@@ -257,7 +257,7 @@ class BrokerState:
         return end
 
     def refuse(self, batch: PendingBatch, error: DiskFull) -> list[bytes]:
-        """The answers to requests of which nothing was stored."""
+        """The error answers for a batch that was not stored."""
         self.stats.put_failed += len(batch.answers)
         self.no_room.refused(error)
         code, remark = ResponseCode.SERVICE_NOT_AVAILABLE, f"service not available now, nothing was stored: {error}"

@@ -1,13 +1,13 @@
-"""What monitoring asks a broker: rates over 10 s, 60 s and 600 s, totals since midnight, counts per topic and group, latencies.
+"""Statistics for monitoring: rates over 10 s, 60 s and 600 s, totals since midnight, counts per topic and group, latencies.
 
 The hot path only adds integers: one per stored message (`topic_puts[topic] += n`), a few per pull answer or read batch.
-Rates come out of samples of those totals. A sample is taken every 10 s while something happens; a broker on which nothing
-has moved for as long as a rate looks back sleeps until something does.
+Rates are computed from samples of these totals, taken every 10 s. When the broker has been idle for the longest window, sampling pauses
+until the next activity.
 
 Counts per topic and group (`VIEW_BROKER_STATS_DATA`) are kept for a minute, an hour and a day, each with its own step, and
-forgotten a day after they last moved.
+forgotten a day after they last changed.
 
-Times are ms of the wall clock for what is shown and seconds of Trio's clock for what is measured.
+Displayed times are ms of the wall clock. Measured times are seconds of Trio's clock.
 Source: `StoreStatsService`, `BrokerStatsManager`, `BrokerStats`; ref:protocol#11.6.
 """
 
@@ -29,11 +29,11 @@ WINDOWS_S = (10, 60, 600)
 LATENCY_STEPS_MS = (0, 10, 50, 100, 200, 500, 1000, 2000, 3000, 4000, 5000, 10_000)
 """Upper ends of the latency classes that Apache prints; one more class lies above."""
 FINE_STEPS_MS = tuple(sorted({*LATENCY_STEPS_MS, *(round(0.05 * 1.25**n, 3) for n in range(60))}))
-"""Upper ends of the classes that are counted: 0.05 ms to 26 s in steps of a quarter, and those of Apache's."""
+"""Upper ends of the counted classes: 0.05 ms to 26 s, each 25 % above the last, plus Apache's classes."""
 ITEMS_AT_ONCE = 500
-"""Items that are counted or sampled before others have their turn: each takes some microseconds."""
+"""The number of items that are counted or sampled between two checkpoints. Each takes a few microseconds."""
 SERIES_MAX = 20_000
-"""Items kept per statistic; more are not counted."""
+"""The most series that are kept. Further items are not counted."""
 
 TOPIC_PUT_NUMS = "TOPIC_PUT_NUMS"
 GROUP_GET_NUMS = "GROUP_GET_NUMS"
@@ -42,7 +42,7 @@ SNDBCK_PUT_NUMS = "SNDBCK_PUT_NUMS"
 
 
 class Window(NamedTuple):
-    """What happened in one window: the sum, per second, and per call (`sum / times`)."""
+    """The sum in one window, its rate per second, and its average per call."""
 
     sum: int
     tps: float
@@ -71,7 +71,7 @@ class Series:
         self._tiers: tuple[deque[tuple[float, int, int]], ...] = tuple(deque([(now, 0, 0)], maxlen=size) for size in (7, 7, 25))
 
     def sample(self, now: float, *, as_before: bool = False) -> None:
-        """Take a step in every tier that is due; `as_before` repeats the last one (nothing had moved until now)."""
+        """Add a sample to each tier that is due. `as_before` repeats the last sample, after an idle period."""
         for tier, step in zip(self._tiers, (SAMPLE_S, 600.0, 3600.0), strict=True):
             if now - tier[-1][0] >= step - 0.5:
                 value, times = tier[-1][1:] if as_before else (self.value, self.times)
@@ -92,7 +92,7 @@ class Series:
 
 @attrs.frozen
 class Latencies:
-    """How long storing took: ms at the 99th and 99.9th percentile and at most, and a line of classes as Apache prints them."""
+    """Store latencies in ms: 99th and 99.9th percentile, maximum, and a histogram in Apache's format."""
 
     p99_ms: float
     p999_ms: float
@@ -107,9 +107,9 @@ class BrokerStats:
         self._wall_ms = wall_ms
         self.boot_ms = wall_ms()
         self.topic_puts: defaultdict[str, int] = defaultdict(int)
-        """Messages stored per topic since the start. Whoever stores adds to it."""
+        """Messages stored per topic since the start. Callers add to it directly."""
         self._of_deleted = 0
-        """Messages that were stored of topics which are deleted by now."""
+        """The number of stored messages whose topics were deleted since."""
         self.put_failed = 0
         self.found = 0
         self.missed = 0
@@ -207,7 +207,7 @@ class BrokerStats:
         return {"put": (*self._morning["put"], self.puts), "get": (*self._morning["get"], self.transferred)}
 
     def forget(self, topic_or_group: str) -> None:
-        """Drop the counts of a deleted topic or group; what was stored counts for the broker all the same."""
+        """Drop the counts of a deleted topic or group. The broker's totals do not change."""
         self._of_deleted += self.topic_puts.pop(topic_or_group, 0)
         self._seen_puts.pop(topic_or_group, None)
         for name, key in [k for k in self._series if topic_or_group in k[1].split("@")]:
@@ -216,7 +216,7 @@ class BrokerStats:
     # --- sampling
 
     async def run(self) -> None:
-        """Take samples for ever; sleeps while nothing changes."""
+        """Take samples until cancelled. Sleeps while the broker is idle."""
         quiet = 0
         await self._take()
         while True:
@@ -230,7 +230,7 @@ class BrokerStats:
                 quiet = 0
 
     async def _take(self) -> bool:
-        """One step of everything; False if nothing has moved since the last. Others have their turn between some hundred items."""
+        """Sample all counts, in steps. Returns False if nothing changed since the last sample."""
         self._roll_day()
         for number, topic in enumerate(list(self.topic_puts)):
             self._count_topic(topic)
@@ -248,7 +248,7 @@ class BrokerStats:
         return moved
 
     async def _resume(self) -> None:
-        """Something moves again: until this moment everything was as the last samples say."""
+        """End an idle period: repeat the last samples with the current time."""
         self._roll_day()
         now = trio.current_time()
         self._samples.append(self._samples[-1]._replace(at=now))
@@ -279,10 +279,10 @@ class BrokerStats:
         return datetime.fromtimestamp(self._wall_ms() / 1000).toordinal()
 
     def _roll_day(self) -> None:
-        """After a midnight: the totals then were those of the last sample, at most a step old."""
+        """Start a new day if midnight has passed. The last sample gives the totals at midnight."""
         today = self._today()
         if today != self._day:
             put, get = (self._samples[-1].puts, self._samples[-1].transferred) if self._samples else (0, 0)
-            old = self._morning if today == self._day + 1 else {"put": (put, put), "get": (get, get)}  # a day nobody was there for
+            old = self._morning if today == self._day + 1 else {"put": (put, put), "get": (get, get)}  # a whole day had no sample
             self._morning = {"put": (old["put"][1], put), "get": (old["get"][1], get)}
             self._day = today

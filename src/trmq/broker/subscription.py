@@ -1,4 +1,4 @@
-"""What a consumer wants of a topic: everything, or the messages whose tags code is in a set.
+"""A consumer's subscription to a topic: all messages, or those whose tags code is in a set.
 
 The broker compares 32-bit hash codes in the consume queue, never tag texts; the client checks the texts again.
 Source: ref:client#12; `FilterAPI#buildSubscriptionData`.
@@ -18,13 +18,13 @@ from trmq.wire.codes import ResponseCode
 from trmq.wire.fastjson import Steps
 
 EXPRESSION_CHARS_MAX = 16_384
-"""Of one filter."""
+"""The longest filter expression."""
 REMEMBERED_CHARS_MAX = 200
-"""What such a short one means is remembered: it comes with each pull."""
+"""Expressions up to this length are cached, because each pull repeats them."""
 TAG_CHARS_MAX = 32_767
-"""No message has a longer tag: all its properties have no more."""
+"""The limit for all properties of a message, and so for its tag."""
 HASHED_A_STEP, TAG_COST = 32_768, 16
-"""Characters of tags, and what a tag counts besides."""
+"""The number of characters that one step hashes, and the overhead of one tag in characters."""
 
 
 @attrs.frozen

@@ -22,10 +22,10 @@ from .joining import Joining
 
 T = TypeVar("T")
 TABLE_S = 60.0
-"""A master that has much to do makes the text of a large table in many short steps."""
+"""The timeout for one table. A busy master encodes a large table in many short steps."""
 WAIT_FOR_LOG_S = 10.0
 EARLY_MAX = 4
-"""Tables of one kind that are kept until their log is here."""
+"""The most tables of one kind that wait for the log to catch up."""
 
 
 class TableSource:
@@ -58,9 +58,9 @@ class TableSource:
         raise ConnectionLost("this slave does not follow it any more", definite=True)
 
     async def newest_with_log(self, answer: Command, table: T, early: list[tuple[int, T]]) -> tuple[int, T | None]:
-        """The answer's `table` if the log comes as far as the master's was then; waits for it a while. Else the newest of `early` for which
-        it has, if any. Those that are still ahead stay there. Before it: where its log ends."""
-        if self._joining.apache:  # it does not say so in the answer, but its log has not become shorter since
+        """Wait a while for the log to catch up with `table`. Returns the newest table that the log covers, after its log end. The table is
+        None if the log covers none. Tables that are still ahead stay in `early`."""
+        if self._joining.apache:  # Apache's answer has no log end, so use its current one, which is not lower
             _, end = ends_of(await self.ask(RequestCode.GET_BROKER_RUNTIME_INFO), self._joining.master)
         else:
             try:

@@ -33,12 +33,12 @@ class TopicCopy:
         self._on_deleted = on_deleted
         self._swept = False
         self._former: set[str] = set()
-        """Deleted topics whose queues are still to go: there may be no descriptor to look at them with."""
+        """Deleted topics whose queues are not removed yet, for example because no file descriptor was free."""
         self.applying = trio.Lock()
         """Held from the master's answer until its deletions are noted. The slave follows no other master in between."""
 
     async def copy(self) -> int:
-        """Returns an offset of the log: what lies below is of topics that the table has, or of deleted ones."""
+        """Copy the table. Returns a log offset below which every record belongs to a listed or a deleted topic."""
         end = self._broker.store.max_phy
         answer = await self._source.ask(RequestCode.GET_ALL_TOPIC_CONFIG, {WITH_DELETED: "true"})
         async with self.applying:
@@ -48,28 +48,28 @@ class TopicCopy:
         return end
 
     async def _apply(self, answer: Command, end: int) -> bool:
-        """Whether a deletion was news. `end`: of this log, before the master was asked."""
+        """Returns whether the answer had a new deletion. `end` is the end of the local log before the request."""
         broker = self._broker
         found = await finished(decode_table(answer.body, TopicsAndDeleted))
         known = {topic for topic in broker.topics.table if topic not in found.topic_config_table}
-        if known and not self._source.is_apache:  # a master that was killed may have forgotten one that has only delayed messages yet
+        if known and not self._source.is_apache:  # a killed master may have lost the entry of a topic with only delayed messages
             known = set(broker.store.indexes.of_topics(known))
-        if not self._swept and not self._source.is_apache:  # queues of topics that were deleted before deletions were written down
+        if not self._swept and not self._source.is_apache:  # old versions deleted topics without recording it
             known.update(broker.store.indexes.topics())
             self._swept = True
         known -= broker.topics.system
-        deleted = dict.fromkeys(known.difference(found.topic_config_table), end)  # an Apache master says no more than that
+        deleted = dict.fromkeys(known.difference(found.topic_config_table), end)  # an Apache master sends no deletion offsets
         forgotten = await self.forget(deleted | found.deleted_topics)
         for _ in broker.topics.replace(found):
             await trio.lowlevel.checkpoint()
         return forgotten
 
     async def forget(self, deleted: Mapping[str, int]) -> bool:
-        """These topics and groups were deleted when the log ended there; whether that is news. A later deletion that the master knows
-        nothing of stays: this store was the master then.
+        """Delete these topics and groups at the given log offsets. Returns whether any deletion is new. A later local deletion stays: this
+        broker was the master at that time.
 
-        As at the master, their offsets are gone from the disk before anything else of it is: should this slave be killed and become the
-        master, they would hide what is sent to the next life."""
+        The consumer offsets leave the disk first, as on the master. Otherwise, after a kill and a promotion, they would skip messages of a
+        re-created topic."""
         broker = self._broker
         table, store, low = broker.deleted.table, broker.store, broker.store.min_phy
         late = {name: end for name, end in deleted.items() if end > low and end > table.get(name, 0)}
@@ -78,10 +78,10 @@ class TopicCopy:
             try:
                 broker.metadata.mark(offsets.PATH)
                 await broker.metadata.saved()
-                with suppress(DiskFull):  # what is left or comes meanwhile goes below
+                with suppress(DiskFull):  # `_remove_former` removes the rest
                     await remove_deleted_queues(store, late)
                 await self._note_deleted(late)
-            finally:  # who asked for a cleaning may be gone: else those of their next life would never be written
+            finally:  # also on cancellation, or the offsets of a re-created topic would never be written
                 broker.offsets.unwritten.difference_update(late)
         if self._former:
             await self._remove_former()
@@ -99,7 +99,7 @@ class TopicCopy:
             raise
 
     async def _note_deleted(self, deleted: Mapping[str, int]) -> None:
-        """Some at a time, each in one step with the removal of its offsets."""
+        """Record deletions in batches. The step that records a deletion also removes its offsets."""
         broker, rest = self._broker, iter(deleted.items())
         while some := dict(islice(rest, DELETIONS_A_STEP)):
             await trio.lowlevel.checkpoint()

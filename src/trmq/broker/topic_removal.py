@@ -17,12 +17,12 @@ from .state import BrokerState
 from .turns import finished
 
 FORGET_S = 15.0
-"""How long a deletion waits for a table of offsets without those of its topics."""
+"""How long a deletion waits for the offset file to be written without its topics."""
 
 
 async def delete_topics(broker: BrokerState, names: Iterable[str], *, unused: bool = False) -> None:
-    """Delete topics with their queues and offsets; durable when it returns, here and at the slaves. With `unused` those stay that are made
-    again meanwhile. Raises `RemoteProtocolError` if the disk does not take a table without them: nothing is deleted then."""
+    """Delete topics with their queues and offsets, durably, here and on the slaves. `unused` keeps topics that are created again meanwhile.
+    Raises `RemoteProtocolError`, and deletes nothing, if the offset file cannot be written."""
     async with broker.deleted.turn:
         await _delete_all(broker, list(names), unused)
     with trio.CancelScope(shield=True):
@@ -31,7 +31,7 @@ async def delete_topics(broker: BrokerState, names: Iterable[str], *, unused: bo
 
 
 async def _delete_all(broker: BrokerState, names: list[str], unused: bool) -> None:
-    with trio.CancelScope(shield=True):  # the client may be gone; half a deletion is none. Each wait has its own end
+    with trio.CancelScope(shield=True):  # finish even if the client disconnects; each wait has its own timeout
         broker.offsets.unwritten.update(names)
         try:
             await _forget_offsets(broker, names)
@@ -39,7 +39,7 @@ async def _delete_all(broker: BrokerState, names: list[str], unused: bool) -> No
             broker.deleted.expire(broker.store.min_phy)
             for name in names:
                 await _delete(broker, name, unused)
-        finally:  # whatever went wrong: else those of their next life would never be written
+        finally:  # also after an error, or the offsets of a re-created topic would never be written
             broker.offsets.unwritten.difference_update(names)
 
 
@@ -47,9 +47,9 @@ async def _delete(broker: BrokerState, name: str, unused: bool) -> None:
     await trio.lowlevel.checkpoint()  # there may be thousands
     remove_offsets = await finished(broker.offsets.removal(of_topic(name)))
     with suppress(DiskFull):
-        while len(broker.commits):  # what was sent to the topic so far belongs to the life that ends
+        while len(broker.commits):  # the messages sent so far belong to the deleted topic
             await broker.commit()
-    broker.offsets.unwritten.discard(name)  # its next life may begin while the others are still to go
+    broker.offsets.unwritten.discard(name)  # the topic may be created again while the others are being deleted
     if unused and name in broker.topics:
         broker.metadata.mark(offsets.PATH)
         return
@@ -65,7 +65,7 @@ async def _delete(broker: BrokerState, name: str, unused: bool) -> None:
 
 
 async def _forget_offsets(broker: BrokerState, names: list[str]) -> None:
-    """Have no offset of these topics on the disk: they are in `unwritten`."""
+    """Write the offset file without these topics. They must be in `unwritten`."""
     broker.metadata.mark(offsets.PATH)
     if await broker.metadata.saved_within(FORGET_S):
         return None
@@ -77,19 +77,19 @@ async def _forget_offsets(broker: BrokerState, names: list[str]) -> None:
             reason = f"{error}; free some space there"
     broker.metadata.mark(offsets.PATH)
     raise RemoteProtocolError(
-        f"{', '.join(names[:3])} cannot be deleted now: what groups consumed of it has to go from the disk first, and {reason}",
+        f"{', '.join(names[:3])} cannot be deleted now: its consumer offsets must be removed from the disk first, and {reason}",
         ResponseCode.SYSTEM_ERROR,
     )
 
 
 async def end_with_log(broker: BrokerState) -> None:
-    """Before anything is stored behind the log's present end: see `deletion`. Durable when it returns."""
+    """Lower the deletion offsets to the log's end, durably. Call this before new records are stored; see `deletion`."""
     if not broker.deleted.end_at(broker.store.max_phy):
         return
     broker.metadata.mark(PATH)
     try:
         await broker.metadata.write()
-    except DiskFull:  # rather no deletion is known after a crash than one that takes new messages with it
+    except DiskFull:  # after a crash, a forgotten deletion is better than one that hides new messages
         for name in (PATH, f"{PATH}.bak"):
             broker.host.disk.remove(name)
         await broker.host.disk.sync_directory("trmq")
