@@ -1,6 +1,6 @@
 """Messages of system queues that their worker has skipped because the disk could not read them.
 
-The worker tries them in turn until the disk can. The feature saves them with the offsets, so they outlive a restart, and a slave that becomes
+The worker tries them in turn until the disk can. They are saved with the offsets, so they outlive a restart, and a slave that becomes
 the master reads them from its own copy. Retention leaves them in the log. Upholds P-DLY-3.
 """
 

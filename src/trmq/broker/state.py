@@ -65,9 +65,7 @@ from .stats import BrokerStats
 from .topics import TopicTable
 from .transitions import Transitions
 
-ROLE_FROM_UPDATE = (
-    f"A role change set one of the two: set both in the configuration, or remove {updates.PATH} and its .bak from the store"
-)
+ROLE_FROM_UPDATE = f"A role change set one of the two: set both in the configuration, or remove {updates.PATH} and its .bak from the store"
 Handler: TypeAlias = Callable[["BrokerState", Connection, Command], Answer]
 
 

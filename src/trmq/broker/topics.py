@@ -1,10 +1,9 @@
-"""Topics: how many queues each has and who may read and write them. Persisted as Apache's config/topics.json.
+"""The topic table: queue counts and permissions. Persisted as Apache's config/topics.json.
 
-An unknown topic comes into being at its first message, shaped after a template the producer names (normally TBW102, which
-exists only with autoCreateTopicEnable). Retry and dead-letter topics are made when they are first needed. From autoCreateTopicMax topics
-on, a client makes none any more: it gets the answer for an unknown one, and an administrator can still create topics. Every change
-gives a new DataVersion and is told to the name servers at once: a client that has just heard of a topic asks for its
-route in the same breath.
+An unknown topic is created at its first message, from a template that the producer names. That is normally TBW102, which exists only with
+autoCreateTopicEnable. Retry and dead-letter topics are created on first use. At autoCreateTopicMax topics, clients get the answer for an
+unknown topic, but an operator can still create topics. Each change gets a new DataVersion. It is sent to the name servers at once, because
+clients ask for the route of a new topic immediately.
 
 Source: ref:protocol#7, ref:name-server#2; `TopicConfigManager`.
 """
@@ -43,7 +42,7 @@ from .version import newer_state, next_version
 
 PATH = "config/topics.json"
 LOOKS_A_STEP = 2_000
-"""Topics that a slave compares with its master's in one go."""
+"""Topics that a slave compares with its master's in one step."""
 
 
 class _File(Body):
@@ -98,7 +97,7 @@ class TopicTable:
 
     @property
     def full(self) -> bool:
-        """Whether clients may make no more topics by using them."""
+        """Whether the limit for auto-created topics is reached."""
         config = self._config
         return len(self.table) >= config.auto_create_topic_max
 
@@ -106,7 +105,7 @@ class TopicTable:
         return topic in self.table
 
     def create_for_send(self, topic: str, template: str, queue_count: int, sys_flag: int = 0) -> TopicConfig | None:
-        """The topic a producer's first message makes: its queues and permissions come from `template`.
+        """Return the topic, or create it for its first message, with the queues and permissions of `template`.
 
         None when the template doesn't exist or may not be inherited from. A retry topic is made anyway, with one queue.
         Source: `TopicConfigManager#createTopicInSendMessageMethod`, `AbstractSendMessageProcessor#msgCheck`.
@@ -128,7 +127,7 @@ class TopicTable:
         return made
 
     def create(self, topic: str, queue_count: int, perm: int = READ | WRITE, sys_flag: int = 0) -> TopicConfig:
-        """The topic, made if it isn't there (retry and dead-letter topics, by the broker itself)."""
+        """Return the topic, or create it. The broker uses this for retry and dead-letter topics."""
         known = self.table.get(topic)
         if known is None:
             known = queues(topic, queue_count, perm, sys_flag)
@@ -136,8 +135,8 @@ class TopicTable:
         return known
 
     def adopt(self, topic: str, queue_count: int) -> TopicConfig | None:
-        """A topic that has messages but no entry, made with this many queues or more: it must not be lost, here and on the slaves that copy
-        the table. None for what can be no topic."""
+        """Add an entry, with at least `queue_count` queues, for a topic that has messages. Otherwise this broker and its slaves would lose
+        the topic. Returns None for an invalid name."""
         if topic not in self.table and check_topic(topic) is not None:
             return None
         derived = topic.startswith((RETRY_PREFIX, DLQ_PREFIX))
@@ -155,7 +154,7 @@ class TopicTable:
         return True
 
     def set_order(self, ordered: Iterable[str]) -> None:
-        """The name server lists these as order topics: mark the ones we have. What it doesn't list stays as an administrator set it.
+        """Mark the topics that the name server lists as ordered. Other topics keep their setting.
 
         Source: `TopicConfigManager#updateOrderTopicConfig`.
         """
@@ -166,13 +165,13 @@ class TopicTable:
             self._next(touched)
 
     def reconfigure(self, config: BrokerConfig) -> None:
-        """Take over a changed configuration; the name servers are told of everything, since permissions may have changed."""
+        """Apply a new configuration. All topics are registered again, because permissions may have changed."""
         self._config = config
         self._add_system_topics()
         self._next(list(self.table))
 
     def registration(self, topics: Iterable[str] | None = None) -> TopicConfigSerializeWrapper:
-        """What a name server is told: all topics, or only some. A broker without W or R registers its topics without it."""
+        """The registration body for all topics or for some. brokerPermission masks the permissions of each topic."""
         names = self.table if topics is None else [name for name in topics if name in self.table]
         mask = self._config.broker_permission | INHERIT
         table = {}
@@ -182,7 +181,7 @@ class TopicTable:
         return TopicConfigSerializeWrapper(topic_config_table=table, data_version=self.version)
 
     def load(self, data: bytes | None) -> None:
-        """Take over the text of the file (None: there is none). Raises `RemoteProtocolError` naming what is wrong."""
+        """Load the file's text (None if there is no file). Raises `RemoteProtocolError` if it is invalid."""
         if data is not None:
             found = decode_body(data, _File)
             self.table.update(found.topic_config_table)
@@ -191,8 +190,8 @@ class TopicTable:
                 self.table.pop(AUTO_CREATE_TOPIC, None)
 
     def replace(self, found: TopicConfigSerializeWrapper) -> Iterator[None]:
-        """A slave's: have what the master has. The tables are compared in steps and changed in one: no reader ever sees a table without
-        topics (P-META-2)."""
+        """Replace a slave's table with its master's. It is compared in steps and swapped in one, so readers never see a partial table
+        (P-META-2)."""
         own = {topic.topic_name: topic for topic in system_topics(self._config)}
         table: dict[str, TopicConfig] = {}
         changed: dict[str, None] = {}
@@ -207,7 +206,7 @@ class TopicTable:
         self._changed(list(changed))
 
     def take_over(self) -> None:
-        """A slave's that becomes the master's."""
+        """Raise the state version at a promotion."""
         self.version = newer_state(self.version, self._now_ms())
 
     def encode(self) -> Iterator[bytes]:

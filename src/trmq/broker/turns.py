@@ -1,4 +1,4 @@
-"""Large texts, made and read while other tasks get their turn."""
+"""Runs long encoding and decoding work in steps, so that other tasks can run in between."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from trmq.wire.fastjson import Steps
 
 T = TypeVar("T")
 PIECE_BYTES = 32 << 10
-"""Made before other tasks get their turn."""
+"""The number of bytes that are encoded between two checkpoints."""
 
 
 def gathered(pieces: Iterable[bytes]) -> Iterator[bytes]:
-    """The same bytes in pieces of about `PIECE_BYTES`; one at least."""
+    """Regroup the bytes into pieces of about `PIECE_BYTES`. Yields at least one piece."""
     parts, size = [], 0
     for piece in pieces:
         parts.append(piece)
@@ -27,7 +27,7 @@ def gathered(pieces: Iterable[bytes]) -> Iterator[bytes]:
 
 
 async def finished(steps: Steps[T]) -> T:
-    """The result of work that is cut into steps."""
+    """Run all steps, with a checkpoint after each, and return the result."""
     while True:
         try:
             next(steps)
@@ -37,7 +37,7 @@ async def finished(steps: Steps[T]) -> T:
 
 
 async def in_turns(pieces: Iterable[bytes]) -> bytes:
-    """The pieces as one text."""
+    """Join the pieces, with checkpoints in between."""
     made = []
     for piece in gathered(pieces):
         made.append(piece)

@@ -11,6 +11,6 @@ def next_version(version: DataVersion, now_ms: int) -> DataVersion:
 
 
 def newer_state(version: DataVersion, now_ms: int) -> DataVersion:
-    """The version with which a slave becomes the master: name servers prefer it to the one before. The time, in seconds, is more than what
-    a slave may have missed while it followed nobody."""
+    """The version after a promotion. Name servers prefer the higher state version. It is at least the time in seconds, so it also exceeds
+    the versions that the slave missed while it was disconnected."""
     return DataVersion(counter=version.counter + 1, state_version=max(version.state_version + 1, now_ms // 1000), timestamp=now_ms)

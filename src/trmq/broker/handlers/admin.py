@@ -1,7 +1,6 @@
-"""The broker itself: its configuration, its tables as slaves and tools copy them, cleaning, statistics of one item.
+"""Admin requests about the broker: configuration, copies of its tables, cleaning, and statistics.
 
-UPDATE_BROKER_CONFIG changes what may safely change while running, and nothing else: `UPDATABLE` says what. `config/updates.py` says
-for how long a change lasts.
+UPDATE_BROKER_CONFIG changes only the keys in `UPDATABLE`. `config/updates.py` explains how long a change lasts.
 
 Source: ref:protocol#11.6; `AdminBrokerProcessor`.
 """
@@ -116,7 +115,7 @@ def clean_consume_queues(broker: BrokerState, conn: Connection, command: Command
 
 
 def delete_expired_log(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    """Remove what is older than fileReservedTime now, not only at the hour of deletion."""
+    """Delete the segments older than fileReservedTime now, without waiting for deleteWhen."""
 
     async def delete() -> bytes:
         await broker.store_service.cleaner.expire(any_hour=True)

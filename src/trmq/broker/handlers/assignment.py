@@ -1,8 +1,8 @@
 """QUERY_ASSIGNMENT: the broker says which queues a consumer reads, for clients that leave it to the broker (`clientRebalance=false`).
 
-The share is what the client would have computed itself: the same strategies over the same sorted queues and members. An answer without a
-list means "keep what you have"; an empty list, "give up all". Queues are always to be pulled: there is no pop consumption yet, and a group
-cannot be set to it.
+The broker computes the same share as the client would: the same strategies over the same sorted queues and members. After an answer without
+a list, the client keeps its queues. After an empty list, it releases them all. The mode is always PULL, because pop consumption is not
+implemented yet.
 
 Source: ref:features#3.6; `QueryAssignmentProcessor`.
 """
@@ -41,7 +41,7 @@ SHARE_MAX = 4_096
 def query_assignment(broker: BrokerState, conn: Connection, command: Command) -> Steps:
     asked = yield from decode_in_steps(command.body, QueryAssignmentRequestBody)
     if max(map(len, (asked.topic, asked.consumer_group, asked.client_id, asked.strategy_name, asked.message_model))) > NAME_CHARS_MAX:
-        # they wait for a name server, which ends the connection for a header that is too long, and forgets this broker with it
+        # the topic is sent to a name server, which would close the connection for a long header and forget this broker
         raise RemoteProtocolError(f"the names in this request may have {NAME_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
 
     async def answer() -> bytes:
@@ -56,7 +56,7 @@ def query_assignment(broker: BrokerState, conn: Connection, command: Command) ->
 
 
 def share(broker: BrokerState, asked: QueryAssignmentRequestBody, queues: Queues) -> list[MessageQueue] | None:
-    """The queues of the client that asks; None if that cannot be said now."""
+    """The queues of the requesting client, or None if they cannot be computed now."""
     group, strategy = broker.clients.consumers.get(asked.consumer_group), STRATEGIES.get(asked.strategy_name)
     if asked.message_model == BROADCASTING:
         members, strategy = [asked.client_id], average
@@ -71,17 +71,17 @@ def share(broker: BrokerState, asked: QueryAssignmentRequestBody, queues: Queues
 
 
 def set_request_mode(broker: BrokerState, conn: Connection, command: Command) -> Steps:
-    """Whether a group pulls or pops a topic: it pulls."""
+    """Set whether a group pulls or pops a topic. Only PULL is accepted."""
     wanted = yield from decode_in_steps(command.body, SetMessageRequestModeRequestBody)
     if wanted.topic.startswith(RETRY_PREFIX):
         raise RemoteProtocolError("retry topic is not allowed to set mode", ResponseCode.NO_PERMISSION)
     if wanted.topic not in broker.topics:
         raise RemoteProtocolError(f"topic[{wanted.topic}] not exist", ResponseCode.TOPIC_NOT_EXIST)
     if wanted.mode != PULL:
-        raise RemoteProtocolError(f"mode {wanted.mode} is not there yet: consumers pull", ResponseCode.REQUEST_CODE_NOT_SUPPORTED)
+        raise RemoteProtocolError(f"mode {wanted.mode} is not supported yet: use PULL", ResponseCode.REQUEST_CODE_NOT_SUPPORTED)
     return encode_response(command, ResponseCode.SUCCESS)
 
 
 def all_request_modes(broker: BrokerState, conn: Connection, command: Command) -> bytes:
-    """For slaves: no group was ever set to another mode than the default."""
+    """Slaves copy this table. It is always empty, because all groups pull."""
     return encode_response(command, ResponseCode.SUCCESS, body=b'{"messageRequestModeMap":{}}')

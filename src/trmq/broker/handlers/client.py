@@ -1,4 +1,4 @@
-"""Clients coming, staying and leaving; who consumes what; queue locks.
+"""Heartbeats, unregistration, member lists and queue locks.
 
 Source: ref:client#2, #5, #6; `ClientManageProcessor`, `ConsumerManageProcessor`, `AdminBrokerProcessor`.
 """
@@ -34,23 +34,23 @@ from trmq.wire.names import retry_topic
 logger = logging.getLogger("trmq.broker")
 
 NAME_CHARS_MAX = 1_000
-"""Of a client's id, a group's name, or a queue's."""
+"""The longest client id, group name, topic or broker name in a request."""
 PRODUCERS_A_STEP = 500
 QUEUES_A_STEP = 2_000
 WEIGHT_A_STEP, GROUP_WEIGHT = 1_000, 20
-"""What is registered before others get their turn, as `clients.weight` counts it, and what a group counts besides its subscriptions."""
+"""The `clients.weight` that one step registers, and the weight of a group without its subscriptions."""
 
 
 def heart_beat(broker: BrokerState, conn: Connection, command: Command) -> Steps:
-    """Register the client in all its groups. The retry topic of a consumer group exists before the answer does. A group for which there is
-    no room is refused when the others are registered: they consume."""
+    """Register the client in all its groups, and create their retry topics. If one group exceeds a limit, the others are still registered
+    before the error is returned."""
     data = yield from decode_in_steps(command.body, HeartbeatData)
     if len(data.client_id) > NAME_CHARS_MAX or any(len(one.group_name) > NAME_CHARS_MAX for one in data.producer_data_set):
         raise RemoteProtocolError(f"a client's id and its groups may have {NAME_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
     changed, done, refusal = False, 0, None
     for consumer in data.consumer_data_set:
         known = broker.clients.consumers.get(consumer.group_name)
-        before = 0 if known is None else known.weight  # it is weighed again, and compared
+        before = 0 if known is None else known.weight  # the old subscriptions are weighed and compared too
         try:
             yield from add_codes(consumer.subscription_data_set)
             changed |= _register_consumer(broker, conn, command, data, consumer)
@@ -79,15 +79,15 @@ def _member(conn: Connection, command: Command, client_id: str) -> ClientMembers
 def _register_consumer(broker: BrokerState, conn: Connection, command: Command, data: HeartbeatData, consumer: ConsumerData) -> bool:
     """One group of a heartbeat; True if a client that sends fingerprints has to send its subscriptions in full.
 
-    A fingerprint without subscriptions only keeps the client alive. If it isn't the one we know the subscriptions of
-    (because they changed, or because we started after they were sent), the answer asks for all of them.
+    A fingerprint without subscriptions only keeps the client registered. If the fingerprint is unknown, the answer asks for all
+    subscriptions. That happens after they change, or after the broker restarts.
     """
     group = consumer.group_name
     config = broker.groups.find(group)
     if config is None:
         return False
     flag = UNIT_SUBSCRIPTION if consumer.unit_mode else 0
-    if not broker.topics.full:  # else it consumes without one, and keeps what it cannot give back
+    if not broker.topics.full:  # otherwise the group has no retry topic, and its consumers keep failed messages
         broker.topics.create(retry_topic(group), max(1, config.retry_queue_nums), sys_flag=flag)
     known = broker.clients.consumers.get(group)
     fingerprint = data.heartbeat_fingerprint
@@ -114,7 +114,7 @@ def _join_group(broker: BrokerState, consumer: ConsumerData, member: ClientMembe
     if not at_odds and (topics := broker.clients.consumers[group].at_odds):
         logger.warning(
             "members of consumer group %s subscribe to different topics, or with different filters (%s): each queue is read by one of "
-            "them, so some messages are read by nobody; give each service a group of its own",
+            "them, so some messages are never consumed; give each service a group of its own",
             group,
             topics,
         )
@@ -166,7 +166,7 @@ def lock_queues(broker: BrokerState, conn: Connection, command: Command) -> Step
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
     taken: list[MessageQueue] = []
     for first in range(0, len(request.mq_set), QUEUES_A_STEP):
-        if first:  # who gives way stands in line behind the long locks of all others
+        if first:  # no yield before the first step: a small request would wait behind all large ones
             yield
         queues = [one.queue for one in request.mq_set[first : first + QUEUES_A_STEP]]
         taken += broker.locks.lock(request.consumer_group, queues, request.client_id, broker.clock_ms())
@@ -174,7 +174,7 @@ def lock_queues(broker: BrokerState, conn: Connection, command: Command) -> Step
 
 
 def unlock_queues(broker: BrokerState, conn: Connection, command: Command) -> Steps:
-    """Whoever asked for one of them in vain is told, and need not ask again and again while a message is in hand."""
+    """Release queue locks. If another member was refused one of them, notify the group, so that the member need not poll."""
     request = yield from decode_in_steps(command.body, UnlockBatchRequestBody)
     for first in range(0, len(request.mq_set), QUEUES_A_STEP):
         if first:

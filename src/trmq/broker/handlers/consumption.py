@@ -1,10 +1,10 @@
-"""What groups have consumed and how far behind they are; moving them, by an administrator.
+"""Admin requests about consumer groups: progress, lag, and offset resets.
 
 A reset is done on the broker's side: the new offset is stored, and the group's next pull of the queue is told to go there
 (21). Commits are ignored until then, so a consumer that is still busy cannot undo it.
 
 Source: ref:client#13, ref:protocol#11.6; `AdminBrokerProcessor#getConsumeStats`, `#resetOffset`
-(`useServerSideResetOffset`), `#queryConsumeTimeSpan` and neighbours.
+(`useServerSideResetOffset`), `#queryConsumeTimeSpan` and related methods.
 """
 
 from __future__ import annotations
@@ -50,9 +50,9 @@ from trmq.wire.headers.pull import ResetConsumerClientOffset
 from trmq.wire.names import check_group
 
 REPORTED_MAX = 200_000
-"""Queues in one answer about what is consumed. Far fewer fill a frame."""
+"""The most queues in one progress report. A frame is full long before that."""
 QUEUES_A_STEP = 200
-"""Queues that a long answer looks at before others get their turn."""
+"""The number of queues that one step reads."""
 
 
 def _ends(broker: BrokerState, topic: str, queue_id: int) -> tuple[int, int]:
@@ -69,7 +69,7 @@ def _known_topic(broker: BrokerState, topic: str) -> TopicConfig:
 
 
 def _consumed(broker: BrokerState, group: str, topics: Iterable[str]) -> Iterable[str]:
-    """The topics of `topics` that exist and that the group subscribes to; all that exist while nobody of the group is connected."""
+    """The existing topics among `topics` that the group subscribes to. All existing ones if no member is connected."""
     known = broker.clients.consumers.get(group)
     for topic in topics:
         if topic in broker.topics and (known is None or not known.subscriptions or topic in known.subscriptions):
@@ -105,7 +105,7 @@ def _add_stats(
 
 
 def consume_stats(broker: BrokerState, conn: Connection, command: Command) -> Steps:
-    """How far a group is in its topics, in one, or in a list of them."""
+    """A group's progress in all its topics, in one topic, or in a list of topics."""
     header = command.header(GetConsumeStats)
     group = header.consumer_group
     topics: Iterable[str]
@@ -122,7 +122,7 @@ def consume_stats(broker: BrokerState, conn: Connection, command: Command) -> St
 
 
 def broker_consume_stats(broker: BrokerState, conn: Connection, command: Command) -> Steps:
-    """The same for every group of the broker, with the sum of what waits for them."""
+    """The progress of all groups, and their total lag."""
     only_ordered = command.header(GetBrokerConsumeStats).is_order
     answer = ConsumeStatsList(broker_addr=f"{broker.config.broker_ip1}:{broker.address[1]}")
     topics = yield from broker.offsets.topics_by_group()
@@ -192,7 +192,7 @@ def _reset(broker: BrokerState, command: Command, group: str, topic: str, moved:
     broker.offsets.reset_all(group, topic, moved)
     broker.metadata.mark(offsets.PATH)
     for one, offset in moved.items():
-        broker.holds.arrived(topic, one, offset)  # whoever waits there is told at once
+        broker.holds.arrived(topic, one, offset)  # held pulls get the reset at once
     body = ResetOffsetBody()
     for one, offset in moved.items():
         body.offset_table[MessageQueue(topic, broker.config.broker_name, one)] = offset
@@ -256,7 +256,7 @@ def _time_span(broker: BrokerState, group: str, topic: str, queue_id: int) -> Qu
 
 
 def consume_time_span(broker: BrokerState, conn: Connection, command: Command) -> Steps:
-    """Per queue: when its first and last messages came, up to when the group has consumed, and how late it is. Times are ms."""
+    """Per queue: the store times of the first, last and last consumed message, and the group's delay. All in ms."""
     header = command.header(QueryConsumeTimeSpan)
     spans = []
     for queue_id in range(_known_topic(broker, header.topic).write_queue_nums):

@@ -1,6 +1,6 @@
-"""Subscription groups as tools and slaves see them: create, change, delete, list, forbid.
+"""Requests about subscription groups: create, change, delete, list, and forbid reading.
 
-Source: ref:protocol#11.6; `AdminBrokerProcessor#updateAndCreateSubscriptionGroup` and its neighbours.
+Source: ref:protocol#11.6; `AdminBrokerProcessor#updateAndCreateSubscriptionGroup` and related methods.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ from trmq.wire.names import check_group
 from .topic import QUEUES_MAX, page
 
 GROUPS_A_STEP = 200
-"""Groups that a long list changes before others get their turn."""
+"""The number of groups that one step changes."""
 REPEATED_BYTES_MAX = 16 * 1024
-"""What a group says that is only kept and repeated. Some hundred groups are written in one step."""
+"""The size limit for the fields of a group that the broker only stores and returns. One step writes a few hundred groups."""
 VALUES_A_STEP = 2_000
-"""Of that so many are checked before others get their turn."""
+"""The number of values in such fields that one step checks."""
 FRACTIONS_MAX = 20_000
-"""Of one request: each takes up to a microsecond to read."""
+"""The most floating-point numbers in one request. Each takes up to a microsecond to decode."""
 CONTAINERS_MAX = 100_000
-"""Lists and objects of one request, which are made in one step. A group has three."""
+"""The most lists and objects in one request, because one step decodes them all. A group has three."""
 
 
 def update_group(broker: BrokerState, conn: Connection, command: Command) -> Steps:
@@ -49,7 +49,7 @@ def update_group(broker: BrokerState, conn: Connection, command: Command) -> Ste
 
 
 def update_groups(broker: BrokerState, conn: Connection, command: Command) -> Steps:
-    """Several at once: all of them are checked before the first is changed."""
+    """Create or change several groups. All are checked before the first is changed."""
     _check_containers(command.body)
     asked = yield from decode_in_steps(command.body, SubscriptionGroupList)
     wanted, values = [], 0
@@ -74,7 +74,7 @@ def _check_containers(body: bytes) -> None:
 
 
 def _repeated_values(config: SubscriptionGroupConfig) -> int:
-    """How many values are only kept and repeated. Counting ends when they cannot fit any more."""
+    """Count the values that the broker only stores and returns. Stops when they cannot fit `REPEATED_BYTES_MAX`."""
     found: list[object] = [config.group_retry_policy, config.subscription_data_set, config.attributes]
     for value in found:
         if isinstance(value, dict | list):
@@ -86,7 +86,7 @@ def _repeated_values(config: SubscriptionGroupConfig) -> int:
 
 def _checked(broker: BrokerState, config: SubscriptionGroupConfig) -> SubscriptionGroupConfig:
     complaint = check_group(config.group_name)
-    if complaint is None and not 0 <= config.retry_queue_nums <= QUEUES_MAX:  # its retry topic gets so many
+    if complaint is None and not 0 <= config.retry_queue_nums <= QUEUES_MAX:  # the queue count of its retry topic
         complaint = f"retryQueueNums of group {config.group_name} is {config.retry_queue_nums}, it must lie between 0 and {QUEUES_MAX}"
     too_much = f"retry policy, subscriptions and attributes of group {config.group_name} may have {REPEATED_BYTES_MAX} bytes together"
     if 2 * _repeated_values(config) > REPEATED_BYTES_MAX:  # each takes a character and a comma
@@ -108,14 +108,14 @@ def _checked(broker: BrokerState, config: SubscriptionGroupConfig) -> Subscripti
 
 
 def _numbers_fit(config: SubscriptionGroupConfig) -> bool:
-    """Into Java's types: Apache's slaves and tools read the table of all groups, or nothing of it."""
+    """Whether the numbers fit Java's types. Otherwise Apache's slaves and tools could not read the group table at all."""
     ints = config.retry_max_times, config.group_sys_flag, config.consume_timeout_minute
     longs = config.broker_id, config.which_broker_when_consume_slowly
     return all(-(1 << 31) <= one < 1 << 31 for one in ints) and all(-(1 << 63) <= one < 1 << 63 for one in longs)
 
 
 def _is_standard_json(text: bytes) -> bool:
-    """Else the file of all groups would be none either, and the reader of the dialect does not take all that other groups may say."""
+    """The group file must stay standard JSON, because the fastjson reader does not accept everything that other groups may contain."""
     try:
         read_standard(text)
     except ValueError:
@@ -124,10 +124,10 @@ def _is_standard_json(text: bytes) -> bool:
 
 
 def delete_group(broker: BrokerState, conn: Connection, command: Command) -> Steps:
-    """Forget the group; its offsets too, if asked, and durably so. Its retry topic is the asker's business."""
+    """Delete a group durably, and its offsets if requested. The client must delete the retry topic itself."""
     header = command.header(DeleteSubscriptionGroup)
     if header.group_name not in broker.groups.table and (complaint := check_group(header.group_name)) is not None:
-        raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # nothing has such a name, and deletions are remembered
+        raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # deletions are saved, so refuse invalid names
     remove_offsets = (yield from broker.offsets.removal(of_group(header.group_name))) if header.clean_offset else None
     broker.groups.delete(header.group_name)
     broker.stats.forget(header.group_name)

@@ -1,4 +1,4 @@
-"""Offsets: how far a group is, where a queue begins and ends, what was stored when.
+"""Requests about offsets: a group's committed offset, the ends of a queue, and the offset for a time.
 
 Source: ref:client#5, ref:protocol#11.3; `ConsumerManageProcessor`, `AdminBrokerProcessor`.
 """
@@ -38,7 +38,7 @@ from trmq.wire.trail import Mark, read_trail
 
 NOWHERE = 1 << 63
 NOT_AT_END = frozenset({"CONSUME_FROM_FIRST_OFFSET", "CONSUME_FROM_TIMESTAMP", "CONSUME_ACTIVELY"})
-"""Groups that begin elsewhere, or may: Java's pull consumers always say that they begin at the end. All other words of Apache's mean it."""
+"""The settings with which a group may not start at the queue's end. Java's pull consumers always claim to start there."""
 YOUNG_BYTES = 4 << 30
 """A queue whose first message lies less than this behind the log's end is young. Apache takes 40 % of the machine's memory; a
 fixed number behaves the same everywhere."""
@@ -46,10 +46,10 @@ fixed number behaves the same everywhere."""
 
 @waits_for_the_disk
 def query_consumer_offset(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    """The committed offset of a group. If there is none, a young queue begins at 0, any other with what was stored since the group came to
-    its topic; a group of whose coming nothing is known is told so (22), and chooses.
+    """The committed offset of a group. Without one, the group starts at 0 in a young queue, and otherwise at the first message stored since
+    it subscribed. If that time is unknown, the answer is code 22 and the client chooses.
 
-    Apache's brokers have all groups choose. Those that begin at the end pass over what such a queue got while they were away."""
+    Apache always lets the client choose. A group that starts at the end then skips the messages that arrived while it was offline."""
     header = command.header(QueryConsumerOffset)
     group, topic, queue_id, began = header.consumer_group, header.topic, header.queue_id, command.ext.get(BEGAN_MS)
     if began == "":
@@ -57,7 +57,7 @@ def query_consumer_offset(broker: BrokerState, conn: Connection, command: Comman
         return encode_response(command, ResponseCode.SUCCESS, {"offset": "0"} | ({} if since_ms is None else {BEGAN_MS: str(since_ms)}))
     offset = broker.offsets.query(group, topic, queue_id)
     if offset is None and (heard := broker.offsets.heard.get(f"{topic}@{group}", {}).get(queue_id)) is not None:
-        queue = broker.store.queue(topic, queue_id)  # of a slave that is still copying
+        queue = broker.store.queue(topic, queue_id)  # this slave is still copying the log
         offset = min(heard, 0 if queue is None else queue.max_offset)
     if offset is None and header.set_zero_if_not_found is not False:
         if began is not None and began.isdecimal() and group in broker.clients.consumers and topic in broker.topics:
@@ -69,8 +69,8 @@ def query_consumer_offset(broker: BrokerState, conn: Connection, command: Comman
 
 
 def _beginning(broker: BrokerState, group: str, topic: str, queue_id: int) -> int | None:
-    """The first message that was stored since the group came to the topic; None: as it says itself. That is so if it begins at a time or at
-    the first message, unless the whole queue is younger than the group."""
+    """The first offset stored since the group subscribed, or None to let the client choose. A group that starts at a time or at the first
+    message chooses, unless the whole queue is newer than the group."""
     if topic.startswith(RETRY_PREFIX):
         return 0
     known, queue, since_ms = broker.clients.consumers.get(group), broker.store.queue(topic, queue_id), broker.offsets.since_ms(group, topic)
@@ -83,11 +83,11 @@ def _beginning(broker: BrokerState, group: str, topic: str, queue_id: int) -> in
 def _young(broker: BrokerState, topic: str, queue_id: int) -> bool:
     """Whether the queue still has its first message, not far behind the log's end, or never had one.
 
-    Apache says nothing of an empty queue. A client that then asks for its end passes over a message that came in between."""
+    Apache returns no offset for an empty queue. The client then asks for the end, and skips a message that arrived in between."""
     queue = broker.store.queue(topic, queue_id)
     if queue is None or queue.max_offset == 0:
         config = broker.topics.get(topic)
-        return config is not None and queue_id < config.read_queue_nums and not broker.is_slave  # which may lack what its master has
+        return config is not None and queue_id < config.read_queue_nums and not broker.is_slave  # a slave may lag behind its master
     if queue.min_offset > 0:
         return False
     first = queue.unit(0)
@@ -95,26 +95,26 @@ def _young(broker: BrokerState, topic: str, queue_id: int) -> bool:
 
 
 def in_doubt(broker: BrokerState, topic: str) -> bool:
-    """Whether consumers may bring offsets that are not of this log, or of a former life of the topic."""
+    """Whether consumers may hold offsets of another log, or from before the topic was deleted."""
     return broker.offsets.guard.doubtful or topic in broker.deleted.seen
 
 
 def compared(broker: BrokerState, queue: Queue, trail: str | None) -> Compared:
-    """What a consumer has read, with what lies here. A master has all that there is; a slave may lack what is behind its end."""
+    """Compare a consumer's trail with this queue. A mark beyond the end is a mismatch on a master, but a slave may only lag."""
     index, store = queue.index, broker.store
 
     def is_here(mark: Mark) -> bool:
         with suppress(*UNUSABLE):
             unit = index.unit(mark.offset)
             return unit is not None and unit[0] == mark.phy and store.time_at(mark.phy) == mark.store_ms
-        return True  # nobody can tell
+        return True  # an unreadable record counts as a match
 
     end = index.max_offset
     if not broker.is_slave and queue.next_offset == end:
         end = NOWHERE
     marks = [mark for mark in read_trail(trail or "") if mark.phy >= store.min_phy]
     if any(mark.offset >= end and mark.phy < index.end_phy for mark in marks):
-        end = NOWHERE  # the queue is past that place in the log: this is not something that it still lacks
+        end = NOWHERE  # the queue has passed that log offset, so this is not lag
     return compare(marks, index.min_offset, end, is_here)
 
 
@@ -130,10 +130,10 @@ def sound_offset(
     trail: str | None = None,
     own_place: bool | None = None,
 ) -> int:
-    """The offset that a consumer brings, or the one where its history of the queue parts from this log's (`offset_guard`).
+    """The consumer's offset if it is valid here, or else the offset where its log diverges from this one (`offset_guard`).
 
-    `early`: this may come before a consumer has introduced itself, as its commits do, and pulls of Lite consumers.
-    `own_place`: it does not go on from what its group has committed."""
+    `early`: the request may come before the first heartbeat, as commits and Lite pulls do.
+    `own_place`: the consumer does not use its group's committed offset."""
     queue = broker.store.find_queue(topic, queue_id)
     served = queue is not None and (group, queue.number) in conn.state["history"].served
     if served and not trail:  # nearly every pull
@@ -146,7 +146,7 @@ def sound_offset(
         known = broker.clients.consumers.get(group)
         on_its_own = own_place or (known is not None and known.broadcasting and not served)
         if on_its_own and queue.index.holds_below(same, guard.own_from):
-            return min(offset, guard.parting(queue, same))  # a filter took it further, maybe in the other log: no harm to look again
+            return min(offset, guard.parting(queue, same))  # its filter may have skipped ahead in the other log, so read again
     if queue is None or differs is None:
         if served or not in_doubt(broker, topic):
             return offset
@@ -154,17 +154,17 @@ def sound_offset(
     committed = committed_here(broker, group, topic, queue_id, queue.index.max_offset)
     parting = 0 if guard.began_ms else queue.index.find(guard.parted_at)
     shared = parting if same <= parting <= differs else same
-    return max(min(offset, shared), 0 if own_place else committed)  # it may have fetched beyond that place, and finished less
+    return max(min(offset, shared), 0 if own_place else committed)  # it may have fetched further than it has consumed
 
 
 def _guessed(
     broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int, offset: int, *, early: bool, own_place: bool | None
 ) -> int:
-    """The same for a consumer that does not say what it has read."""
+    """Guess the valid offset for a consumer that sends no trail."""
     guard, history, queue = broker.offsets.guard, conn.state["history"], broker.store.find_queue(topic, queue_id)
     known, deleted_ms = broker.clients.consumers.get(group), broker.deleted.seen.get(topic, 0)
     if known is not None and known.broadcasting and not deleted_ms:
-        return offset  # it keeps its offsets itself, and this broker cannot know what another member had
+        return offset  # each member keeps its own offsets, which the broker cannot check
     member = None if known is None else known.members.get(conn)
     if known is None or member is None:
         believed = not early and (guard.began_ms > 0 or not guard.doubtful)
@@ -180,14 +180,14 @@ def _guessed(
 
 
 def known_here(broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int) -> bool:
-    """Whether a consumer was answered a pull of this queue on this connection, and not of a former life of its topic."""
+    """Whether a pull of this queue was answered on this connection since the topic was last created."""
     queue = broker.store.find_queue(topic, queue_id)
     return queue is None or (group, queue.number) in conn.state["history"].served
 
 
 def goes_on_here(broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int) -> None:
-    """A consumer is told where to go on: it brings an offset of this log the next time. Only the answer to a pull says that: a commit may
-    lag far behind what its consumer has read elsewhere, and the queue may begin while the pull waits."""
+    """Trust this consumer's next offsets. Call this only when a pull is answered: a commit may lag far behind the offset read in another
+    log, and the queue may be created while the pull is held."""
     queue = broker.store.find_queue(topic, queue_id)
     if queue is not None and (group, queue.number) not in conn.state["history"].served:
         known = broker.clients.consumers.get(group)
@@ -196,18 +196,18 @@ def goes_on_here(broker: BrokerState, conn: Connection, group: str, topic: str, 
 
 
 def _names(conn: Connection, member: ClientMembership[Connection] | None) -> tuple[str, ...]:
-    """What a consumer is known by: its client id once it has introduced itself, and the address of its machine."""
+    """A consumer's client id, if it has sent a heartbeat, and its IP address."""
     return (conn.peer[0],) if member is None else (member.client_id, conn.peer[0])
 
 
 def committed_here(broker: BrokerState, group: str, topic: str, queue_id: int, end: int) -> int:
-    """The group's committed offset; 0 if there is none, or none that can be of this queue, which ends at `end`."""
+    """The group's committed offset. 0 if there is none, or if it is beyond the queue's `end`."""
     offset = broker.offsets.query(group, topic, queue_id) or 0
     return offset if offset <= end else 0
 
 
 def _believed(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset, handed_back: bool) -> int:
-    """What is stored of a commit: a broker that may lack what the consumer has read does not take its word for everything."""
+    """The offset to store for a commit. It is lowered if the consumer may have read messages that this log lacks."""
     offset, group, topic, queue_id = header.commit_offset, header.consumer_group, header.topic, header.queue_id
     if broker.is_slave or handed_back:
         queue = broker.store.find_queue(topic, queue_id)
@@ -216,7 +216,7 @@ def _believed(broker: BrokerState, conn: Connection, header: UpdateConsumerOffse
             same, differs = compared(broker, queue, header.last_read)
             end = end if differs is None else min(end, same)
         if offset > end and topic in broker.deleted.table:
-            end = 0  # it may speak of the former life: that it is beyond the end does not show that all of this one was read
+            end = 0  # the offset may be from before the deletion, so it proves nothing about this queue
         return offset if offset <= end else max(end, committed_here(broker, group, topic, queue_id, offset))
     return believed_commit(broker, conn, group, topic, queue_id, offset, header.last_read)
 
@@ -224,20 +224,19 @@ def _believed(broker: BrokerState, conn: Connection, header: UpdateConsumerOffse
 def believed_commit(
     broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int, offset: int, trail: str | None = None
 ) -> int:
-    """A commit, or what the group had committed before if it speaks of a former life of its topic: a consumer may be the last to hear
-    that this was deleted and made again."""
+    """The offset to store for a commit. If the commit is from before the topic was deleted, the group's current offset stays. A consumer
+    may learn late that its topic was created again."""
     if in_doubt(broker, topic):
         offset = sound_offset(broker, conn, group, topic, queue_id, offset, early=True, trail=trail)
     if topic not in broker.deleted.table:
         return offset
     queue = broker.store.find_queue(topic, queue_id)
-    end = 0 if queue is None else queue.next_offset  # a slave may have shown what waits here for the flush
+    end = 0 if queue is None else queue.next_offset  # a slave may have served records that are not flushed here yet
     return offset if offset <= end else committed_here(broker, group, topic, queue_id, end)
 
 
 def _of_this_log(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset | PullMessage, offset: int) -> bool:
-    """Whether a slave may vouch for a commit to its master: a consumer that does not say what it has read may have read on at the master
-    before."""
+    """Whether a slave may forward a commit to its master. A consumer without a trail may have its offset from the previous master."""
     group, guard = header.consumer_group, broker.offsets.guard
     if header.last_read is not None or group in conn.state["history"].shows or trio.current_time() >= guard.doubtful_until:
         return True
@@ -246,13 +245,13 @@ def _of_this_log(broker: BrokerState, conn: Connection, header: UpdateConsumerOf
 
 
 def store_commit(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset | PullMessage, offset: int) -> bool:
-    """Keep what is believed of a commit, whichever request brought it; False if the table does not take it."""
+    """Store a checked commit from an update or a pull. Returns False if the table refuses it."""
     hand_back = not broker.is_slave or _of_this_log(broker, conn, header, offset)
     return broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, offset, hand_back=hand_back)
 
 
 def _is_a_tool(broker: BrokerState, conn: Connection, command: Command, header: UpdateConsumerOffset) -> bool:
-    """Whether somebody sets a group's offset from outside, as `mqadmin cloneGroupOffset` does: no member of the group, and it waits for the
+    """Whether a tool such as `mqadmin cloneGroupOffset` sent this commit. A tool is not a member of the group. It also waits for the
     answer, which Apache's consumers do not."""
     known = broker.clients.consumers.get(header.consumer_group)
     return not command.is_oneway and (known is None or conn not in known.members)
@@ -283,9 +282,9 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
     if not _can_be(broker, header):
         raise RemoteProtocolError(f"topic {header.topic} has no queue {header.queue_id}", ResponseCode.INVALID_PARAMETER)
     handed_back = command.ext.get("onlyForward") == "true"
-    if handed_back:  # a slave hands back what clients committed there; they may be further by now
+    if handed_back:  # a slave forwards a client's commit, and the group may be further by now
         known = broker.offsets.query(header.consumer_group, header.topic, header.queue_id)
-        over = not broker.deleted.knows(command.ext, header.topic, header.consumer_group)  # the life that it speaks of
+        over = not broker.deleted.knows(command.ext, header.topic, header.consumer_group)  # the commit is older than a deletion
         if over or (known is not None and known >= header.commit_offset):
             return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     says = OFFSET_CHOSEN in command.ext or (header.last_read is None and _is_a_tool(broker, conn, command, header))
@@ -298,7 +297,7 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
 
 @waits_for_the_disk
 def get_max_offset(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    if "Topic" in command.ext and "topic" not in command.ext:  # an old Go client asks for the end in these words
+    if "Topic" in command.ext and "topic" not in command.ext:  # an old Go client uses these field names
         ext = {"topic": command.ext["Topic"], "queueId": command.ext.get("QueueId", "")}
         command = Command(command.code, command.opaque, command.flag, fields=ext, serialize=command.serialize)
     header = command.header(GetMaxOffset)
@@ -329,7 +328,7 @@ def get_earliest_store_time(broker: BrokerState, conn: Connection, command: Comm
 
 
 def _told(broker: BrokerState, conn: Connection, command: Command, topic: str, queue_id: int, offset: int | None) -> bytes:
-    """Answer with an offset, None for the queue's end, and remember that this client has it from here."""
+    """Answer with an offset (None: the queue's end), and record it in the connection's history."""
     queue = broker.store.find_queue(topic, queue_id)
     if queue is None:
         return _offset(command, offset or 0)

@@ -4,7 +4,7 @@ The checks come in Apache's order, since clients act on the first that fails. Ev
 `nextBeginOffset` is right also when nothing was found: the client adopts it. The answer's remark is the store's status.
 
 A pull that finds nothing and may wait is held (`holds`): it is run again when a message arrives in its queue, answered
-at its deadline, and dies with its connection. While held, messages its filter rejects only move its offset on.
+at its deadline, and ends with its connection. While held, messages its filter rejects only move its offset on.
 
 Source: ref:client#4, ref:store#14; `PullMessageProcessor`, `DefaultPullMessageResultHandler`.
 """
@@ -36,12 +36,12 @@ from trmq.wire.names import TOOLS_GROUP
 from .offset import believed_commit, committed_here, goes_on_here, in_doubt, known_here, sound_offset, store_commit
 
 OTHER_HISTORY = "OFFSET_OF_ANOTHER_HISTORY"
-"""Remark of the answer that sends a consumer back to where this log parts from the one it had read."""
+"""The remark that sends a consumer back to where this log diverges from the log that it has read."""
 UNSHOWN = "SHOW_WHAT_WAS_READ"
-"""Remark to a consumer that said what it has read of a queue's former life, and not of this one."""
+"""The remark that asks a consumer for a new trail, because the queue was created again since its last one."""
 
 STORED = " stored"
-"""A field of a pull that waits for the disk: what was stored of its group when it came."""
+"""An internal field of a pull that waits for the disk: the group's committed offset when the pull arrived."""
 
 FOUND = int(ResponseCode.SUCCESS)
 EMPTY = int(ResponseCode.PULL_NOT_FOUND)
@@ -58,16 +58,16 @@ CODES = {
     PullStatus.NO_MATCHED_LOGIC_QUEUE: EMPTY,
     PullStatus.NO_MESSAGE_IN_QUEUE: EMPTY,
 }
-"""The last two are MOVED when the pull asked for another offset than 0: its consumer knows a queue that no longer is."""
+"""The last two become MOVED if the pull's offset is not 0, because the consumer's queue no longer exists."""
 
 NO_QUEUE = frozenset({PullStatus.NO_MATCHED_LOGIC_QUEUE, PullStatus.NO_MESSAGE_IN_QUEUE})
 NOT_HERE = NO_QUEUE | {PullStatus.OFFSET_OVERFLOW_BADLY, PullStatus.OFFSET_TOO_SMALL}
-"""What only a master may correct: a slave may lack what it asked for, and must not move a consumer because of that."""
+"""The results for which only a master may correct the offset. A slave may simply lack the messages."""
 ELSEWHERE_MS = 1_000
-"""How long a slave holds a pull that only its master can answer, before it says so: a client that does not find the master asks again."""
+"""How long a slave holds a pull that only its master can serve. A client that cannot reach the master repeats the pull at once."""
 
 CHARS_A_HOLD = 1024
-"""A pull with a filter that is longer waits for its turn, and counts as several of those that may be held."""
+"""A pull with a longer filter lets other connections run first, and counts as several held pulls."""
 
 
 def try_pull(broker: BrokerState, conn: Connection, command: Command, has_turn: bool = False) -> Answer:
@@ -109,11 +109,11 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
             broker, conn, header.consumer_group, header.topic, header.queue_id, offset, early=lite, trail=trail, own_place=header.own_place
         )
         if found != offset and broker.is_slave:
-            if trail or broker.replication.link_is_up:  # its master says where that one goes on
+            if trail or broker.replication.link_is_up:  # only the master corrects the offset
                 return _moved_answer(broker, command, header, offset, OTHER_HISTORY, RETRY)
         elif found != offset and OFFSET_CHOSEN not in command.ext:
             if header.sys_flag & PULL_COMMIT_OFFSET:
-                found = min(found, header.commit_offset)  # what it has in hand below that place is still to be done
+                found = min(found, header.commit_offset)  # it has not consumed all fetched messages yet
                 broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, found)
             return _moved_answer(broker, command, header, found, OTHER_HISTORY)
     try:
@@ -134,7 +134,7 @@ def _stored(broker: BrokerState, header: PullMessage) -> str:
 
 
 def _commit(broker: BrokerState, conn: Connection, command: Command, header: PullMessage) -> None:
-    """Store what a pull says of its group, unless somebody told more while it waited for the disk."""
+    """Store the commit of a pull, unless the group's offset changed while the pull waited for the disk."""
     before = None if command.fields is None else command.fields.get(STORED)
     if not header.sys_flag & PULL_COMMIT_OFFSET or (before is not None and before != _stored(broker, header)):
         return
@@ -144,18 +144,17 @@ def _commit(broker: BrokerState, conn: Connection, command: Command, header: Pul
 
 
 def _goes_on(broker: BrokerState, header: PullMessage) -> bool:
-    """Whether a pull may be of a consumer that goes on where it was in another log, and not of a program that names an offset to see what
-    is there. To a broker that began empty those are the ones that wait for messages; to a new master all, but for tools that look at one
-    message."""
+    """Whether the pull may come from a consumer that continues from another log, not from a tool that inspects an offset. That is true of
+    all long polls. On a promoted master it is also true of other pulls, except a tool's pull of one message."""
     if header.sys_flag & PULL_SUSPEND:
         return True
     return not broker.offsets.guard.began_ms and (header.max_msg_nums != 1 or header.consumer_group != TOOLS_GROUP)
 
 
 def check(broker: BrokerState, header: PullMessage) -> Subscription:
-    """May this pull be served, and with what filter? Raises the refusal, by the first rule that fails.
+    """Check that the pull may be served, and return its subscription. Raises the refusal of the first rule that fails.
 
-    Apache looks at what a group may do only if the pull carries no filter of its own.
+    Apache checks the group's permissions only if the pull has no filter of its own.
     """
     topic, group = header.topic, header.consumer_group
     if broker.is_slave and not broker.config.slave_read_enable:
@@ -214,7 +213,7 @@ def read(broker: BrokerState, header: PullMessage, subscription: Subscription, o
 
 
 def limits(broker: BrokerState, header: PullMessage, offset: int) -> tuple[int, int]:
-    """Messages and bytes of a pull: fewer for who lags so far that what it reads is probably not in memory any more.
+    """The most messages and bytes of a pull. They are lower if the data is probably not in the page cache.
 
     Source: `DefaultMessageStore#isTheBatchFull`, which asks this of every message; here the first decides for all.
     """
@@ -228,7 +227,7 @@ def limits(broker: BrokerState, header: PullMessage, offset: int) -> tuple[int, 
 
 
 def look(broker: BrokerState, header: PullMessage, subscription: Subscription, offset: int) -> tuple[Pull, int]:
-    """What there is at an offset, and the code that says so. A slave corrects no offset: its consumer keeps it and asks the master.
+    """Read at an offset, and choose the response code. A slave corrects no offset: the consumer keeps it and asks the master.
 
     Source: `PullMessageProcessor` (offsetCheckInSlave=false). Upholds P-SLV-4.
     """
@@ -238,14 +237,14 @@ def look(broker: BrokerState, header: PullMessage, subscription: Subscription, o
     if broker.is_slave and pull.status in NOT_HERE and (offset or pull.status is PullStatus.OFFSET_TOO_SMALL):
         return replace(pull, next_offset=offset), RETRY if broker.replication.link_is_up else EMPTY
     if broker.is_slave and pull.status is PullStatus.NO_MATCHED_MESSAGE and subscription.filter is None:
-        return pull, EMPTY  # retries of deleted topics: its consumer does not take a slave's word for that, and waits for the next
-    if pull.status is PullStatus.OFFSET_OVERFLOW_BADLY:  # it has read another log: what it knows of this one ends where we began
+        return pull, EMPTY  # retries of deleted topics: the consumer does not let a slave skip them, so it waits for the next message
+    if pull.status is PullStatus.OFFSET_OVERFLOW_BADLY:  # the consumer has read another log
         pull = replace(pull, next_offset=_parting(broker, header))
     return pull, code_of(pull, offset)
 
 
 def _parting(broker: BrokerState, header: PullMessage) -> int:
-    """Where a consumer goes on that has read another log, or a former life of the topic."""
+    """The offset at which a consumer continues if it has read another log, or the topic before its deletion."""
     queue = broker.store.find_queue(header.topic, header.queue_id)
     if queue is None:
         return 0
@@ -254,7 +253,7 @@ def _parting(broker: BrokerState, header: PullMessage) -> int:
 
 
 def suggestion(broker: BrokerState, header: PullMessage, pull: Pull) -> int:
-    """The broker id to pull from next: a slave for who lags so far that what it reads is not in memory any more, the master for all others.
+    """The broker id to pull from next: a slave if the consumer reads outside the page cache, otherwise the master.
 
     Source: `PullMessageProcessor#composeResponseHeader`.
     """
@@ -295,17 +294,17 @@ def answer(broker: BrokerState, conn: Connection, command: Command, header: Pull
 
 
 def _told_of_reset(broker: BrokerState, command: Command, header: PullMessage, offset: int, *, held: bool = False) -> bytes | None:
-    """What a consumer is answered whose group was reset: where to go on, or by a slave, to ask the master for that. None: it was not, or it
-    has gone there. A pull that was `held` is older than the reset, and its consumer may not wait for the answer any more."""
+    """The answer that announces a pending reset, or None if there is none or it is complete. A slave sends the consumer to the master. A
+    `held` pull is older than the reset, and its consumer may have stopped waiting."""
     group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
     if not broker.offsets.reset_pending(group, topic, queue_id):
         return None
     known = broker.clients.consumers.get(group)
     if header.own_place and known is not None and known.members and topic in known.subscriptions:
-        return None  # a reset is taken once: not by a reader, while a member has to hear of it
+        return None  # a reset is used once, so keep it for a member of the group
     if broker.is_slave:
         return _moved_answer(broker, command, header, offset, OFFSET_RESET, RETRY)
-    broker.store.queue(topic, queue_id)  # if the disk has to be waited for, all of this runs again: before the reset is taken
+    broker.store.queue(topic, queue_id)  # open the queue before the reset is used: a cold read runs this handler again
     reset = broker.offsets.tell_reset(group, topic, queue_id, None if held else offset)
     return None if reset is None else _moved_answer(broker, command, header, reset, OFFSET_RESET)
 
@@ -320,7 +319,7 @@ def _moved_answer(broker: BrokerState, command: Command, header: PullMessage, of
 
 
 def _hold(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, pull: Pull) -> bool:
-    """Keep the pull until something arrives; False when the broker holds as many as it may.
+    """Hold the pull until a message arrives. Returns False if it may not wait, or at the limit of held pulls.
 
     Some clients send the time in nanoseconds (ref:protocol#T16): the cap makes that harmless.
     """
@@ -364,9 +363,9 @@ class HeldPull(Struct):
 
 
 def _refusal(command: Command, error: Exception) -> bytes:
-    """What a pull is told that failed after it was held, by whatever: its failure is its client's alone, as for one that is not held.
+    """The error answer for a held pull that failed. The failure affects only its client, as for any other request.
 
-    A failed disk and a broken promise of ours are no answer, they are raised.
+    A failed disk or a failed assertion is raised instead, and stops the broker.
     """
     if isinstance(error, (DiskFailed, AssertionError)):
         raise error
@@ -376,14 +375,14 @@ def _refusal(command: Command, error: Exception) -> bytes:
 def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes | None:
     broker, command, header = held.broker, held.command, held.header
     last_ms = broker.deleted.seen.get(header.topic, 0)
-    if last_ms > held.deleted_ms:  # the offset is of the topic's former life
+    if last_ms > held.deleted_ms:  # the offset is from before the topic's deletion
         parting = _parting(broker, header)
         if hold.offset > parting and broker.is_slave:
             return _moved_answer(broker, command, header, hold.offset, OTHER_HISTORY, RETRY)
         if hold.offset > parting:
             return _moved_answer(broker, command, header, parting, OTHER_HISTORY)
         if header.topic not in broker.topics and not final:
-            return None  # it may be made again
+            return None  # the topic may be created again
         held.deleted_ms = last_ms
     subscription = check(broker, header)
     if broker.offsets.resets and (reset := _told_of_reset(broker, command, header, hold.offset, held=True)) is not None:
@@ -393,7 +392,7 @@ def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes 
         if code == RETRY and hold.offset < pull.next_offset:
             hold.offset = pull.next_offset
             if pull.next_offset < pull.max_offset and not final:
-                continue  # one read looks at a bounded stretch only
+                continue  # one read scans a limited number of units
         if code in (EMPTY, RETRY) and not final:
             return None
         return answer(broker, hold.conn, command, header, pull, code)

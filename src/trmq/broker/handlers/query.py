@@ -42,7 +42,7 @@ def view_message(broker: BrokerState, conn: Connection, command: Command) -> Ans
 def query_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     """Records with a key, newest first, in a time range. A query by UNIQ_KEY gets the configured number whatever it asks for.
 
-    One that takes more than a step waits for its turn with nothing in hand, and begins again: what each finds may fill a frame."""
+    A query that needs more than one step drops its results, waits for a free slot, and restarts. Its results may fill a frame."""
     header = command.header(QueryMessage)
     count = broker.config.default_query_max_num if header.unique_key_query else header.max_num
     key = header.key
@@ -72,10 +72,10 @@ def query_message(broker: BrokerState, conn: Connection, command: Command) -> An
 
 
 def _waits(broker: BrokerState, search: KeySearch) -> Iterator[Wait]:
-    """Do a whole search, and yield what is to be waited for between two steps: the turns of others, and what is not in memory any more."""
+    """Run a search. Between two steps, yield a checkpoint or a disk load for the caller to await."""
     disk, missing, again = broker.host.disk, "", False
     while True:
-        disk.memory_only = not again  # what was loaded and is gone already is read on the loop
+        disk.memory_only = not again  # data that was evicted right after its load is read on the event loop
         wait: Wait = trio.lowlevel.checkpoint
         try:
             if search.step():

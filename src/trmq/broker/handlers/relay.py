@@ -1,6 +1,6 @@
-"""Who is connected, and questions passed on to a client: what it is doing, where it is, consume this message now.
+"""Lists connected clients, and relays admin requests to consumers: running info, offsets, and direct consumption.
 
-A relayed question waits for the client, so it is a `Job`: it runs beside the connection's reading, bounded by the
+A relayed request waits for the client, so it is a `Job`: it runs beside the connection's reading, bounded by the
 connection's limit of requests in flight, and ends by itself after 10 s.
 
 Source: ref:protocol#11.5, #11.6; `AdminBrokerProcessor#callConsumer`, `Broker2Client`.
@@ -83,7 +83,7 @@ def all_producers(broker: BrokerState, conn: Connection, command: Command) -> St
 
 
 def running_info(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    """Ask a consumer what it is doing."""
+    """Ask a consumer for its running info."""
     header = command.header(GetConsumerRunningInfo)
     return _relay(broker, command, header.consumer_group, header.client_id, command.ext, b"")
 
@@ -118,7 +118,7 @@ def _size(fields: Mapping[str, str]) -> int:
 
 def _check_size(fields: Mapping[str, str]) -> None:
     if _size(fields) > FIELDS_CHARS_MAX:
-        raise RemoteProtocolError(f"what is passed on to a consumer may have {FIELDS_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
+        raise RemoteProtocolError(f"the header of a relayed request may have {FIELDS_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
 
 
 def _relay(broker: BrokerState, command: Command, group: str, client_id: str, fields: Mapping[str, str], body: bytes) -> Job:
@@ -144,7 +144,7 @@ def _relay(broker: BrokerState, command: Command, group: str, client_id: str, fi
 
 
 def consumer_status(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    """Ask the members of a group (or one, by `clientAddr`, which holds a client id) where they are in a topic."""
+    """Ask the members of a group (or one, by `clientAddr`, which holds a client id) for their offsets in a topic."""
     header = command.header(GetConsumerStatus)
     known = broker.clients.consumers.get(header.group)
     if known is None or not known.members:
@@ -155,7 +155,7 @@ def consumer_status(broker: BrokerState, conn: Connection, command: Command) -> 
 
     async def ask() -> bytes:
         found: dict[str, dict[MessageQueue, int]] = {}
-        room = broker.config.request_body_bytes_max  # for what all of them say: they may be strangers
+        room = broker.config.request_body_bytes_max  # one limit for all answers, because clients are not trusted
 
         async def one(member: ClientMembership[Connection]) -> None:
             nonlocal room
@@ -167,7 +167,7 @@ def consumer_status(broker: BrokerState, conn: Connection, command: Command) -> 
                         status = await finished(decode_in_steps(answer.body, GetConsumerStatusBody))
                     found[member.client_id] = status.message_queue_table
             except (RequestTimeout, ConnectionLost, RemoteProtocolError):
-                pass  # one that cannot say is left out, as in Apache
+                pass  # a member without a valid answer is left out, as in Apache
 
         with broker.clients.asking(_size(command.ext), len(asked)):
             async with trio.open_nursery() as nursery:

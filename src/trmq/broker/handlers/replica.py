@@ -1,4 +1,4 @@
-"""What slaves ask their master beside the log, and how replication is doing (907).
+"""Replication requests: JOIN, role change, and the HA status (907).
 
 Source: ref:ha#3; `AdminBrokerProcessor#getBrokerHaStatus`.
 """
@@ -24,7 +24,7 @@ from trmq.wire.headers.replica import ChangeRole, Join
 
 @waits_for_the_disk
 def join(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    """May this slave follow? A token if its log is a copy of ours; else what is wrong."""
+    """Give the slave a token if its log is a prefix of this one. Otherwise return the reason."""
     header = command.header(Join)
     master = broker.replication.master
     if master is None:
@@ -53,7 +53,7 @@ def change_role(broker: BrokerState, conn: Connection, command: Command) -> Answ
 
 
 def ha_status(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    """How replication is doing, as Apache shows it."""
+    """The replication status, in Apache's format."""
     slave, end = broker.replication.slave, broker.store.max_phy
     body = _master_status(broker, end) if slave is None else _slave_status(slave, end)
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(body))

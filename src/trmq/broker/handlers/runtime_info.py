@@ -1,7 +1,7 @@
 """GET_BROKER_RUNTIME_INFO: every key that `mqadmin`, the exporters and dashboards read, in the form in which they parse it.
 
-Their parsers are strict and their errors are not: a missing number makes a tool drop the whole broker. So keys of things trmq
-does not have (thread pools, a transient store pool, a page-cache lock) are there too, with the value that is true: 0.
+Their parsers are strict: one missing number makes a tool drop the whole broker. So the keys for parts that trmq does not have (thread
+pools, a transient store pool, a page-cache lock) are present too, with the value 0.
 
 Source: ref:protocol#11.6; `AdminBrokerProcessor#prepareRuntimeInfo`, `StoreStatsService#getRuntimeInfo`.
 """
@@ -96,7 +96,7 @@ def _about_traffic(broker: BrokerState) -> dict[str, str]:
 
 
 def _about_loop() -> dict[str, str]:
-    """trmq's own: how long the event loop let others wait, in ms since the start."""
+    """trmq's own keys: the delays of the event loop since the start, in ms."""
     delay = loop_delay()
     shares = {"eventLoopDelay50": 0.5, "eventLoopDelay99": 0.99, "eventLoopDelay999": 0.999}
     table = {key: f"{delay.quantile_ms(share):.2f}" for key, share in shares.items()}

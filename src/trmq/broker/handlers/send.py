@@ -1,10 +1,9 @@
 """Sending: one message (10, 310) or a batch (320, or any of them with `batch`), stored and answered.
 
-This is the broker's hot path: per message one typed header, one look at the topic, one pass over the properties, one
-append, one formatted answer. Nothing waits here; `Broker.finish` commits once per read batch, and only then are the
-answers given.
+This is the broker's hot path. Each message costs one typed header, one topic lookup, one pass over the properties, one append and one
+formatted answer. Nothing waits here. `MainPort.finish` commits once per read batch, and the answers are sent after that.
 
-A message is stored as it was sent, plus MSG_REGION, TRACE_ON, CLUSTER and, if it has none, a UNIQ_KEY; POP_CK goes. A
+A message is stored as it was sent, plus MSG_REGION, TRACE_ON, CLUSTER and, if it has none, a UNIQ_KEY; POP_CK is removed. A
 DELAY level sends it through the schedule topic, a retry message beyond its limit into the dead-letter topic.
 
 Source: ref:protocol#7, #8, #11.2, ref:client#6; `AbstractSendMessageProcessor#msgCheck`,
@@ -58,18 +57,18 @@ from trmq.wire.headers.send import SendMessage, SendMessageV2
 from trmq.wire.names import NOT_SENDABLE_TOPICS, check_topic
 
 RARE = DETOUR_PROPERTIES | {POP_CK, CLUSTER, MSG_REGION, TRACE_ON}
-"""Properties that take a message off the straight path."""
+"""Properties that take a message off the fast path."""
 NOT_COMMON = RARE | {UNIQ_KEY, KEYS, TAGS}
-"""Properties of a batch that its messages do not get. They would hide their own: Java's client gives the batch a UNIQ_KEY, too."""
+"""Batch properties that are not copied to its messages, because they would override theirs. Java gives the batch a UNIQ_KEY too."""
 SEND_BATCH_MESSAGE = int(RequestCode.SEND_BATCH_MESSAGE)
 PARTS_A_STEP, PROPERTY_BYTES_A_STEP = 1_000, 64 << 10
-"""Messages of a batch, and bytes of their properties, that are prepared before others get their turn."""
+"""The number of messages of a batch, and of bytes of their properties, that one step prepares."""
 KEYS_MAX, BATCH_KEYS_MAX = 1_000, 40_000
 """Keys of a message, and of all messages of a batch. Each takes a microsecond or two when the message is indexed; without a limit a
 batch of 4 MB could have two million."""
 
 FEW_KEYS, FEW_KEY_CHARS = 8, 512
-"""So many of each message, with so many characters together, are indexed as fast as messages come."""
+"""The key index keeps up with messages that have at most this many keys and key characters."""
 
 
 def send_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
@@ -91,25 +90,25 @@ def slow_to_index(keys: Sequence[str], unique: str = "") -> bool:
 
 
 def wait_for_index(broker: BrokerState) -> None:
-    """Before something with more than a few is stored: its connection waits while too many are not indexed."""
+    """Hold the connection while the key index is too far behind. Call this before a message with many keys is stored."""
     if broker.store.keys_behind:
         raise Held(broker.store_service.keys_indexed)
 
 
 class PropertySummary(msgspec.Struct, frozen=True, gc=False):
-    """What the broker wants to know of a message's properties."""
+    """The facts about a message's properties that a send needs."""
 
-    rare: bool  # off the straight path: to be parsed again and written anew
-    alone: bool  # nothing for a batch
+    rare: bool  # needs the slow path, which parses and encodes the properties again
+    alone: bool  # not allowed in a batch
     unique: str
     tags_code: int
-    keys: tuple[str, ...]  # it is found by these, beside the unique one
-    slow: bool  # to index
-    waits: bool  # for the flush
+    keys: tuple[str, ...]  # the index keys, without the unique key
+    slow: bool  # slow to index
+    waits: bool  # the answer waits for flush and slaves
 
 
 def _pairs(text: str) -> dict[str, str]:
-    """The properties, also those without a name or a value; of two with one name the last."""
+    """Parse the properties, including those with an empty name or value. The last of two equal names wins."""
     found = {}
     for pair in text.split("\x02"):
         name, mark, value = pair.partition("\x01")
@@ -141,7 +140,7 @@ _remembered = lru_cache(maxsize=4096)(_read)
 
 
 def _own(text: str) -> tuple[str, PropertySummary]:
-    """The unique key ("" without one) and the rest: messages of one producer mostly differ in nothing but the former."""
+    """The unique key ("" if none) and a cached summary of the rest. A producer's messages often differ only in that key."""
     unique, rest = split_unique(text)
     if not unique:
         own = _read(text)
@@ -233,7 +232,7 @@ def admit(broker: BrokerState, header: SendMessage) -> TopicConfig:
 
 def too_long(stored: bytes) -> RemoteProtocolError:
     return RemoteProtocolError(
-        f"the message's properties have {len(stored)} bytes (with what the broker adds), at most {PROPERTIES_BYTES_MAX} can be stored",
+        f"the message's properties have {len(stored)} bytes (including the broker's own), at most {PROPERTIES_BYTES_MAX} can be stored",
         ResponseCode.MESSAGE_ILLEGAL,
     )
 
@@ -247,7 +246,7 @@ def _send_rare(
     queue_id: int,
     properties: dict[str, str],
 ) -> Answer:
-    """A message that is delayed, retried, sent again or half of a transaction: the properties are written anew."""
+    """The slow path, for delayed, retried, forwarded and transactional messages. It encodes the properties again."""
     topic = header.topic
     properties = {name: value for name, value in properties.items() if name and value and name != POP_CK}
     if properties.get(WAIT) != "false":
@@ -269,9 +268,9 @@ def _send_rare(
 def _dead_letter(
     broker: BrokerState, command: Command, header: SendMessage, topic: str, queue_id: int, properties: dict[str, str]
 ) -> tuple[str, int]:
-    """Where a message sent to a retry topic goes: there, or to the dead-letter topic when it was tried too often.
+    """The queue for a message sent to a retry topic: unchanged, or the dead-letter queue after too many retries.
 
-    A group that holds queue locks consumes in order; what it gives up goes straight to the dead-letter topic.
+    A group that holds queue locks consumes in order; its failed messages go straight to the dead-letter topic.
     Source: `SendMessageProcessor#handleRetryAndDLQ`.
     """
     group = topic[len(RETRY_PREFIX) :]
@@ -335,12 +334,12 @@ def _batch_in_steps(
             parts.clear()
             read = 0
             yield
-    large = len(batch) > 0 or keys + len(parts) >= PARTS_A_STEP  # too costly to begin again, as after `Held`
+    large = len(batch) > 0 or keys + len(parts) >= PARTS_A_STEP  # too costly to repeat after `Held`
     batch.add(parts)
     if not large and (keys > FEW_KEYS or read > len(parts) * FEW_KEY_CHARS):
         wait_for_index(broker)
     while large and broker.store.put_keys():
-        yield  # those of another batch; else they could become more and more
+        yield  # index the keys of earlier batches first, or the backlog could grow without limit
     if topic not in broker.topics:
         raise RemoteProtocolError(f"topic[{topic}] was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
     put = broker.store.append_prepared(batch)
@@ -353,7 +352,7 @@ def _batch_in_steps(
 
 
 def _common_properties(broker: BrokerState, header: SendMessage) -> tuple[bytes, bool]:
-    """What every record of a batch gets besides its own (the properties of the request, and the broker's), and whether to wait."""
+    """The properties that each record of a batch gets from the request and the broker, and whether the answer waits."""
     text = header.properties or ""
     if len(text) > PROPERTIES_BYTES_MAX:
         raise too_long(text.encode())

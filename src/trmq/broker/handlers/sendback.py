@@ -1,16 +1,15 @@
-"""CONSUMER_SEND_MSG_BACK: a consumer could not handle a message and gives it back, to get it again later or never.
+"""CONSUMER_SEND_MSG_BACK: a consumer returns a message that it failed to handle, for a retry or for the dead-letter topic.
 
 The copy goes to the group's retry topic with a delay level that grows with the number of tries, so it passes through the
 schedule topic; after the group's maximum it goes to the dead-letter topic, and there it stays. The copy keeps body, keys,
 UNIQ_KEY, flags and born data; RETRY_TOPIC names the topic the message first came from, ORIGIN_MESSAGE_ID its first record.
 
-The answer waits for the disk and for slaves, as that to a send does: the consumer moves its offset past the message because of it, so a
-copy that is lost would be a lost message. If one of them is late the answer is an error, as with Apache, and the client stores a copy
-itself or keeps the message. Where no slave is there it is SUCCESS all the same, unlike Apache's, and the remark says so: one more
-copy would be just as alone.
+The answer waits for the flush and the slaves, as for a send. The consumer then commits past the message, so a lost copy would be a lost
+message. After a timeout the answer is an error, as with Apache, and the client sends a copy itself or keeps the message. If no slave is
+connected, the answer is SUCCESS with a remark, unlike Apache's: a second copy would not be replicated either.
 
-And a message is named by more than its place in the log: after a change of masters another one may lie there. A consumer that gives back
-what this log does not hold is refused, and sends the message to the retry topic itself.
+The broker also checks the message's id, because after a failover another message may have its log offset. On a mismatch it refuses the
+request, and the consumer sends the message to the retry topic itself.
 
 Source: ref:client#6; `AbstractSendMessageProcessor#consumerSendMsgBack`. Upholds P-RTY-1.
 """
@@ -51,7 +50,7 @@ from .send import slow_to_index, wait_for_index
 
 DEAD_LETTER_QUEUES = 1
 AT_ONCE_BYTES_MAX = 8 << 10
-"""Before a larger record is copied others get their turn: the request is small, and one read brings hundreds."""
+"""Other connections run before a larger record is copied. The request is small, so one read batch may have hundreds."""
 
 
 def send_back(broker: BrokerState, conn: Connection, command: Command) -> Answer:
@@ -111,7 +110,7 @@ def _store_copy(
 ) -> bytes | TakenBack | None:
     """Store the message in the group's retry topic, or in its dead-letter topic."""
     properties = retried_properties(message)
-    if broker.deleted.covers(properties[RETRY_TOPIC], header.offset):  # its topic was deleted meanwhile: nobody is to have it again
+    if broker.deleted.covers(properties[RETRY_TOPIC], header.offset):  # its topic was deleted, so drop the message
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     times_max = group.retry_max_times
     if command.version >= VERSION_MAX_RECONSUME_TIMES and header.max_reconsume_times is not None:
@@ -141,9 +140,9 @@ class TakenBack(Stored, gc=False, eq=False):
 
 
 def next_level(asked: int, times: int, times_max: int) -> int | None:
-    """The delay level of a message that came back `times` times before; None: it does not any more, it goes to the dead letters.
+    """The delay level for a message that was retried `times` times, or None for the dead-letter topic.
 
-    What its consumer asked for: a level, 0 to leave it to the broker, less than 0 to see it never again.
+    `asked` is the consumer's wish: a level, 0 to let the broker choose, or a negative number for no retry.
 
     post: (__return__ is None) == (asked < 0 or times >= times_max)
     post: implies(__return__ is not None and asked > 0, __return__ == asked)
@@ -166,10 +165,10 @@ def is_meant(message: StoredMessage, origin_id: str | None, origin_topic: str | 
 
 
 def retried_properties(message: StoredMessage) -> dict[str, str]:
-    """What the copy says: where the message first came from, and that nobody waits for it."""
+    """The properties of the copy: the original topic and message id, and WAIT=false."""
     properties = {name: value for name, value in message.properties.items() if name != DELAY}
     if not message.topic.startswith(RETRY_PREFIX):
-        properties.pop(RETRY_TOPIC, None)  # a dead letter, or passed on by a program: this group has it from here
+        properties.pop(RETRY_TOPIC, None)  # a dead letter or a forwarded message: its origin for this group is this topic
     properties.setdefault(RETRY_TOPIC, message.topic)
     properties.setdefault(ORIGIN_MESSAGE_ID, message_id(encode_host(message.store_host), message.phy_offset))
     properties[WAIT] = "false"

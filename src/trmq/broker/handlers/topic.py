@@ -1,4 +1,4 @@
-"""Topics as tools and slaves see them: create, change, delete, list, and where their queues begin and end.
+"""Requests about topics: create, change, delete, list, and the offset ranges of their queues.
 
 Source: ref:protocol#11.6; `AdminBrokerProcessor#updateAndCreateTopic`, `#deleteTopic`, `#getAllTopicConfig`.
 """
@@ -48,7 +48,7 @@ FILTER_TYPES = ("SINGLE_TAG", "MULTI_TAG")
 VERSION_CHARS_MAX = 1_000
 TOPICS_A_STEP = 200
 QUEUES_A_STEP = 200
-"""Queues that a long answer looks at before others get their turn."""
+"""The number of queues that one step reads."""
 
 
 def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Answer:
@@ -72,7 +72,7 @@ def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Ans
 
 
 def update_topics(broker: BrokerState, conn: Connection, command: Command) -> Steps:
-    """Several at once: all of them are checked before the first is changed."""
+    """Create or change several topics. All are checked before the first is changed."""
     wanted = []
     asked = yield from decode_in_steps(command.body, CreateTopicListBody)
     for number, config in enumerate(asked.topic_config_list, 1):
@@ -92,8 +92,8 @@ def update_topics(broker: BrokerState, conn: Connection, command: Command) -> St
 
 
 def done_once_told(broker: BrokerState, command: Command) -> Job:
-    """SUCCESS once the name servers have the new topics too, so that whoever created one finds its route at once (as with Apache), and once
-    they are on the disk and at the slaves: after a crash a queue that no table has would hide its messages."""
+    """Answer SUCCESS when the name servers, the disk and the slaves have the new topics. The client then finds the route at once, as with
+    Apache. And after a crash, no queue with messages is missing from the table."""
 
     async def answer() -> bytes:
         async with trio.open_nursery() as nursery:
@@ -105,7 +105,7 @@ def done_once_told(broker: BrokerState, command: Command) -> Job:
 
 
 def check_config(broker: BrokerState, config: TopicConfig) -> None:
-    """Raises `RemoteProtocolError` (INVALID_PARAMETER) naming what is wrong with a topic somebody wants."""
+    """Raises `RemoteProtocolError` (INVALID_PARAMETER) if the topic's configuration is invalid."""
     topic = config.topic_name
     complaint = check_topic(topic)
     if complaint is None and reserved(broker, topic):
@@ -124,12 +124,12 @@ def check_config(broker: BrokerState, config: TopicConfig) -> None:
 
 
 def reserved(broker: BrokerState, topic: str) -> bool:
-    """Topics the broker needs itself: nobody changes or deletes them."""
+    """Whether this is a system topic, which clients may not change or delete."""
     return is_system_topic(topic) or topic in broker.topics.system
 
 
 def delete_topic(broker: BrokerState, conn: Connection, command: Command) -> Steps:
-    """Forget the topic, its queues and the offsets of its consumers, and the retry topics that pop consumers made for it.
+    """Delete the topic, its queues and the offsets of its consumers, and the retry topics that pop consumers made for it.
 
     Apache also deletes those of the older form, `%RETRY%group_topic`. But that is the retry topic of a group `group_topic` as well."""
     topic = command.header(DeleteTopic).topic
@@ -138,7 +138,7 @@ def delete_topic(broker: BrokerState, conn: Connection, command: Command) -> Ste
     if reserved(broker, topic):
         raise RemoteProtocolError(f"The topic[{topic}] is conflict with system topic.", ResponseCode.INVALID_PARAMETER)
     if topic not in broker.topics and (complaint := check_topic(topic)) is not None:
-        raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # nothing has such a name, and deletions are remembered
+        raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # deletions are saved, so refuse invalid names
     groups = yield from broker.offsets.groups_of(topic)
     names = [f"{RETRY_PREFIX}{group}+{topic}" for group in groups]
     return _deletion(broker, command, [topic, *(name for name in names if name in broker.topics)])
@@ -153,11 +153,11 @@ def _deletion(broker: BrokerState, command: Command, names: list[str], *, unused
 
 
 def page(names: list[str], version: DataVersion, asked: str | None, first: int | None, count: int | None) -> list[str]:
-    """The part of a table that a paging asker wants next; from the start again if the table changed since its last page."""
+    """The requested page of a table. Paging restarts if the table has changed since the previous page."""
     if asked is None and first is None and count is None:
         return names
     start = first or 0
-    if not asked or len(asked) > VERSION_CHARS_MAX or decode_body(asked, DataVersion) != version:  # the first has an empty version
+    if not asked or len(asked) > VERSION_CHARS_MAX or decode_body(asked, DataVersion) != version:  # the first page has no version
         start = 0
     return names[max(0, start) : max(0, start) + max(0, len(names) if count is None else count)]
 
@@ -192,7 +192,7 @@ def _ends(broker: BrokerState, topic: str, queue_id: int) -> TopicOffset:
 
 
 def topic_stats(broker: BrokerState, conn: Connection, command: Command) -> Steps:
-    """Where each queue begins and ends, when its last message came, and how fast messages come."""
+    """Each queue's offset range and last store time, and the topic's message rate."""
     topic = command.header(GetTopicStatsInfo).topic
     config = broker.topics.get(topic)
     if config is None:
