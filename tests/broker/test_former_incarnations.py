@@ -426,7 +426,7 @@ def retries_that_lie_ready_are_given(patch: pytest.MonkeyPatch) -> None:
 
 
 def a_slave_serves_every_life(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(pull, "known_here", lambda *args: True)
+    patch.setattr(pull, "was_served", lambda *args: True)
 
 
 BUGS = (

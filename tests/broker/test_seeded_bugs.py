@@ -19,7 +19,7 @@ Patch = pytest.MonkeyPatch
 
 
 def whatever_lies_there_is_retried(patch: Patch) -> None:
-    patch.setattr(sendback, "is_meant", lambda message, origin_id, origin_topic: True)
+    patch.setattr(sendback, "matches_origin", lambda message, origin_id, origin_topic: True)
 
 
 def levels_that_are_no_more_are_forgotten(patch: Patch) -> None:

@@ -45,7 +45,7 @@ async def test_long_topics_are_not_kept_after_members_disagreed_on_them(autojump
         await second.heartbeat("g")
         group = lab.broker.clients.consumers["g"]
         assert group.weight < 10
-        assert 0 < len(group.at_odds) < 1_000
+        assert 0 < len(group.conflicts) < 1_000
 
 
 @pytest.mark.slow

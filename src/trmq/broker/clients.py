@@ -45,7 +45,7 @@ WEIGHT_MAX, GROUP_WEIGHT_MAX = 1_000_000, 60_000
 GROUP_TOPICS_MAX = 5_000
 """The most topics of one group. Registering them takes one step of about 10 ms."""
 NO_ROOM = "there is no room for so many topics and tags"
-ASKED_BYTES_MAX, QUESTION_BYTES = 64 << 20, 2048
+ASKED_BYTES_MAX, REQUEST_OVERHEAD_BYTES = 64 << 20, 2048
 """The memory limit for all unanswered requests to clients, and the overhead of one request."""
 
 C = TypeVar("C")
@@ -75,9 +75,9 @@ class ConsumerGroup(Generic[C]):
     subscriptions: dict[str, Subscription] = attrs.Factory(dict)
     weight: int = 0
     fingerprint: int = 0
-    speaker: C | None = None
+    announcer: C | None = None
     """The member whose heartbeat last set the subscriptions."""
-    at_odds: str = ""
+    conflicts: str = ""
     """The first topics found on which the members' subscriptions or filters differ."""
     _listed: bytes | None = None
 
@@ -111,12 +111,12 @@ class ConsumerGroup(Generic[C]):
     def broadcasting(self) -> bool:
         return self.message_model == BROADCASTING
 
-    def subscribe(self, announced: Iterable[Subscription], speaker: C) -> bool:
+    def subscribe(self, announced: Iterable[Subscription], announcer: C) -> bool:
         """Apply the subscriptions of a heartbeat. Returns True if a topic was added or removed."""
         wanted = {one.topic: one for one in announced}
-        if speaker != self.speaker and self.speaker in self.members and not self.at_odds:
-            self.at_odds = self._differences(wanted)
-        self.speaker = speaker
+        if announcer != self.announcer and self.announcer in self.members and not self.conflicts:
+            self.conflicts = self._differences(wanted)
+        self.announcer = announcer
         changed = wanted.keys() != self.subscriptions.keys()
         for topic, one in wanted.items():
             old = self.subscriptions.get(topic)
@@ -177,7 +177,7 @@ class Clients(Generic[C]):
     @contextmanager
     def asking(self, size: int, count: int = 1) -> Iterator[None]:
         """Reserve memory for `count` requests of `size` bytes to clients. Raises `RemoteProtocolError` at the limit."""
-        size = count * (size + QUESTION_BYTES)
+        size = count * (size + REQUEST_OVERHEAD_BYTES)
         if self._asked + size > ASKED_BYTES_MAX:
             raise RemoteProtocolError("too many requests to clients are unanswered: try again later", ResponseCode.SYSTEM_BUSY)
         self._asked += size

@@ -58,14 +58,14 @@ class GroupTable:
         found = self.table.get(group)
         if found is not None:
             return found
-        if not self._comes_by_asking(group) or check_group(group) is not None or not self._has_room():
+        if not self._may_auto_create(group) or check_group(group) is not None or not self._has_room():
             return None
         config = SubscriptionGroupConfig(group_name=group)
         self.update(config)
         self._made[group] = None
         return config
 
-    def _comes_by_asking(self, group: str) -> bool:
+    def _may_auto_create(self, group: str) -> bool:
         return self.auto_create or group.startswith(SYSTEM_GROUP_PREFIX)
 
     def _has_room(self) -> bool:
@@ -74,7 +74,7 @@ class GroupTable:
             return True
         for oldest in list(islice(self._made, LOOKS_MAX)):
             del self._made[oldest]
-            if self._in_use(oldest) or oldest in self.forbidden or not self._comes_by_asking(oldest):
+            if self._in_use(oldest) or oldest in self.forbidden or not self._may_auto_create(oldest):
                 self._made[oldest] = None  # move it to the end
             else:
                 self.table.pop(oldest, None)

@@ -47,9 +47,9 @@ async def load_tables(broker: BrokerState) -> None:
     await _fit_topics(broker, adopt=not had_topics or how not in ("clean", "new"))
     await _lower_offsets(broker, only_missing=how == "trmq" and broker.identity.offsets_follow_log)
     await _save_delay(broker)
-    _tell_of_replaced(broker)
+    _warn_of_replaced(broker)
     if not broker.is_slave:
-        _tell_of_unserved(broker)
+        _warn_of_unserved(broker)
 
 
 async def refit_tables(broker: BrokerState) -> None:
@@ -97,7 +97,7 @@ async def _save_delay(broker: BrokerState) -> None:
         await broker.metadata.write_or_wait()
 
 
-def _tell_of_replaced(broker: BrokerState) -> None:
+def _warn_of_replaced(broker: BrokerState) -> None:
     if replaced := broker.store_service.report.replaced:
         logger.warning(
             "%d messages are in no queue: after a loss of power Apache's broker gave their queue offsets out again, and the later messages "
@@ -138,7 +138,7 @@ async def _lower_offsets(broker: BrokerState, *, only_missing: bool) -> None:
     written_at = broker.offsets.log_end
 
     def end_of(topic: str, queue_id: int) -> int | None:
-        if written_at is not None and written_at < store.max_phy and _began_behind(store, topic, queue_id, written_at):
+        if written_at is not None and written_at < store.max_phy and _began_after(store, topic, queue_id, written_at):
             return 0
         known = ends.get((topic, queue_id))
         return _end_of(store, topic, queue_id) if known is None else known[1]
@@ -153,7 +153,7 @@ async def _lower_offsets(broker: BrokerState, *, only_missing: bool) -> None:
         await broker.metadata.write_or_wait()
 
 
-def _tell_of_unserved(broker: BrokerState) -> None:
+def _warn_of_unserved(broker: BrokerState) -> None:
     """Warn an operator who migrates from Apache about messages that trmq does not deliver."""
     found = sorted({topic for topic, _ in broker.store.queues() if topic.startswith(UNSERVED)})
     if found and broker.store_service.report.how.startswith("apache"):
@@ -164,7 +164,7 @@ def _tell_of_unserved(broker: BrokerState) -> None:
         )
 
 
-def _began_behind(store: Store, topic: str, queue_id: int, phy: int) -> bool:
+def _began_after(store: Store, topic: str, queue_id: int, phy: int) -> bool:
     with suppress(*UNUSABLE):
         queue = store.queue(topic, queue_id)
         return queue is not None and not queue.holds_below(1, phy)

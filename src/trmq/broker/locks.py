@@ -38,8 +38,8 @@ class QueueLock:
 class QueueLocks:
     """All locks of one broker."""
 
-    def __init__(self, life_ms: int = QUEUE_LOCK_MS) -> None:
-        self.life_ms = life_ms
+    def __init__(self, lease_ms: int = QUEUE_LOCK_MS) -> None:
+        self.lease_ms = lease_ms
         self._groups: dict[str, dict[MessageQueue, QueueLock]] = {}  # each group's locks, oldest first
         self._count = 0
         self._sweep_at = 1000
@@ -110,4 +110,4 @@ class QueueLocks:
         return table is not None and not self._expired(table[next(reversed(table))], now_ms)
 
     def _expired(self, held: QueueLock, now_ms: int) -> bool:
-        return now_ms - held.taken_ms > self.life_ms
+        return now_ms - held.taken_ms > self.lease_ms

@@ -27,7 +27,7 @@ from typing import NamedTuple, Protocol
 
 from trmq.wire.trail import Mark
 
-FINDS_S = 600.0
+FAILOVER_CHECK_S = 600.0
 """How long a slave checks offsets after a failover. Clients look for a new master every 30 s, but some are offline for longer."""
 TOLD_MAX = 8
 HISTORY_MAX = 10_000
@@ -119,7 +119,7 @@ class OffsetGuard:
     def follow(self, parted_at: int | None, now: float) -> None:
         """Tell a slave where its master's log diverges from the previous master's. None means that it does not."""
         if parted_at is not None and parted_at != self.parted_at:
-            self.parted_at, self.doubtful_until = parted_at, now + FINDS_S
+            self.parted_at, self.doubtful_until = parted_at, now + FAILOVER_CHECK_S
 
     def place(
         self, history: ConnectionHistory, client: str, group: str, queue: OpenedQueue, offset: int, *, committed: int, since_ms: int = 0

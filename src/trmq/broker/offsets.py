@@ -80,7 +80,7 @@ class OffsetTable:
         """Pending resets: offsets that an operator has set, and from which no consumer has pulled yet."""
         self._resets_told: dict[str, dict[int, int]] = {}
         """How often each reset was announced."""
-        self._room = self._asked_in_vain = self._at_start = 0
+        self._room = self._refusals = self._at_start = 0
         self.dirty = False
         self.unwritten: set[str] = set()
         """Topics and groups (`@` plus the name) that are being deleted. Their offsets are left out of the file."""
@@ -130,20 +130,20 @@ class OffsetTable:
     def _has_room(self, count: int = 1) -> bool:
         """Reserve room for `count` more offsets. The table is recounted at intervals, because many operations remove offsets."""
         if self._room < count:
-            self._asked_in_vain += 1
-            if self._asked_in_vain % COUNTED_EVERY == 1:
+            self._refusals += 1
+            if self._refusals % COUNTED_EVERY == 1:
                 self._room = QUEUES_MAX + self._at_start - sum(map(len, self.table.values()))
                 if self._room < count and self.may_make_room:
                     self.may_make_room = False
                     self._make_room()
-                if self._room < count and self._asked_in_vain == 1:
+                if self._room < count and self._refusals == 1:
                     logger.error(
                         "there is no room for more consumer offsets: new groups cannot save their progress. Delete groups and topics that "
                         "are unused, or restart the broker"
                     )
             if self._room < count:
                 return False
-        self._asked_in_vain = 0
+        self._refusals = 0
         self._room -= count
         return True
 
@@ -166,7 +166,7 @@ class OffsetTable:
                 yield
         if forgotten:
             self.dirty = True
-            self._asked_in_vain = 0  # count again
+            self._refusals = 0  # count again
         return forgotten
 
     def become_slave(self) -> SlaveCommits:
@@ -386,4 +386,4 @@ class OffsetTable:
             for key in chosen(table):
                 del table[key]
                 self.dirty = True
-                self._asked_in_vain = 0  # count again
+                self._refusals = 0  # count again

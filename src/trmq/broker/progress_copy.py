@@ -68,9 +68,9 @@ class ProgressCopy:
         return min(self._offsets_end, self._broker.store.max_phy)  # the log may have been truncated since
 
     def _log_end_from(self, end: int) -> int:
-        return end if self._reborn_behind(end) else max(end, self._broker.store.confirm)
+        return end if self._recreated_after(end) else max(end, self._broker.store.confirm)
 
-    def _reborn_behind(self, end: int) -> bool:
+    def _recreated_after(self, end: int) -> bool:
         """Whether a queue that had messages began at 0 again at this log offset or later."""
         return self._follower.reborn_at >= end or any(
             phy >= end and queue_id in self._consumed.get(topic, ()) for (topic, queue_id), phy in self._follower.begun.items()

@@ -154,7 +154,9 @@ class Link:
     async def unregister(self) -> None:
         with trio.move_on_after(UNREGISTER_S):
             try:
-                await self.owner.client.request(self.address, RequestCode.UNREGISTER_BROKER, self.owner.goodbye(), timeout=UNREGISTER_S)
+                await self.owner.client.request(
+                    self.address, RequestCode.UNREGISTER_BROKER, self.owner.unregistration(), timeout=UNREGISTER_S
+                )
             except (TrmqError, OSError) as error:
                 self.last_error = str(error)
         self.registered = False
@@ -280,7 +282,7 @@ class Registration:
         )
         return header, body
 
-    def goodbye(self) -> UnregisterBroker:
+    def unregistration(self) -> UnregisterBroker:
         config = self.config
         return UnregisterBroker(config.broker_name, self.broker_addr, config.broker_cluster_name, config.broker_id)
 

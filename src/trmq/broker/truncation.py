@@ -63,17 +63,17 @@ async def end_tables(broker: BrokerState, at: int) -> None:
         return 0 if queue is None else queue.max_offset if queue.end_phy <= at else queue.find(at)
 
     await finished(broker.offsets.end_with(end_of))
-    broker.delay.take_back(await _delivered_behind(broker.store.log, at))
+    broker.delay.take_back(await _delivered_after(broker.store.log, at))
     broker.metadata.mark(offsets.PATH)
     broker.metadata.mark(delay.PATH)
     await broker.metadata.write()
     await trim_epochs(broker.host.disk, at)
 
 
-async def _delivered_behind(log: CommitLog, at: int) -> dict[int, int]:
+async def _delivered_after(log: CommitLog, at: int) -> dict[int, int]:
     """Delay level -> queue offset of the first message whose delivered copy is at or after `at`."""
     undone: dict[int, int] = {}
-    for count, record in enumerate(_sound_records(log, at)):
+    for count, record in enumerate(_valid_records(log, at)):
         source = source_of(log, record)
         if source is not None:
             level, offset = source
@@ -83,7 +83,7 @@ async def _delivered_behind(log: CommitLog, at: int) -> dict[int, int]:
     return undone
 
 
-def _sound_records(log: CommitLog, start: int) -> Iterator[Scanned]:
+def _valid_records(log: CommitLog, start: int) -> Iterator[Scanned]:
     """All valid records from `start` on, including those after a damaged record."""
     at: int | None = start
     while at is not None and at < log.max_phy:

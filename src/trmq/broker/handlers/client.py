@@ -108,10 +108,10 @@ def _join_group(broker: BrokerState, consumer: ConsumerData, member: ClientMembe
     """`without`: the heartbeat has no subscriptions."""
     group = consumer.group_name
     known = broker.clients.consumers.get(group)
-    at_odds = known is not None and known.at_odds
+    conflicts = known is not None and known.conflicts
     if broker.clients.register_consumer(consumer, member, without_subscriptions=without) and notify:
         broker.notices.changed(group)
-    if not at_odds and (topics := broker.clients.consumers[group].at_odds):
+    if not conflicts and (topics := broker.clients.consumers[group].conflicts):
         logger.warning(
             "members of consumer group %s subscribe to different topics, or with different filters (%s): each queue is read by one of "
             "them, so some messages are never consumed; give each service a group of its own",

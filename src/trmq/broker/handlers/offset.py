@@ -36,7 +36,7 @@ from trmq.wire.headers.pull import (
 )
 from trmq.wire.trail import Mark, read_trail
 
-NOWHERE = 1 << 63
+NO_END = 1 << 63
 NOT_AT_END = frozenset({"CONSUME_FROM_FIRST_OFFSET", "CONSUME_FROM_TIMESTAMP", "CONSUME_ACTIVELY"})
 """The settings with which a group may not start at the queue's end. Java's pull consumers always claim to start there."""
 YOUNG_BYTES = 4 << 30
@@ -111,14 +111,14 @@ def compared(broker: BrokerState, queue: Queue, trail: str | None) -> Compared:
 
     end = index.max_offset
     if not broker.is_slave and queue.next_offset == end:
-        end = NOWHERE
+        end = NO_END
     marks = [mark for mark in read_trail(trail or "") if mark.phy >= store.min_phy]
     if any(mark.offset >= end and mark.phy < index.end_phy for mark in marks):
-        end = NOWHERE  # the queue has passed that log offset, so this is not lag
+        end = NO_END  # the queue has passed that log offset, so this is not lag
     return compare(marks, index.min_offset, end, is_here)
 
 
-def sound_offset(
+def valid_offset(
     broker: BrokerState,
     conn: Connection,
     group: str,
@@ -150,14 +150,14 @@ def sound_offset(
     if queue is None or differs is None:
         if served or not in_doubt(broker, topic):
             return offset
-        return max(same, _guessed(broker, conn, group, topic, queue_id, offset, early=early, own_place=own_place))
+        return max(same, _guess_offset(broker, conn, group, topic, queue_id, offset, early=early, own_place=own_place))
     committed = committed_here(broker, group, topic, queue_id, queue.index.max_offset)
     parting = 0 if guard.began_ms else queue.index.find(guard.parted_at)
     shared = parting if same <= parting <= differs else same
     return max(min(offset, shared), 0 if own_place else committed)  # it may have fetched further than it has consumed
 
 
-def _guessed(
+def _guess_offset(
     broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int, offset: int, *, early: bool, own_place: bool | None
 ) -> int:
     """Guess the valid offset for a consumer that sends no trail."""
@@ -179,13 +179,13 @@ def _guessed(
     return guard.place(history, _names(conn, member)[0], group, queue, offset, committed=committed, since_ms=since_ms)
 
 
-def known_here(broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int) -> bool:
+def was_served(broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int) -> bool:
     """Whether a pull of this queue was answered on this connection since the topic was last created."""
     queue = broker.store.find_queue(topic, queue_id)
     return queue is None or (group, queue.number) in conn.state["history"].served
 
 
-def goes_on_here(broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int) -> None:
+def mark_served(broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int) -> None:
     """Trust this consumer's next offsets. Call this only when a pull is answered: a commit may lag far behind the offset read in another
     log, and the queue may be created while the pull is held."""
     queue = broker.store.find_queue(topic, queue_id)
@@ -206,7 +206,7 @@ def committed_here(broker: BrokerState, group: str, topic: str, queue_id: int, e
     return offset if offset <= end else 0
 
 
-def _believed(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset, handed_back: bool) -> int:
+def _offset_to_store(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset, handed_back: bool) -> int:
     """The offset to store for a commit. It is lowered if the consumer may have read messages that this log lacks."""
     offset, group, topic, queue_id = header.commit_offset, header.consumer_group, header.topic, header.queue_id
     if broker.is_slave or handed_back:
@@ -218,16 +218,16 @@ def _believed(broker: BrokerState, conn: Connection, header: UpdateConsumerOffse
         if offset > end and topic in broker.deleted.table:
             end = 0  # the offset may be from before the deletion, so it proves nothing about this queue
         return offset if offset <= end else max(end, committed_here(broker, group, topic, queue_id, offset))
-    return believed_commit(broker, conn, group, topic, queue_id, offset, header.last_read)
+    return checked_commit(broker, conn, group, topic, queue_id, offset, header.last_read)
 
 
-def believed_commit(
+def checked_commit(
     broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int, offset: int, trail: str | None = None
 ) -> int:
     """The offset to store for a commit. If the commit is from before the topic was deleted, the group's current offset stays. A consumer
     may learn late that its topic was created again."""
     if in_doubt(broker, topic):
-        offset = sound_offset(broker, conn, group, topic, queue_id, offset, early=True, trail=trail)
+        offset = valid_offset(broker, conn, group, topic, queue_id, offset, early=True, trail=trail)
     if topic not in broker.deleted.table:
         return offset
     queue = broker.store.find_queue(topic, queue_id)
@@ -257,7 +257,7 @@ def _is_a_tool(broker: BrokerState, conn: Connection, command: Command, header: 
     return not command.is_oneway and (known is None or conn not in known.members)
 
 
-def _can_be(broker: BrokerState, header: UpdateConsumerOffset) -> bool:
+def _has_queue(broker: BrokerState, header: UpdateConsumerOffset) -> bool:
     """Whether the topic has the queue, or once had it."""
     config, queue_id = broker.topics.table[header.topic], header.queue_id
     return (
@@ -279,7 +279,7 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
         raise RemoteProtocolError(
             f"queueId {header.queue_id} and commitOffset {header.commit_offset} must not be negative", ResponseCode.INVALID_PARAMETER
         )
-    if not _can_be(broker, header):
+    if not _has_queue(broker, header):
         raise RemoteProtocolError(f"topic {header.topic} has no queue {header.queue_id}", ResponseCode.INVALID_PARAMETER)
     handed_back = command.ext.get("onlyForward") == "true"
     if handed_back:  # a slave forwards a client's commit, and the group may be further by now
@@ -289,7 +289,7 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
             return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     says = OFFSET_CHOSEN in command.ext or (header.last_read is None and _is_a_tool(broker, conn, command, header))
     chosen = says and not broker.is_slave and not handed_back
-    offset = header.commit_offset if chosen else _believed(broker, conn, header, handed_back)
+    offset = header.commit_offset if chosen else _offset_to_store(broker, conn, header, handed_back)
     if not store_commit(broker, conn, header, offset):
         remark = "Offset has been previously reset"
     return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS, remark=remark)

@@ -33,11 +33,11 @@ from trmq.wire.command import Command, pull_answer
 from trmq.wire.headers.pull import OFFSET_CHOSEN, OFFSET_RESET, PULL_COMMIT_OFFSET, PULL_LITE, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
 from trmq.wire.names import TOOLS_GROUP
 
-from .offset import believed_commit, committed_here, goes_on_here, in_doubt, known_here, sound_offset, store_commit
+from .offset import checked_commit, committed_here, in_doubt, mark_served, store_commit, valid_offset, was_served
 
 OTHER_HISTORY = "OFFSET_OF_ANOTHER_HISTORY"
 """The remark that sends a consumer back to where this log diverges from the log that it has read."""
-UNSHOWN = "SHOW_WHAT_WAS_READ"
+TRAIL_NEEDED = "SHOW_WHAT_WAS_READ"
 """The remark that asks a consumer for a new trail, because the queue was created again since its last one."""
 
 STORED = " stored"
@@ -99,13 +99,13 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
         return reset
     trail, shows = header.last_read, conn.state["history"].shows
     if trail is None:
-        if header.consumer_group in shows and not known_here(broker, conn, header.consumer_group, header.topic, header.queue_id):
-            return _moved_answer(broker, command, header, offset, UNSHOWN, RETRY)
+        if header.consumer_group in shows and not was_served(broker, conn, header.consumer_group, header.topic, header.queue_id):
+            return _moved_answer(broker, command, header, offset, TRAIL_NEEDED, RETRY)
     else:
         conn.state["history"].shown(header.consumer_group)
-    if trail or (in_doubt(broker, header.topic) and _goes_on(broker, header)):
+    if trail or (in_doubt(broker, header.topic) and _may_resume(broker, header)):
         lite = bool(header.sys_flag & PULL_LITE)
-        found = sound_offset(
+        found = valid_offset(
             broker, conn, header.consumer_group, header.topic, header.queue_id, offset, early=lite, trail=trail, own_place=header.own_place
         )
         if found != offset and broker.is_slave:
@@ -139,11 +139,11 @@ def _commit(broker: BrokerState, conn: Connection, command: Command, header: Pul
     if not header.sys_flag & PULL_COMMIT_OFFSET or (before is not None and before != _stored(broker, header)):
         return
     group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
-    committed = believed_commit(broker, conn, group, topic, queue_id, header.commit_offset, header.last_read)
+    committed = checked_commit(broker, conn, group, topic, queue_id, header.commit_offset, header.last_read)
     store_commit(broker, conn, header, committed)
 
 
-def _goes_on(broker: BrokerState, header: PullMessage) -> bool:
+def _may_resume(broker: BrokerState, header: PullMessage) -> bool:
     """Whether the pull may come from a consumer that continues from another log, not from a tool that inspects an offset. That is true of
     all long polls. On a promoted master it is also true of other pulls, except a tool's pull of one message."""
     if header.sys_flag & PULL_SUSPEND:
@@ -274,7 +274,7 @@ def code_of(pull: Pull, offset: int) -> int:
 
 def answer(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, pull: Pull, code: int) -> bytes:
     if header.consumer_group in conn.state["history"].shows or in_doubt(broker, header.topic):
-        goes_on_here(broker, conn, header.consumer_group, header.topic, header.queue_id)
+        mark_served(broker, conn, header.consumer_group, header.topic, header.queue_id)
     broker.offsets.commit_pull(header.consumer_group, header.topic, header.queue_id, pull.next_offset)
     if pull.count:
         broker.stats.pulled(header.consumer_group, header.topic, pull.count, pull.size)

@@ -24,7 +24,7 @@ POOL_CAPACITY = {"send": 10_000, "pull": 100_000, "litePull": 100_000, "query": 
 
 @waits_for_the_disk
 def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    table = _about_broker(broker) | _about_store(broker) | _about_traffic(broker) | _nothing_waits() | broker.delay.running_statistics()
+    table = _about_broker(broker) | _about_store(broker) | _about_traffic(broker) | _absent_parts() | broker.delay.running_statistics()
     table |= broker.replication.report() | _about_loop()
     if not broker.is_slave:
         table["haReign"] = str(broker.topics.version.state_version)
@@ -103,7 +103,7 @@ def _about_loop() -> dict[str, str]:
     return table | {"eventLoopDelayMax": f"{delay.longest_s * 1000:.2f}"}
 
 
-def _nothing_waits() -> dict[str, str]:
+def _absent_parts() -> dict[str, str]:
     table = {
         "timerReadBehind": "0",
         "timerOffsetBehind": "0",

@@ -65,7 +65,7 @@ def _take_back_large(broker: BrokerState, command: Command) -> Steps:
     return answer
 
 
-def _take_back(broker: BrokerState, command: Command, *, at_once: bool) -> bytes | TakenBack | Literal[False] | None:
+def _take_back(broker: BrokerState, command: Command, *, at_once: bool) -> bytes | SendBackAnswer | Literal[False] | None:
     """The answer; False, and nothing is stored, if the message is too large to be copied `at_once`."""
     header = command.header(ConsumerSendMsgBack)
     group = _allowed_group(broker, header)
@@ -82,7 +82,7 @@ def _take_back(broker: BrokerState, command: Command, *, at_once: bool) -> bytes
             wait_for_index(broker)
         if len(view) > AT_ONCE_BYTES_MAX:
             return False
-    if not is_meant(message, header.origin_msg_id, header.origin_topic):
+    if not matches_origin(message, header.origin_msg_id, header.origin_topic):
         raise RemoteProtocolError(f"the message at log offset {header.offset} is not {header.origin_msg_id}", ResponseCode.SYSTEM_ERROR)
     return _store_copy(broker, command, header, group, message)
 
@@ -107,7 +107,7 @@ def _create_retry_topic(broker: BrokerState, header: ConsumerSendMsgBack, queues
 
 def _store_copy(
     broker: BrokerState, command: Command, header: ConsumerSendMsgBack, group: SubscriptionGroupConfig, message: StoredMessage
-) -> bytes | TakenBack | None:
+) -> bytes | SendBackAnswer | None:
     """Store the message in the group's retry topic, or in its dead-letter topic."""
     properties = retried_properties(message)
     if broker.deleted.covers(properties[RETRY_TOPIC], header.offset):  # its topic was deleted, so drop the message
@@ -126,10 +126,10 @@ def _store_copy(
     put = broker.put(Draft.copy_of(message, topic, queue_id, properties, reconsume_times=message.reconsume_times + 1))
     broker.stats.sent_back(header.group, properties[RETRY_TOPIC])
     answer = None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
-    return TakenBack(command, answer, put.phy_offset + put.size, waits=True)
+    return SendBackAnswer(command, answer, put.phy_offset + put.size, waits=True)
 
 
-class TakenBack(Stored, gc=False, eq=False):
+class SendBackAnswer(Stored, gc=False, eq=False):
     """The answer to a message that was given back."""
 
     def late(self, code: int) -> bytes | None:
@@ -153,7 +153,7 @@ def next_level(asked: int, times: int, times_max: int) -> int | None:
     return asked or FIRST_RETRY_LEVEL + times
 
 
-def is_meant(message: StoredMessage, origin_id: str | None, origin_topic: str | None) -> bool:
+def matches_origin(message: StoredMessage, origin_id: str | None, origin_topic: str | None) -> bool:
     """Whether `message` is the one that a consumer gives back. Clients name it by its UNIQ_KEY, or by where it was stored if it has none;
     the topic is the one that it first came from, without the namespace in some clients."""
     if origin_id and origin_id == message.properties.get(UNIQ_KEY):

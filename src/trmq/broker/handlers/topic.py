@@ -68,7 +68,7 @@ def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Ans
     if config == known:
         return encode_response(command, ResponseCode.SUCCESS)
     broker.topics.update(config)
-    return done_once_told(broker, command)
+    return answer_when_published(broker, command)
 
 
 def update_topics(broker: BrokerState, conn: Connection, command: Command) -> Steps:
@@ -88,10 +88,10 @@ def update_topics(broker: BrokerState, conn: Connection, command: Command) -> St
         broker.topics.update(config)
         if not number % TOPICS_A_STEP:
             yield
-    return done_once_told(broker, command)
+    return answer_when_published(broker, command)
 
 
-def done_once_told(broker: BrokerState, command: Command) -> Job:
+def answer_when_published(broker: BrokerState, command: Command) -> Job:
     """Answer SUCCESS when the name servers, the disk and the slaves have the new topics. The client then finds the route at once, as with
     Apache. And after a crash, no queue with messages is missing from the table."""
 
