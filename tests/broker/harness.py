@@ -1,4 +1,4 @@
-"""A broker in a simulated world, and a bare connection to it: requests in, answers out, nothing between."""
+"""Test rig: a broker in a simulated world, and a raw connection that sends it requests."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ CONFIG: dict[str, Any] = {
 
 
 YOUNG = 4_000_000_000_000
-"""A subscription's version is the time at which it was made: this one is younger than any broker."""
+"""A subscription's version is its creation time. This version is later than the start of any broker."""
 
 
 class Client:
@@ -72,7 +72,7 @@ class Client:
         return await self.ask(RequestCode.PULL_MESSAGE, PullMessage(**fields))
 
     async def commit(self, group: str, topic: str, queue_id: int, offset: int) -> None:
-        """As consumers do: they wait for no answer."""
+        """Commit with a one-way request, as consumers do."""
         self.conn.oneway(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset(group, topic, queue_id, offset))
         await self.ask(RequestCode.GET_BROKER_RUNTIME_INFO)
 
@@ -143,7 +143,7 @@ class BrokerRig:
 
 @asynccontextmanager
 async def running(world: World | None = None, **config: Any) -> AsyncIterator[BrokerRig]:
-    """A broker, started; stopped in order at the end unless its host has crashed."""
+    """Start a broker. At the end, stop it cleanly unless its host has crashed."""
     world = world or World(7)
     async with trio.open_nursery() as nursery:
         broker = Broker(world.host("broker"), BrokerConfig(**(CONFIG | config)))

@@ -17,7 +17,7 @@ OK, NO_SLAVE, LATE = ResponseCode.SUCCESS, ResponseCode.SLAVE_NOT_AVAILABLE, Res
 
 
 class Pair:
-    """A lab with broker "a": its master on host "broker-a", slaves on "broker-a1", "broker-a2"."""
+    """A cluster with broker "a": its master on host "broker-a", slaves on "broker-a1", "broker-a2"."""
 
     def __init__(self, lab: ClusterRig) -> None:
         self.lab = lab

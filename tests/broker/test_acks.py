@@ -1,4 +1,4 @@
-"""The ack board: answers leave in order when the mark reaches their end, or at their deadline, decided by value."""
+"""Pending answers leave in order, when the watermark reaches their end offset or at their deadline."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ async def test_the_driver_answers_when_the_flush_comes(autojump_clock: trio.test
 
 
 async def test_a_flush_at_the_last_moment_counts(mock_clock: trio.testing.MockClock) -> None:
-    """The deadline wakes the driver, but the value decides."""
+    """The deadline wakes the task, but the watermark decides the status."""
     flushed = Watermark(0)
     seen: list[str] = []
 
@@ -113,7 +113,7 @@ async def test_a_flush_at_the_last_moment_counts(mock_clock: trio.testing.MockCl
 
 @pytest.mark.parametrize("in_time", [True, False])
 async def test_what_thousands_waited_for_is_told_to_some_at_a_time(autojump_clock: trio.testing.MockClock, in_time: bool) -> None:
-    """In the order in which they wait, also with those that come meanwhile."""
+    """The answers keep their order, also if new sends arrive in between."""
     flushed = Watermark(0)
     told: list[int] = []
     after_steps = [0]

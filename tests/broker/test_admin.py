@@ -290,7 +290,7 @@ async def test_connections(autojump_clock: MockClock) -> None:
 
 
 async def test_questions_are_passed_on_to_the_client(autojump_clock: MockClock) -> None:
-    """The asker's connection goes on being served while the client thinks; a client that never answers ends in a timeout."""
+    """The broker serves the requester's connection while it waits for the client. A silent client causes a timeout."""
     async with running() as lab, trio.open_nursery() as nursery:
         asker = await lab.client("asker")
         sent = await asker.send("T", b"directly")
@@ -353,7 +353,7 @@ async def test_finding_messages(autojump_clock: MockClock) -> None:
 
 
 async def test_a_queue_that_was_added_is_there_after_a_crash(autojump_clock: MockClock) -> None:
-    """Else its messages would be hidden: nobody pulls from a queue that the topic has not."""
+    """Otherwise its messages would be hidden: consumers pull only the queues that the topic lists."""
     world = World(7)
     async with running(world) as lab:
         client = await lab.client()

@@ -1,4 +1,4 @@
-"""Queues assigned by the broker: what a client gets that does not rebalance by itself."""
+"""The broker assigns queues to clients that do not rebalance by themselves."""
 
 from __future__ import annotations
 

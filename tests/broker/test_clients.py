@@ -1,4 +1,4 @@
-"""The registry of clients: who is told, who wins, who is forgotten."""
+"""The client registry: notifications, conflicts and expiry."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_a_new_member_or_topic_is_a_change_and_a_repeated_heartbeat_is_not() -> 
 
 
 def test_the_cpp_client_writes_enums_as_numbers_and_numbers_as_texts() -> None:
-    """Its consumers are members like all others: they were refused, and got nothing, as long as only names were understood."""
+    """Regression: the broker understood only enum names, so it refused the C++ client's consumers."""
     consumer = (
         b'{"consumeFromWhere":4,"consumeType":1,"groupName":"g","messageModel":%d,"subscriptionDataSet":[{"codeSet":[0],"subString":"A",'
         b'"subVersion":"1796086233777","tagsSet":["A"],"topic":"T"}]}'
@@ -129,7 +129,7 @@ def test_an_expression_without_a_tag_is_refused() -> None:
 
 
 def test_groups_members_and_subscriptions_have_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Anybody may come and announce what he likes, again and again."""
+    """Any client can send any number of heartbeats with any content."""
     monkeypatch.setattr(registry, "GROUPS_MAX", 3)
     monkeypatch.setattr(registry, "MEMBERS_MAX", 5)
     monkeypatch.setattr(registry, "GROUP_WEIGHT_MAX", 50)

@@ -1,4 +1,4 @@
-"""What many connections store is written together; a write that the system keeps waiting keeps nobody else waiting."""
+"""Sends from many connections share one write. A write that blocks in the kernel does not delay other requests."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from trmq.wire.codes import ResponseCode
 
 
 async def all_send(lab: BrokerRig, clients: list[Client], text: str) -> list[int]:
-    """Each sends a message at the same time; the answers' codes in their order."""
+    """All clients send one message at the same time. Returns the response codes in the order of the clients."""
     codes = dict[int, int]()
 
     async def send(number: int) -> None:
@@ -187,7 +187,7 @@ async def _deliver_and_stop(world: World, broker: Broker, fails: bool) -> None:
 
 
 async def test_a_large_group_is_answered_before_what_was_stored_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is answered in steps, and whoever stores something between them stands behind it in the log."""
+    """The broker answers the group in steps. A message stored between two steps comes after the group in the log."""
     monkeypatch.setattr(commits, "ANSWERS_A_STEP", 2)
     answered: list[int] = []
     held: list[Held] = []

@@ -1,4 +1,4 @@
-"""Tables reach a slave whatever is in the way, and large ones keep nobody waiting."""
+"""A slave copies its master's tables despite faults, and large tables do not block the event loop."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ async def test_room_for_offsets_is_made_by_turns(autojump_clock: MockClock) -> N
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [10_000, 300_000])
 async def test_what_neighbours_answer_is_read_in_short_steps(count: int, autojump_clock: MockClock) -> None:
-    """Whoever registers an address at a name server has brokers ask there."""
+    """Any peer can register an address at a name server, and brokers then query that address."""
     async with pair() as two:
         master, slave = two.lab.brokers["a"], two.lab.brokers["a1"]
         table = b"{table:{%b}}" % b",".join([b'1:"x"'] * 10_000)
@@ -105,7 +105,7 @@ async def test_what_neighbours_answer_is_read_in_short_steps(count: int, autojum
 
 
 async def consume_three_of_each(client: Client) -> None:
-    """Of two topics; the slave has the offsets afterwards."""
+    """Consume from two topics, and wait until the slave has the offsets."""
     await client.heartbeat()
     for topic in ("T", "other"):
         for _ in range(3):
@@ -116,7 +116,7 @@ async def consume_three_of_each(client: Client) -> None:
 
 @pytest.mark.parametrize("count", [2, 5])
 async def test_offsets_of_a_former_life_that_a_killed_slave_still_has_hide_nothing(count: int, autojump_clock: MockClock) -> None:
-    """Its disk is slower than the master is patient, so the log has the next life before the file is without them."""
+    """The master stops waiting for the slave's slow disk, so the log has the recreated topic while the file still has the old offsets."""
     async with pair() as two:
         client = await two.client()
         await consume_three_of_each(client)
@@ -131,7 +131,7 @@ async def test_offsets_of_a_former_life_that_a_killed_slave_still_has_hide_nothi
 
 
 async def test_a_slave_does_not_sort_all_queues_to_learn_their_topics(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """That is one step, of 60 ms for 100,000 queues."""
+    """Sorting 100,000 queues would block the event loop for 60 ms."""
     async with pair() as two:
         slave = two.lab.brokers["a1"]
         assert slave.replication.slave is not None
@@ -166,7 +166,7 @@ async def test_offsets_hide_nothing_of_a_next_life_that_only_the_log_told_of(sto
 @pytest.mark.slow
 @pytest.mark.parametrize("written", ["as master", "before a cut", "while loading"])
 async def test_offsets_written_before_following_hide_nothing_of_a_next_life(written: str, autojump_clock: MockClock) -> None:
-    """The log comes, and the tables do not."""
+    """The slave receives the log, but not the tables."""
     async with pair() as two:
         client = await two.client()
         await client.heartbeat()
@@ -174,7 +174,7 @@ async def test_offsets_written_before_following_hide_nothing_of_a_next_life(writ
             await client.send(topic)
             await client.commit("g", topic, 0, 1)
         if written == "while loading":
-            two.lab.brokers["a"].offsets.commit("g", "other", 1, 7)  # behind the queue's end
+            two.lab.brokers["a"].offsets.commit("g", "other", 1, 7)  # beyond the queue's end
         await trio.sleep(20)
         two.lab.crash("a1")
         if written == "before a cut":
@@ -196,7 +196,7 @@ async def test_offsets_written_before_following_hide_nothing_of_a_next_life(writ
 
 
 async def test_a_slave_hears_of_new_groups_after_its_connection_for_tables_has_ended(autojump_clock: MockClock) -> None:
-    """As the next master it would have them begin at its end."""
+    """Otherwise, after a promotion, it would start these groups at the end of their queues."""
     async with pair() as two:
         client = await two.client()
         for conn in list(two.lab.brokers["a"].replication.joined):
@@ -210,7 +210,7 @@ async def test_a_slave_hears_of_new_groups_after_its_connection_for_tables_has_e
 
 
 async def test_offsets_hide_nothing_of_the_next_life_of_a_queue_that_a_slave_never_had(autojump_clock: MockClock) -> None:
-    """All its messages had expired when the slave came, and only the log tells of the deletion."""
+    """All its messages expired before the slave joined, and only the log shows the deletion."""
     small = {"mapped_file_size_commit_log": 1 << 16}
     async with pair(slaves=0, **small) as two:
         client, master = await two.client(), two.lab.brokers["a"]

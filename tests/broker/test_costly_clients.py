@@ -1,4 +1,4 @@
-"""What one client asks for must not cost the others their broker: its time, its memory, its routes, their groups."""
+"""One client's requests must not use up the broker's time or memory, or harm the routes and groups of other clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the tables of a broker say of its log while the log's end is cut off."""
+"""A broker's tables stay consistent with its log during a truncation."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ FEW = [b"m%d" % number for number in range(3)]
 
 
 async def cut(lab: BrokerRig, at: int, fatal: int, how: Crash) -> bool:
-    """Cut the log there. The machine dies in the `fatal`-th disk call that changes something; False if there were fewer."""
+    """Truncate the log. The machine crashes in the `fatal`-th disk call that changes something. False if there are fewer calls."""
     calls, over = 0, trio.Event()
 
     def strike(_: Call) -> None:
@@ -42,7 +42,7 @@ async def cut(lab: BrokerRig, at: int, fatal: int, how: Crash) -> bool:
 
 
 async def work(lab: BrokerRig) -> int:
-    """Returns where the log is to be cut: behind it are the copies of delayed messages, and what a group has consumed."""
+    """Returns the truncation offset. Beyond it are the copies of delayed messages, and messages that a group has consumed."""
     client = await lab.client()
     for body in FEW:
         assert (await client.send("T", b"late " + body, {"DELAY": "1"})).code == OK
@@ -67,8 +67,8 @@ def tables_speak_of_what_is_cut_off(patch: pytest.MonkeyPatch) -> None:
 
 
 async def die_while_it_is_cut() -> None:
-    """The machine dies in any disk call of a cut, or just after it, and is the master next: what was delayed comes, and nothing that is
-    new is passed over."""
+    """The machine crashes in any disk call of a truncation, or just after it, and restarts as the master. It must deliver the delayed
+    messages and skip no new message."""
     fatal, died = 1, True
     while died:
         how: Crash = "kill" if fatal % 2 else "power"

@@ -31,7 +31,7 @@ async def test_each_level_is_delivered_when_due_and_not_before(autojump_clock: M
 
 
 async def test_a_clock_that_was_wrong_for_a_moment_shortens_no_delay(autojump_clock: MockClock) -> None:
-    """A message came under it, and nobody else looked."""
+    """A message arrived while the clock was wrong, and no other task read the clock."""
     async with running(**QUICK) as lab:
         client, clock = await lab.client(), lab.world.host("broker").clock
         await send_delayed(lab, client, 2)
@@ -45,7 +45,7 @@ async def test_a_clock_that_was_wrong_for_a_moment_shortens_no_delay(autojump_cl
 
 
 async def test_who_waits_for_a_held_write_shortens_no_delay(autojump_clock: MockClock) -> None:
-    """What comes meanwhile is written together, but was not sent at the same time."""
+    """Messages that arrive during the wait share one write, but have different send times."""
     async with running(**QUICK) as lab:
         client = await lab.client()
         async with trio.open_nursery() as nursery:
@@ -131,7 +131,7 @@ async def test_a_level_wins_over_a_timer(autojump_clock: MockClock) -> None:
 
 
 async def test_nothing_polls_while_nothing_is_due(autojump_clock: MockClock) -> None:
-    """Two hours of waiting take a handful of looks, not one every 100 ms."""
+    """In two idle hours the worker wakes a few times, not every 100 ms."""
     async with running(**QUICK) as lab:
         client = await lab.client()
         await send_delayed(lab, client, 17)
@@ -182,7 +182,7 @@ async def test_a_clean_restart_delivers_nothing_twice(autojump_clock: MockClock)
 @pytest.mark.parametrize("how", ["kill", "power"])
 @pytest.mark.parametrize("after_s", [0.5, 1.2, 5.0, 12.0, 25.0])
 async def test_a_crash_loses_no_delayed_message(autojump_clock: MockClock, flush: str, how: str, after_s: float) -> None:
-    """P-DLY-3, wherever the crash falls: before delivery, after it but before the file, after the file."""
+    """P-DLY-3 at each crash point: before delivery, between delivery and the write of the progress file, and after that write."""
     world = World(11)
     async with running(world, flush_disk_type=flush, **QUICK) as lab:
         client = await lab.client()
@@ -216,7 +216,7 @@ async def test_a_clock_set_back_delays_nobody_longer_than_the_level(autojump_clo
 
 
 async def test_a_clock_that_was_set_back_a_little_for_a_while_delivers_nothing_early(autojump_clock: MockClock) -> None:
-    """Stamps wait for such a clock, so they are ahead of it."""
+    """Store timestamps do not go back with the clock, so they are ahead of it."""
     async with running(World(7), **QUICK) as lab:
         client, clock = await lab.client(), lab.world.host("broker").clock
         await client.send("Other")
@@ -226,7 +226,7 @@ async def test_a_clock_that_was_set_back_a_little_for_a_while_delivers_nothing_e
         await send_delayed(lab, client, 2)
         await trio.sleep(0.5)
         clock.skew_ms += 5000
-        await send_delayed(lab, client, 1, queue_id=1)  # which has all levels looked at
+        await send_delayed(lab, client, 1, queue_id=1)  # makes the worker check all levels
         while not lab.broker.store.pull("T", 0, 0, 10, 9999, None).slices:
             await trio.sleep(0.01)
         assert 5 <= trio.current_time() - start <= 5.2
@@ -260,7 +260,7 @@ async def test_what_waits_in_a_level_that_is_no_more_is_delivered_once_and_when_
     async with running(world, message_delay_level="1s 5s") as lab:
         await trio.sleep(30)
         client = await lab.client("again")
-        await send_delayed(lab, client, 3, queue_id=1)  # the last that there is
+        await send_delayed(lab, client, 3, queue_id=1)  # the highest level
         await trio.sleep(6)
         assert all(0 <= late < 2 for late in (*lateness(lab, 0, 20), *lateness(lab, 1, 5)))
         assert lab.broker.store.pull("T", 0, 0, 10, 9999, None).count == 2
@@ -318,7 +318,7 @@ async def test_a_shorter_delay_of_its_level_in_the_configuration_hurries_no_mess
     async with running(world, message_delay_level="1s 60s") as lab:
         await send_delayed(lab, await lab.client(), 2)
     async with running(world, message_delay_level="1s 5s") as lab:
-        await send_delayed(lab, await lab.client("again"), 2, queue_id=1)  # behind the other, and not before it
+        await send_delayed(lab, await lab.client("again"), 2, queue_id=1)  # must not overtake the other message
         await trio.sleep(65)
         (late,) = lateness(lab, 0, 60)
         assert 0 <= late < 2
@@ -326,7 +326,7 @@ async def test_a_shorter_delay_of_its_level_in_the_configuration_hurries_no_mess
 
 @pytest.mark.slow
 async def test_retention_leaves_a_message_that_waits(autojump_clock: MockClock) -> None:
-    """Messages are kept for an hour, and this one is to come in two."""
+    """Retention is one hour, and this message is due in two."""
     async with running(file_reserved_time=1, mapped_file_size_commit_log=1 << 16) as lab:
         client, log = await lab.client(), lab.broker.store.log
         await send_delayed(lab, client, 18)
@@ -364,7 +364,7 @@ async def test_a_message_for_a_queue_that_nobody_reads_any_more_goes_to_another(
 
 
 async def test_a_level_that_begins_anew_hides_no_message_after_a_crash(autojump_clock: MockClock) -> None:
-    """What the level had before was delivered, and expired before this slave copied the log; its master told how far it had delivered."""
+    """The level's older messages were delivered and expired before this slave copied the log. The slave has the master's progress."""
     world = World(7)
     async with running(world, **QUICK):
         pass
@@ -383,7 +383,7 @@ async def test_a_level_that_begins_anew_hides_no_message_after_a_crash(autojump_
 
 
 async def test_large_messages_that_are_due_together_are_delivered(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They are more than the log takes with one write, as 64 of 4 MiB are. It refused them, and those of all other levels, for ever."""
+    """They exceed the limit of one write, like 64 messages of 4 MiB. Regression: this blocked all levels for ever."""
     monkeypatch.setattr("trmq.log.marks.REACH_BYTES", 4 << 20)
     world = World(7)
     async with running(world, **QUICK) as lab:

@@ -63,7 +63,7 @@ async def test_a_level_whose_file_cannot_be_opened_now_has_no_other_delivered_tw
 
 @pytest.mark.parametrize("seed", range(6))
 async def test_the_file_never_runs_ahead_of_the_disk(autojump_clock: MockClock, seed: int) -> None:
-    """The file is written long before the copies are durable; then the power goes. The message must come again."""
+    """The progress file is due long before the copies are durable. After a power cut the message must be delivered again."""
     world = World(seed)
     slow = QUICK | {"flush_delay_offset_interval": 50, "flush_interval_commit_log": 60_000}
     async with running(world, **slow) as lab:
@@ -111,7 +111,7 @@ async def test_a_read_that_fails_once_loses_no_delayed_message(autojump_clock: M
 @pytest.mark.slow
 @pytest.mark.parametrize("trouble", ["a read fails", "the file is cut"])
 async def test_a_message_whose_unit_cannot_be_read_for_a_while_is_kept(trouble: str, autojump_clock: MockClock) -> None:
-    """Neither retention nor delivery takes its level for empty."""
+    """Neither retention nor delivery treats its level as empty."""
     async with running(file_reserved_time=1, mapped_file_size_commit_log=1 << 16) as lab:
         client, path = await lab.client(), f"consumequeue/SCHEDULE_TOPIC_XXXX/17/{0:020d}"
         await send_delayed(lab, client, 18)
@@ -143,7 +143,7 @@ async def test_a_read_that_fails_hurries_no_message_whose_level_was_shortened(au
 
 
 async def test_a_message_that_was_read_between_two_failures_is_not_given_up(autojump_clock: MockClock) -> None:
-    """It waits for room on the disk meanwhile."""
+    """Between the failures it waits for disk space."""
     async with running(**QUICK) as lab:
         client = await lab.client()
         await send_delayed(lab, client, 1)

@@ -1,4 +1,4 @@
-"""What was deleted stays deleted: topics, their messages, and how far groups had consumed them."""
+"""Deleted topics, their messages and their consumer offsets stay deleted."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from trmq.wire.headers.pull import UpdateConsumerOffset
 
 
 async def consumed(client: Any, count: int) -> None:
-    """So many messages in queue 0 and one in queue 1 of topic T, and group g has consumed those of queue 0."""
+    """Send messages to queue 0 of topic T and one to queue 1. Group g consumes those of queue 0."""
     for number in range(count):
         assert (await client.send("T", b"old %d" % number)).code == 0
     assert (await client.send("T", b"old", queue_id=1)).code == 0
@@ -61,7 +61,7 @@ async def test_a_killed_broker_knows_no_offset_of_a_former_life(autojump_clock: 
 
 
 async def test_a_consumer_that_leaves_takes_no_offset_into_the_next_life(autojump_clock: MockClock) -> None:
-    """A topic is emptied by deleting and remaking it; its consumers are started anew: their last commits are of its former life."""
+    """A topic is deleted and recreated, and its consumers restart. Their last commits belong to the deleted topic."""
     async with running() as lab:
         client = await lab.client()
         await consumed(client, 5)
@@ -77,7 +77,7 @@ async def test_a_consumer_that_leaves_takes_no_offset_into_the_next_life(autojum
 
 
 async def test_a_reset_under_way_takes_no_offset_into_the_next_life(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It waits for the disk, or for others: meanwhile the topic was deleted and made again, whose first messages nobody got."""
+    """The topic is deleted and recreated while the reset waits. Regression: the group skipped the first new messages."""
     monkeypatch.setattr(consumption, "QUEUES_A_STEP", 1)
     async with running() as lab:
         client = await lab.client()
@@ -114,7 +114,7 @@ async def test_a_deleted_topic_does_not_come_back_with_the_next_start(how: str, 
 
 
 async def test_a_deletion_that_a_power_cut_undid_in_part_stops_no_start(autojump_clock: MockClock) -> None:
-    """Of a queue's files the second is gone and the third is back."""
+    """The queue's second file is gone, but its third file is back."""
     world = World(7)
     async with running(world) as lab:
         client = await lab.client()
@@ -137,7 +137,7 @@ async def test_a_deletion_that_a_power_cut_undid_in_part_stops_no_start(autojump
 
 @pytest.mark.parametrize("place", ["consumequeue/T/old", "consumequeue/T/0/old"])
 async def test_what_somebody_put_into_a_topics_folder_hinders_no_deletion(place: str, autojump_clock: MockClock) -> None:
-    """It failed half way, and from then on no offset of that topic was written down."""
+    """Regression: the deletion failed half way, and the broker saved no more offsets of that topic."""
     world = World(7)
     async with running(world) as lab:
         client = await lab.client()
@@ -188,7 +188,7 @@ async def test_a_delayed_message_is_deleted_with_its_topic(autojump_clock: MockC
 
 
 async def test_a_slave_forgets_what_was_deleted_between_two_looks(autojump_clock: MockClock) -> None:
-    """The topic is there again when the slave asks, and its table says nothing of the deletion."""
+    """The topic exists again when the slave asks, so the topic table does not show the deletion."""
     async with pair() as two:
         client, slave = await two.client(), two.lab.brokers["a1"]
         await consumed(client, 5)
@@ -217,7 +217,7 @@ async def test_a_new_slave_builds_no_queues_of_deleted_topics(autojump_clock: Mo
 
 
 async def test_a_slave_removes_queues_of_topics_that_its_master_does_not_have(autojump_clock: MockClock) -> None:
-    """Of topics deleted before that was written down."""
+    """The master has no record of these deletions."""
     async with pair() as two:
         client, slave = await two.client(), two.lab.brokers["a1"]
         await consumed(client, 5)
@@ -243,7 +243,7 @@ async def test_other_tools_are_told_of_topics_as_before(autojump_clock: MockCloc
 
 
 async def test_a_deleted_group_begins_anew(autojump_clock: MockClock) -> None:
-    """Also at a broker that is killed right after the answer, and at a slave."""
+    """This also holds at a slave, and at a broker that is killed right after the answer."""
     async with pair() as two:
         client, slave = await two.client(), two.lab.brokers["a1"]
         await consumed(client, 5)
@@ -278,7 +278,7 @@ async def test_a_deletion_is_on_the_slaves_disk_when_it_is_answered(code: Code, 
 
 @pytest.mark.parametrize(("code", "fields"), [TOPIC, GROUP])
 async def test_a_deletion_waits_a_second_for_a_silent_slave(code: Code, fields: dict[str, str], autojump_clock: MockClock) -> None:
-    """Tools give up after three to five, and would say that nothing was deleted."""
+    """Tools time out after three to five seconds, and would report that nothing was deleted."""
     async with pair() as two:
         client = await two.client()
         await consumed(client, 3)
@@ -292,7 +292,7 @@ async def test_a_deletion_waits_a_second_for_a_silent_slave(code: Code, fields: 
 async def test_a_slave_that_takes_over_lists_the_topics_of_all_its_messages(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The master died before the slave had its new table, and the slave was stopped in order: its topic was hidden with its messages."""
+    """The master dies before the slave has the new table, and the slave stops cleanly. Regression: the topic was hidden."""
 
     async def copy(self: SlaveRole, path: str) -> None: ...
 
@@ -321,7 +321,7 @@ async def test_a_slave_sweeps_what_was_deleted_before_deletions_were_written_dow
 
 
 async def test_a_topic_that_is_used_again_while_unused_ones_are_cleaned_up_keeps_its_messages(autojump_clock: MockClock) -> None:
-    """With what its group has consumed, also if the others take long."""
+    """It also keeps its consumer offsets, even if the other topics take long to clean."""
     async with running(World(7)) as lab:
         client, producer, broker = await lab.client(), await lab.client("producer"), lab.broker
         for number in range(50):
@@ -333,7 +333,7 @@ async def test_a_topic_that_is_used_again_while_unused_ones_are_cleaned_up_keeps
             nursery.start_soon(client.ask, Code.CLEAN_UNUSED_TOPIC)
             await sleep(0.005)
             assert (await producer.send("X49", b"new")).code == 0
-            await producer.pull("X49")  # which makes the group known
+            await producer.pull("X49")  # creates the group
             assert (await producer.ask(Code.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "X49", 0, 2))).code == 0
         queue = broker.store.queue("X49", 0)
         assert queue is not None
@@ -347,7 +347,7 @@ async def test_a_topic_that_is_used_again_while_unused_ones_are_cleaned_up_keeps
 async def test_a_topic_is_deleted_whole_while_no_file_can_be_opened(
     age_s: int, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The descriptors run out when its offsets are gone already. Its messages stayed, and all came again in its next life."""
+    """File descriptors run out after its offsets are deleted. Regression: the recreated topic delivered the old messages."""
     async with running() as lab:
         client = await lab.client()
         await consumed(client, 3)
@@ -362,7 +362,7 @@ async def test_a_topic_is_deleted_whole_while_no_file_can_be_opened(
 
 @pytest.mark.slow
 async def test_a_slave_that_could_open_no_file_removes_a_deleted_topic_later(autojump_clock: MockClock) -> None:
-    """It has not looked at these queues since its start."""
+    """The slave has not opened these queues since its start."""
     async with pair() as two:
         client = await two.client()
         await consumed(client, 3)
@@ -380,7 +380,7 @@ async def test_a_slave_that_could_open_no_file_removes_a_deleted_topic_later(aut
 
 
 async def test_a_deleted_topic_takes_no_retries_of_a_group_that_is_named_after_it(autojump_clock: MockClock) -> None:
-    """Apache's brokers keep what group g pops of topic T again under the name that the retries of a group g_T have."""
+    """Apache's pop retry topic for group g and topic T has the same name as the retry topic of a group g_T."""
     async with running() as lab:
         client = await lab.client()
         await consumed(client, 1)

@@ -20,7 +20,7 @@ from trmq.wire.headers.pull import QueryMessage
 
 
 async def test_the_operator_hears_of_a_full_disk(autojump_clock: MockClock, caplog: pytest.LogCaptureFixture) -> None:
-    """Only producers were told: the log said nothing, and monitoring showed a healthy broker."""
+    """Regression: only producers saw the error. The broker logged nothing, and monitoring showed it as healthy."""
 
     async def problem() -> str:
         return decode_body((await client.ask(RequestCode.GET_BROKER_RUNTIME_INFO)).body, KVTable).table["storeProblem"]
@@ -44,7 +44,7 @@ async def test_the_operator_hears_of_a_full_disk(autojump_clock: MockClock, capl
 
 @pytest.mark.parametrize("again", [False, True])
 async def test_a_full_disk_has_room_for_what_groups_consume(again: bool, autojump_clock: MockClock) -> None:
-    """The copy before the last one gives its own, also at a broker that was started on the full disk."""
+    """The table's backup is removed to make space, also if the broker started on the full disk."""
     world = World(7)
     async with running(world) as lab:
         client = await lab.client()
@@ -74,7 +74,7 @@ async def test_a_full_disk_has_room_for_what_groups_consume(again: bool, autojum
 
 
 async def test_no_topic_is_deleted_while_what_groups_consumed_of_it_cannot_be(autojump_clock: MockClock) -> None:
-    """The commit log is on another disk, which has room. A topic of the same name would be hidden from its groups after a crash."""
+    """The commit log is on another disk with free space. After a crash, the old offsets would hide messages of a recreated topic."""
     world = World(7)
     async with running(world) as lab:
         client = await lab.client()
@@ -112,7 +112,7 @@ async def test_indexes_without_room_do_not_grow_in_memory_for_ever(autojump_cloc
 
 
 async def test_a_query_that_meets_a_cold_key_index_takes_no_key_of_those_that_wait(autojump_clock: MockClock) -> None:
-    """It puts them first, and reads only what is in memory otherwise: half of a record's keys would be lost for good."""
+    """The query indexes the pending keys first. If a cache miss interrupted that, half of a record's keys would be lost."""
     settings = {"max_hash_slot_num": 50_000, "max_index_num": 100_000, "mapped_file_size_commit_log": 1 << 24}
     world = World(7)
     async with running(world, **settings) as lab:
@@ -132,7 +132,7 @@ async def test_a_query_that_meets_a_cold_key_index_takes_no_key_of_those_that_wa
 
 
 async def test_the_first_messages_after_a_reboot_keep_nobody_waiting_for_the_disk(autojump_clock: MockClock) -> None:
-    """Nothing is in memory, and the files of each queue have to be looked at."""
+    """The page cache is empty, and the broker must read the files of each queue."""
     world = World(7)
     for life in range(2):
         async with running(world) as lab:
@@ -147,7 +147,7 @@ async def test_the_first_messages_after_a_reboot_keep_nobody_waiting_for_the_dis
 
 
 async def test_a_new_segment_that_takes_the_last_descriptor_stops_no_broker(autojump_clock: MockClock) -> None:
-    """Its first message is refused. The next flush has to sync it all the same, and a flush that fails is the end."""
+    """Its first message is refused. The next flush must still sync the segment, and a failed flush stops the broker."""
     async with running() as lab:
         client = await lab.client()
         await trio.sleep(1)
@@ -160,7 +160,7 @@ async def test_a_new_segment_that_takes_the_last_descriptor_stops_no_broker(auto
 
 
 async def test_a_full_disk_does_not_take_the_only_copy_of_a_table(autojump_clock: MockClock) -> None:
-    """The old file is the `.bak` already when the new one finds no room for its name."""
+    """The old file is already renamed to `.bak` when the rename of the new file fails."""
     world = World(7)
     async with running(world) as lab:
         client = await lab.client()
@@ -178,7 +178,7 @@ async def test_a_full_disk_does_not_take_the_only_copy_of_a_table(autojump_clock
 
 
 async def test_a_read_that_fails_on_a_full_disk_stops_no_broker(autojump_clock: MockClock) -> None:
-    """What a refused write has left is looked for, to be wiped."""
+    """The store reads the remains of a refused write in order to zero them."""
     async with running() as lab:
         client, store = await lab.client(), lab.broker.store
         assert (await client.send("T", b"first")).code == 0

@@ -27,8 +27,7 @@ pytestmark = pytest.mark.slow
 
 
 async def no_file_can_be_made() -> None:
-    """A new key-index file is needed and there is no inode for it: what is stored is said to be, and is found when there are inodes
-    again."""
+    """There is no inode for a new key index file. Stored messages are still acknowledged, and queries find them once inodes are free."""
     async with running(max_index_num=11) as lab:
         client = await lab.client()
         assert (await client.send("T", b"0", {"KEYS": "k0"})).code == 0
@@ -46,23 +45,23 @@ async def no_file_can_be_made() -> None:
 
 
 async def a_stop_without_room_for_a_table() -> None:
-    """The others are written, and the stop is as orderly as ever."""
+    """The broker writes the other tables and stops cleanly."""
     async with running() as lab:
         client = await lab.client()
         assert (await client.send("T")).code == 0
-        assert bodies(await client.pull("T")) == [b"hello"]  # which makes the group known
+        assert bodies(await client.pull("T")) == [b"hello"]  # creates the group
         await trio.sleep(12)
         fields = {"consumerGroup": "g", "topic": "T", "queueId": "0", "commitOffset": "1"}
         assert (await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, fields)).code == 0
         lab.disk.fail("write", errno.ENOSPC, path="config/topics.json*", times=1000)
-    left = lab.disk._platter.names  # the next incarnation has the disk: this one only looks
+    left = lab.disk._platter.names  # read only: the next incarnation owns the disk
     assert "config/consumerOffset.json" in left
     assert b'"T@g":{0:1}' in left["config/consumerOffset.json"].cache.read(0, 10_000).tobytes()
     assert "abort" not in left
 
 
 async def a_topic_that_found_no_room_in_its_table() -> None:
-    """Its messages are there after an orderly stop, so it is too."""
+    """Its messages survive a clean stop, so the topic must survive too."""
     world = World(7)
     async with running(world) as lab:
         client = await lab.client()
@@ -76,7 +75,7 @@ async def a_topic_that_found_no_room_in_its_table() -> None:
 
 
 async def a_consumer_of_a_cold_queue_is_told_of_a_reset() -> None:
-    """It outlives its broker, whose machine was started anew: nothing is in memory when it pulls."""
+    """The consumer keeps running while the broker's machine reboots, so its pull finds an empty page cache."""
     world = World(7)
     async with running(world) as lab:
         client = await lab.client()
@@ -92,7 +91,7 @@ async def a_consumer_of_a_cold_queue_is_told_of_a_reset() -> None:
 
 
 async def a_cold_pull_delays_nobody() -> None:
-    """Its reads take 5 s each; another pull, of what is in memory, is answered meanwhile."""
+    """Its reads take 5 s each. Meanwhile the broker answers a pull of cached messages."""
     async with running() as lab:
         slow, quick = await lab.client("slow"), await lab.client("quick")
         for topic in ("Cold", "Hot"):
@@ -115,7 +114,7 @@ async def a_cold_pull_delays_nobody() -> None:
 
 
 async def a_pull_that_waits_sets_no_offset_back() -> None:
-    """It says how far its group is, and its consumer goes on and leaves before the disk has answered."""
+    """The pull carries a commit. Its consumer commits a later offset and leaves before the disk answers."""
     async with running() as lab:
         client = await lab.client()
         for _ in range(5):
@@ -136,7 +135,7 @@ async def a_pull_that_waits_sets_no_offset_back() -> None:
 
 
 async def bytes_that_cannot_be_read() -> None:
-    """Who asks for them is told so; the broker and everybody else go on."""
+    """A request for them gets an error. The broker keeps serving other requests."""
     async with running() as lab:
         client = await lab.client()
         ends = []
@@ -153,7 +152,7 @@ async def bytes_that_cannot_be_read() -> None:
 
 
 async def a_delayed_message_that_cannot_be_read() -> None:
-    """It is passed over; those behind it are delivered."""
+    """The broker skips it and delivers the later messages."""
     async with running() as lab:
         client = await lab.client()
         for body in (b"d" * 9000, b"e"):
@@ -164,7 +163,7 @@ async def a_delayed_message_that_cannot_be_read() -> None:
 
 
 async def a_segment_whose_beginning_cannot_be_read() -> None:
-    """Retention, which wants to know how old it is, goes on: the segment goes when the next one would."""
+    """Retention cannot read the segment's age, so it deletes the segment when the next one expires."""
     async with running(delete_when=";".join(map(str, range(24))), file_reserved_time=1) as lab:
         client = await lab.client()
         for _ in range(30):
@@ -177,7 +176,7 @@ async def a_segment_whose_beginning_cannot_be_read() -> None:
 
 
 async def a_delayed_message_for_a_queue_that_was_cut() -> None:
-    """It waits until somebody has put the queue right, and the broker goes on."""
+    """The message waits until the queue is repaired, and the broker keeps running."""
     world = World(7)
     async with running(world) as lab:
         client = await lab.client()
@@ -199,7 +198,7 @@ async def a_delayed_message_for_a_queue_that_was_cut() -> None:
 
 
 async def a_start_after_a_reboot_on_a_full_disk() -> None:
-    """What is stored can be read, and retention can make room."""
+    """Stored messages are readable, and retention can free space."""
     world = World(7)
     async with running(world) as lab:
         assert (await (await lab.client()).send("T", b"x")).code == 0
@@ -215,7 +214,7 @@ async def a_start_after_a_reboot_on_a_full_disk() -> None:
 
 
 async def a_start_on_a_disk_that_filled_after_an_orderly_stop() -> None:
-    """There is no room for a new file, be it the one that says that a broker runs."""
+    """There is no space for any new file, not even the abort marker."""
     world = World(7)
     async with running(world) as lab:
         assert (await (await lab.client()).send("T", b"x")).code == 0
@@ -230,7 +229,7 @@ async def a_start_on_a_disk_that_filled_after_an_orderly_stop() -> None:
 
 
 async def delayed_messages_whose_queue_cannot_be_read() -> None:
-    """They wait until somebody has put it right. Nothing else does, nor does retention take them."""
+    """They wait until the queue is repaired. They block nothing else, and retention keeps them."""
     world = World(7)
     async with running(world) as lab:
         assert (await (await lab.client()).send("T", b"later", {"DELAY": "2"})).code == 0
@@ -248,7 +247,7 @@ async def delayed_messages_whose_queue_cannot_be_read() -> None:
 
 
 async def a_start_where_much_but_the_log_cannot_be_read() -> None:
-    """The index is built again, of a table there is the version before, and what marks and checksums say is found by looking."""
+    """The broker rebuilds the index, loads a table's backup, and scans the log in place of marks and checksums."""
     world = World(7)
     async with running(world) as lab:
         client = await lab.client()

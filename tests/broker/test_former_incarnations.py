@@ -1,4 +1,4 @@
-"""Topics that are deleted, queues that are damaged, and changes of masters: what a broker knows of the past never hides what comes next."""
+"""After a topic deletion, queue damage or a failover, a broker's old state never hides new messages."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def note_deletion(disk: SimDisk, end: int) -> None:
 
 
 async def a_deletion_that_lies_ahead_of_the_log(*, full: bool = False) -> None:
-    """A slave heard of it before it had the log, and became the master."""
+    """A slave learns of the deletion before its log reaches that offset, and then becomes the master."""
     world = World(7)
     async with running(world) as lab:
         assert (await (await lab.client()).send("T", b"old")).code == OK
@@ -73,7 +73,7 @@ async def stopped(two: Pair, name: str) -> None:
 
 
 async def a_deletion_at_the_former_master() -> None:
-    """Its slave was away and took over; what was cut off the old master's log holds the deletion. Then they change places again."""
+    """The slave misses the deletion and takes over. The deletion is in the old master's truncated tail. Then they swap roles again."""
     async with pair() as two:
         await consumed(await two.client(), 3)
         await sleep(1)
@@ -94,7 +94,7 @@ async def a_deletion_at_the_former_master() -> None:
 
 
 async def a_slave_that_follows_another_master() -> None:
-    """It heard of a deletion from the one before, and its log did not get there."""
+    """The slave learned of a deletion from its previous master, but its log never reached that offset."""
     async with pair() as two:
         slave = two.lab.brokers["a1"]
         slave.deleted.note("T", 100_000)
@@ -110,7 +110,7 @@ async def a_slave_that_follows_another_master() -> None:
 
 
 async def a_later_deletion_than_the_masters() -> None:
-    """The slave was the master then. It goes on to know it: files of the deleted queue may come back with a power cut."""
+    """The slave deleted the topic as a master. It must remember that, because a power cut can bring the queue's files back."""
     async with pair() as two:
         await consumed(await two.client(), 3)
         await delete(await two.client())
@@ -127,7 +127,7 @@ async def a_later_deletion_than_the_masters() -> None:
 
 
 async def both_are_killed_after_a_deletion() -> None:
-    """The slave's files must not know the offsets of the former life any more: it is the master now."""
+    """The slave becomes the master, so its files must no longer hold the offsets of the deleted topic."""
     for code, fields in (
         (Code.DELETE_TOPIC_IN_BROKER, {"topic": "T"}),
         (Code.DELETE_SUBSCRIPTIONGROUP, {"groupName": "g", "cleanOffset": "true"}),
@@ -147,7 +147,7 @@ async def both_are_killed_after_a_deletion() -> None:
 
 
 async def a_damaged_queue(*, sector: bool = False) -> None:
-    """It is built again from the log; meanwhile the slave copies what comes."""
+    """The slave rebuilds the queue from the log while it keeps replicating."""
     async with pair() as two:
         client = await two.client()
         for _ in range(3):
@@ -172,7 +172,7 @@ async def a_bad_sector_in_a_queue() -> None:
 
 @asynccontextmanager
 async def older() -> AsyncIterator[BrokerRig]:
-    """A broker that has been there for a while: to a new store all offsets are doubtful anyway."""
+    """A broker that has run for a while, because a new store distrusts all offsets anyway."""
     world = World(7)
     async with running(world) as lab:
         assert (await (await lab.client()).send("U")).code == OK
@@ -182,7 +182,7 @@ async def older() -> AsyncIterator[BrokerRig]:
 
 
 async def pulls_of_a_topic_that_is_made_again() -> None:
-    """One waits for messages meanwhile, and one comes later."""
+    """One pull is held during the deletion, and one arrives later."""
     async with older() as lab, trio.open_nursery() as nursery:
         client, other = await lab.client(), await lab.client("other")
         await consumed(client, 2)
@@ -220,7 +220,7 @@ async def a_commit_of_a_topic_that_was_made_again() -> None:
 
 
 async def a_consumer_that_is_younger_than_the_deletion() -> None:
-    """It may begin where it likes, as in the next test of a suite."""
+    """It may start at any offset, like the consumer of the next test in a user's suite."""
     async with older() as lab:
         client = await lab.client()
         await consumed(client, 2)
@@ -232,7 +232,7 @@ async def a_consumer_that_is_younger_than_the_deletion() -> None:
 
 
 async def a_message_that_is_given_back() -> None:
-    """Its topic is deleted before it comes again, or before it is given back."""
+    """Its topic is deleted before the redelivery, or before the send-back."""
     async with running() as lab:
         client = await lab.client()
         await consumed(client, 2)
@@ -245,7 +245,7 @@ async def a_message_that_is_given_back() -> None:
 
 
 async def retries_that_lie_ready() -> None:
-    """They were delivered to the group's retry topic, and nobody has taken them, when their topic is deleted."""
+    """Their topic is deleted while they wait, unconsumed, in the group's retry topic."""
     async with pair() as two:
         client, slave = await two.client(), await two.client("a1")
         await consumed(client, 3)
@@ -265,7 +265,7 @@ async def retries_that_lie_ready() -> None:
 
 
 async def a_reader_of_a_slave(*, held: bool = False) -> None:
-    """A topic is made again while its consumer reads it at the slave, which must not pass over what the new life begins with."""
+    """A topic is recreated while its consumer reads from the slave. The slave must not skip the first new messages."""
     async with pair() as two:
         client, slave = await two.client(), await two.client("a1")
         await consumed(client, 2)
@@ -299,7 +299,7 @@ async def a_reader_that_waits_at_a_slave() -> None:
 
 
 async def an_official_reader_of_a_slave() -> None:
-    """It does not say what it has read. Only the master may send it back."""
+    """An official client does not report which messages it has read. Only the master may rewind it."""
     async with pair() as two:
         client, slave = await two.client(), await two.client("a1")
         await consumed(client, 2)
@@ -314,7 +314,7 @@ async def an_official_reader_of_a_slave() -> None:
 
 
 async def a_commit_that_a_slave_hands_back() -> None:
-    """The slave had not heard yet that the topic, or the group, was deleted and made again."""
+    """The slave does not know yet that the topic, or the group, was deleted and recreated."""
     async with pair() as two:
         client, slave = await two.client(), two.lab.brokers["a1"]
         await consumed(client, 3)
@@ -373,7 +373,7 @@ def deletions_reach_behind_the_log(patch: pytest.MonkeyPatch) -> None:
 
 
 def the_last_word_on_a_deletion_counts(patch: pytest.MonkeyPatch) -> None:
-    """As if the master always knew better."""
+    """The master's deletion record always replaces the slave's."""
     original = TopicCopy.forget
 
     async def forget(self: TopicCopy, deleted: dict[str, int]) -> bool:
@@ -384,7 +384,7 @@ def the_last_word_on_a_deletion_counts(patch: pytest.MonkeyPatch) -> None:
 
 
 def a_slave_writes_offsets_later(patch: pytest.MonkeyPatch) -> None:
-    """It forgets them in memory, and notes the deletion first."""
+    """The slave removes the offsets only from memory before it saves the deletion."""
 
     async def forget(self: TopicCopy, deleted: dict[str, int]) -> bool:
         for name, end in deleted.items():

@@ -1,4 +1,4 @@
-"""The queues of a deleted topic go by turns, while its next life may arrive."""
+"""The queues of a deleted topic are removed in steps, while messages of the recreated topic may arrive."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Held pulls: woken by their queue only, ended by their deadline, gone with their connection, bounded in number."""
+"""Held pulls: only their queue wakes them, they end at their deadline or with their connection, and their number is limited."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A slave that looks for its master again: what the last link has left behind, and what asking costs on both sides."""
+"""A slave rejoins its master: state left from the last connection, and the cost of JOIN on both sides."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ async def test_what_the_disk_finishes_after_the_link_has_ended_is_served(flush: 
 
 
 async def test_a_deletion_that_the_last_master_told_of_hides_nothing_of_the_next(autojump_clock: MockClock) -> None:
-    """The slave is still writing it down when it finds a master again, whose log is shorter."""
+    """The slave is still saving the deletion when it finds a new master with a shorter log."""
     async with pair() as two:
         client, slave, disk = await two.client(), two.lab.brokers["a1"], two.lab.world.host("broker-a1").disk
         assert (await client.send("other")).code == OK
@@ -57,7 +57,7 @@ async def test_a_deletion_that_the_last_master_told_of_hides_nothing_of_the_next
 
 
 async def test_a_role_that_waited_for_room_does_not_come_back_after_the_next(autojump_clock: MockClock) -> None:
-    """Taken for a master's, the store would give up by itself what its own master has lost."""
+    """A store wrongly marked as a former master's would automatically truncate records that its master has lost."""
     async with pair() as two:
         assert (await put(await two.client())).code == OK
         two.lab.crash("a")
@@ -73,7 +73,7 @@ async def test_a_role_that_waited_for_room_does_not_come_back_after_the_next(aut
 
 
 async def test_who_asks_to_join_again_and_again_is_told_of_changes_once(autojump_clock: MockClock) -> None:
-    """And who never came to the HA port is forgotten. Else each change of a table costs one step with a write to thousands."""
+    """The master also forgets peers that never reach the HA port. Otherwise each table change would write to thousands in one step."""
     async with pair() as two:
         size, clients = two.lab.brokers["a"].store.log.segment_size, []
         for broker_id in (7, 8):
@@ -120,7 +120,7 @@ async def test_a_new_slave_of_a_busy_apache_master_does_not_begin_with_the_last_
 async def test_a_slave_that_may_not_follow_does_not_walk_its_log_again_and_again(
     apache: bool, common: int, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It has the only copy, and those who read it would wait for a step of that walk in each round of the event loop."""
+    """The slave has the only copy. A repeated scan would delay its consumers in each round of the event loop."""
     monkeypatch.setattr("trmq.broker.divergence.STEP", 8)
     async with pair(slaves=2) as two:
         client = await two.client()
@@ -144,7 +144,7 @@ async def test_a_slave_that_may_not_follow_does_not_walk_its_log_again_and_again
 
 
 async def test_a_new_slave_that_reached_only_the_ha_port_joins_when_its_master_answers(autojump_clock: MockClock) -> None:
-    """The master came up between the two attempts. Without its tables a slave serves nobody, and as the next master it knows no group."""
+    """The master starts between the two attempts. Without the tables a slave serves no client, and knows no group after a promotion."""
     async with pair(slaves=0, namesrv_addr="") as two:
         master, client = two.lab.brokers["a"], await two.client()
         usual = dict(master.handlers)
@@ -179,7 +179,7 @@ async def test_a_cleaning_that_was_given_up_keeps_no_offsets_from_the_disk(autoj
 
 
 async def test_strangers_who_ask_to_join_keep_no_slave_out(autojump_clock: MockClock) -> None:
-    """Neither before it asks, nor on its way to the HA port."""
+    """They cannot block the slave before its JOIN, or between its JOIN and its HA connection."""
     async with pair(slaves=0) as two:
         master, stranger = two.lab.brokers["a"], await two.client(name="stranger")
         assert master.replication.master is not None

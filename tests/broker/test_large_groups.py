@@ -1,4 +1,4 @@
-"""What a group says without a type is kept and repeated. However much that is, it makes no long step."""
+"""The broker stores and returns the untyped fields of a group. Large ones do not block the event loop."""
 
 from __future__ import annotations
 

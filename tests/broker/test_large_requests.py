@@ -1,4 +1,4 @@
-"""Small requests that ask for much, at a broker and at a name server. What a step costs is counted in calls, not timed."""
+"""Small requests that cause much work at a broker or name server. The cost of a step is counted in calls, not timed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Requests and departures that meet large tables. What a step costs is counted, not timed."""
+"""Requests and disconnections with large tables. The cost of a step is counted, not timed."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ async def test_large_brokers_that_leave_together_take_turns(says_so: bool) -> No
         for name, link in links.items():
             server.registry.register(BrokerMember("C", name, 0, f"{name}:1"), table, trio.current_time(), link=link)
         with short_steps():
-            for name, link in links.items():  # all that is done without a turn
+            for name, link in links.items():  # all of this runs in one step
                 if says_so:
                     next(server._brokers.unregister(link, Command(RequestCode.UNREGISTER_BROKER, 0, fields=who(name))), None)
                 server.closed(link)

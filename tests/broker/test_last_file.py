@@ -11,7 +11,7 @@ from broker.pair import LATE, OK, pair, put
 
 @pytest.mark.parametrize("sync_s", [0.0, 2.0])
 async def test_a_new_slave_is_no_holder_of_what_waits_before_its_beginning(sync_s: float, autojump_clock: MockClock) -> None:
-    """Be it waiting for slaves already, or still for the master's disk."""
+    """This holds for sends that wait for slaves, and for sends that still wait for the master's flush."""
     small = {"mapped_file_size_commit_log": 1 << 16}
     async with pair(slave=small, flush_disk_type="SYNC_FLUSH" if sync_s else "ASYNC_FLUSH", slaves=1, **small) as two:
         client, master, codes = await two.client(), two.lab.brokers["a"], {}

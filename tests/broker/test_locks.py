@@ -1,4 +1,4 @@
-"""Queue locks: one holder per queue and group, refreshed by itself, taken over only after its life."""
+"""Queue locks: one holder per queue and group. The holder renews its lock; another client gets it only after it expires."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def test_many_expired_locks_are_swept_some_at_a_time(monkeypatch: pytest.MonkeyP
 
 
 def test_whether_a_group_holds_locks_is_seen_at_the_one_taken_last() -> None:
-    """Each retry asks for it, and a group may have two hundred thousand that have expired."""
+    """Each retry makes this check, and a group may have 200,000 expired locks."""
     locks = QueueLocks()
     locks.lock("g", [Q0, Q1, Q2], "a", 0)
     locks.lock("g", [Q0], "a", 50_000)
@@ -111,6 +111,6 @@ def test_locks_with_long_names_count_as_several(monkeypatch: pytest.MonkeyPatch)
     assert locks.lock("g", [Q2], "a", 0) == [Q2]
     locks.unlock("g", [Q1], long)
     assert locks.lock("g", [Q2], long, later) == [Q2]
-    assert locks.lock("h", [Q0, Q1], long, 2 * later) == [Q0, Q1]  # a refusal has the expired ones swept
+    assert locks.lock("h", [Q0, Q1], long, 2 * later) == [Q0, Q1]  # a refusal removes the expired locks
     locks.unlock("h", [Q0, Q1], long)
     assert locks._count == 0

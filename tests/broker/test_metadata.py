@@ -1,4 +1,4 @@
-"""Tables on disk: one write at a time, never durable before the log that they speak of, and no long step on the loop."""
+"""Tables on disk: one write at a time, never durable before the log that they refer to, and no long step on the loop."""
 
 from __future__ import annotations
 
@@ -22,21 +22,21 @@ from trmq.wire.codes import RequestCode as Code
 from trmq.wire.headers.pull import QueryConsumerOffset, UpdateConsumerOffset
 
 NEVER_BY_ITSELF = 3_600_000
-"""flushIntervalCommitLog, ms: the log becomes durable only when somebody asks for it."""
+"""flushIntervalCommitLog, ms: the log becomes durable only on request."""
 
 
 OWN = {updates.PATH, deletion.PATH}
-"""What slaves copy no table for: each broker has its own configuration, and deletions come with the topics."""
+"""Files that slaves do not copy: each broker has its own configuration, and deletions come with the topics."""
 
 
 async def test_every_table_of_a_master_is_copied_by_its_slaves() -> None:
-    """Else the next master knows nothing of it."""
+    """Otherwise a failover would lose the table."""
     tables = Broker(World(7).host("broker"), BrokerConfig(**CONFIG)).metadata.paths
     assert set(tables) - OWN == set(slave_role.TABLES), "a new table: name it in slave_role.TABLES and copy it there, or say why not in OWN"
 
 
 async def test_a_write_at_stop_waits_for_the_one_under_way(autojump_clock: trio.abc.Clock) -> None:
-    """Both replace the same file through one third name: side by side, the slower one found it gone."""
+    """Both writes use the same temporary file. Regression: they ran at the same time, and the slower one missed the file."""
     disk = SimDisk()
     disk.latency = 0.5
     metadata = Metadata(disk, trio.lowlevel.checkpoint)
@@ -94,7 +94,7 @@ async def consumed(client: Any, count: int) -> None:
 
 
 async def test_after_a_power_cut_a_group_is_given_every_new_message(autojump_clock: MockClock) -> None:
-    """P-OFF-5: its offset was durable before the messages below it, and new ones took their places."""
+    """P-OFF-5. Regression: the group's offset was durable before the messages below it, and new messages reused their offsets."""
     world = World(7)
     async with running(world, flush_interval_commit_log=NEVER_BY_ITSELF) as lab:
         await consumed(await lab.client(), 5)
@@ -109,7 +109,7 @@ async def test_after_a_power_cut_a_group_is_given_every_new_message(autojump_clo
 
 
 async def test_offsets_behind_the_end_of_a_queue_are_lowered_to_it(autojump_clock: MockClock) -> None:
-    """Of a store that Apache, or an earlier version, left with offsets that are ahead of the log."""
+    """Apache, or an earlier version, can leave a store with offsets that are ahead of the log."""
     world = World(7)
     async with running(world) as lab:
         await consumed(await lab.client(), 5)
@@ -157,7 +157,7 @@ async def test_the_first_offset_of_a_group_survives_a_crash(autojump_clock: Mock
 
 
 async def test_a_reset_that_nobody_has_heard_of_survives_a_restart(autojump_clock: MockClock) -> None:
-    """Else a consumer that goes on after it commits its own offset again."""
+    """Otherwise a consumer that continues after the restart commits its old offset again."""
     world = World(3)
     async with running(world) as lab:
         client = await lab.client()

@@ -1,8 +1,7 @@
-"""Nothing that a client leaves behind waits for the collector: a server's tables are not looked through again (`settle_memory`), so what is
-freed must be free of circles.
+"""The objects of a departed client must have no reference cycles.
 
-Python frees an object when the last reference to it goes. Objects that refer to each other in a circle are freed by the collector only,
-and it passes over whatever has lived for long.
+Python frees an object when its last reference goes. Only the garbage collector frees cycles, and it does not scan a server's long-lived
+objects again (`settle_memory`).
 """
 
 from __future__ import annotations
@@ -79,13 +78,13 @@ LIVES = {
 
 
 def name_of(one: object) -> str:
-    """Where a frame's code is, or the class of anything else."""
+    """The code location of a frame, or the class name of any other object."""
     return str(one.f_code) if isinstance(one, FrameType) else f"{type(one).__module__}.{type(one).__qualname__}"
 
 
 @pytest.fixture
 def kept() -> Iterator[Callable[[], Counter[str]]]:
-    """Collects, and says what was there to be collected."""
+    """Run the garbage collector and report the garbage that it found."""
 
     def collect() -> Counter[str]:
         gc.set_debug(gc.DEBUG_SAVEALL)
@@ -96,7 +95,7 @@ def kept() -> Iterator[Callable[[], Counter[str]]]:
         gc.collect()  # else they are found once more
         return Counter(name for name in names if "trmq" in name)
 
-    gc.collect()  # what other tests left
+    gc.collect()  # garbage of other tests
     gc.disable()
     yield collect
     gc.enable()
@@ -119,7 +118,7 @@ async def test_clients_leave_nothing_for_the_collector(tmp_path: Path, kept: Cal
         broker = Broker(RealHost(tmp_path), BrokerConfig(**CONFIG | {"bind_address": "127.0.0.1", "listen_port": 0, "ha_listen_port": 0}))
         _, port = await nursery.start(broker.run)
         for name, sent in LIVES.items():
-            await live(port, sent)  # the first time much is made that stays
+            await live(port, sent)  # the first run creates many permanent objects
             kept()
             await live(port, sent)
             if found := kept():

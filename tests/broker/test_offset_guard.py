@@ -1,4 +1,4 @@
-"""Offsets of another history: consumers that have read more than a new master's log has must get everything that it stores."""
+"""Offsets from a diverged log: a consumer that has read beyond a new master's log must still get all its new messages."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from trmq.wire.trail import MARKS_MAX, Mark, Trail, read_trail
 
 MOVED, OK = ResponseCode.PULL_OFFSET_MOVED, ResponseCode.SUCCESS
 WAITS = {"sys_flag": 4 | 2}
-"""As a running consumer pulls."""
+"""The pull flags of a running consumer."""
 
 
 @attrs.define
@@ -61,7 +61,7 @@ def test_an_offset_is_good_if_this_broker_gave_it_out() -> None:
 
 
 def test_who_is_older_than_a_store_that_began_empty_has_read_none_of_it() -> None:
-    """Also after a restart, when it has messages that were there before."""
+    """This also holds after a restart, when the store is no longer empty."""
 
     class Index(Units):
         def find(self, phy: int) -> int:
@@ -85,7 +85,7 @@ def test_who_has_not_introduced_itself_yet_is_known_by_its_machine() -> None:
     assert place(guard, 30, client="10.0.0.8") == 20, "whatever others of its group have been given"
 
 
-# --- who says what it has read
+# --- consumers that report their last messages
 
 
 def walked(count: int) -> list[Mark]:
@@ -127,7 +127,7 @@ def test_two_histories_are_the_same_up_to_a_message_that_both_have() -> None:
 
 @asynccontextmanager
 async def promoted(common: int, lost: int, stored: int, **config: Any) -> AsyncIterator[tuple[Pair, Client]]:
-    """A slave that has `common` messages of its master is made the master; the old one had `lost` more. `stored` have come since."""
+    """Promote a slave that shares `common` messages with its master, which had `lost` more. Then store `stored` new ones."""
     async with pair() as two:
         client = await two.client()
         for number in range(common):
@@ -195,13 +195,13 @@ async def test_a_commit_does_not_vouch_for_what_its_consumer_had_read_on(autojum
 
 
 async def test_what_a_consumer_has_in_hand_is_still_to_be_done_when_it_is_sent_back(autojump_clock: MockClock) -> None:
-    """It has read up to 8 and finished 3. Should it die now, the next member of its group has to begin there."""
+    """The consumer has read up to 8 and finished 3. If it dies now, the next member of its group must start at 3."""
     async with pair() as two:
         client, trail = await two.client(), Trail()
         for _ in range(8):
             await put(client)
         for message in decode_records((await client.pull()).body):
-            trail.add(message.queue_offset, message.phy_offset - (message.queue_offset >= 5), message.store_ms)  # the rest was elsewhere
+            trail.add(message.queue_offset, message.phy_offset - (message.queue_offset >= 5), message.store_ms)  # the rest has diverged
         await client.heartbeat()
         answer = await client.pull(offset=8, sys_flag=4 | 2 | 1, commit_offset=3, last_read=trail.text())
         assert (answer.code, numbers(answer)[1]) == (MOVED, 3)
@@ -230,7 +230,7 @@ async def test_a_consumer_that_had_read_what_the_master_lost_with_its_power_gets
         await one.lab.brokers["a"].store_service.flush()
         for _ in range(3):
             await put(client)
-        await trio.sleep(60)  # the broker no longer minds that it began empty
+        await trio.sleep(60)  # the broker's distrust after an empty start has ended
         one.lab.world.host("broker-a").crash("power", kept="none")
         await one.master()
         client = await one.client()
@@ -270,7 +270,7 @@ async def test_a_consumer_that_had_read_what_went_with_the_disk_gets_what_takes_
 
 
 async def test_who_began_after_the_broker_is_believed_by_one_that_began_empty(autojump_clock: MockClock) -> None:
-    """Most empty brokers are the first of their name: a restart costs their consumers nothing, and a program may name any offset."""
+    """Most empty brokers are simply new. A restart must not rewind their consumers, and a program may start at any offset."""
     async with pair(slaves=0) as one:
         client = await one.client()
         for number in range(5):
@@ -284,7 +284,7 @@ async def test_who_began_after_the_broker_is_believed_by_one_that_began_empty(au
 
 
 async def test_a_queue_that_begins_while_its_consumer_waits_is_given_once(autojump_clock: MockClock) -> None:
-    """It was sent back to the beginning with its second pull."""
+    """Regression: the second pull rewound the consumer to the beginning."""
     async with promoted(1, 0, 0) as (_, client):
         await client.heartbeat()
         for number in range(3):
@@ -307,7 +307,7 @@ async def test_who_asks_without_waiting_has_read_elsewhere_too(autojump_clock: M
 
 
 async def test_a_master_that_is_started_again_does_not_trust_offsets_that_it_never_had(autojump_clock: MockClock) -> None:
-    """Another one may have stood in for it, and be gone. What the log had at the start is known to who had read it."""
+    """Another master may have served in between. Consumers of the messages that the log had at the start are still trusted."""
     async with pair(slaves=0) as one:
         client = await one.client()
         for number in range(5):
@@ -337,7 +337,7 @@ async def test_a_program_may_commit_any_offset(autojump_clock: MockClock) -> Non
 
 
 async def test_a_tool_sets_the_offset_of_a_group_that_is_away(autojump_clock: MockClock) -> None:
-    """`mqadmin cloneGroupOffset`, at a broker that is new and takes no consumer's word for what it has read."""
+    """`mqadmin cloneGroupOffset` works at a new broker, which does not trust the offsets of consumers."""
     async with running() as lab:
         client = await lab.client()
         for _ in range(5):
@@ -359,7 +359,7 @@ def test_a_connection_is_remembered_to_know_so_many_queues_only(monkeypatch: pyt
 
 
 async def test_a_slave_does_not_vouch_for_the_commit_that_comes_with_a_pull(autojump_clock: MockClock) -> None:
-    """The old master is back as a slave, and a consumer with an old route takes it for the master."""
+    """The old master is back as a slave, and a consumer with an old route treats it as the master."""
     async with promoted(5, 3, 6) as (two, client):
         await client.heartbeat()
         await two.master(broker_role="SLAVE", broker_id=1)

@@ -183,7 +183,7 @@ async def test_a_client_that_keeps_its_own_offsets_is_served_in_the_end(autojump
 
 
 class Later:
-    """A pull that runs on while the test goes on."""
+    """A pull that runs in the background."""
 
     def __init__(self, nursery: trio.Nursery, client: Client, **header: Any) -> None:
         self.answer: Command | None = None

@@ -94,7 +94,7 @@ async def test_a_stopped_worker_runs_again_from_within_its_queue(autojump_clock:
         await halves.send(b"a")
         async with halves.working():
             assert stored(lab.broker, "T") == [b"a"]
-        halves.cursor.offset = 9  # a master with a longer log had come so far
+        halves.cursor.offset = 9  # the progress of a master with a longer log
         async with halves.working():
             await halves.send(b"b")
             await trio.sleep(1)

@@ -35,7 +35,7 @@ from trmq.wire.headers.route import RegisterBroker
 
 
 def test_one_slave_on_two_connections_never_counts_as_two() -> None:
-    """Slaves that cannot say who they are: two of them are registered at one address, from which three connections come."""
+    """Two slaves without tokens are registered at one address, and three connections come from that address."""
     replicas = Replicas()
     replicas.allow({"10.0.0.9": 2})
     for number, offset in enumerate((500, 500, 100)):
@@ -76,8 +76,8 @@ async def test_without_a_slave_the_disk_is_waited_for_all_the_same(autojump_cloc
 @pytest.mark.slow
 @pytest.mark.parametrize(("flush", "crash"), [("ASYNC_FLUSH", "kill"), ("SYNC_FLUSH", "power")])
 async def test_a_new_slave_of_an_old_master_keeps_what_it_reported(flush: str, crash: Crash, autojump_clock: MockClock) -> None:
-    """The first segments of the master's log have expired: the slave's log begins far above 0, too, and a start removes segments that no
-    mark speaks of."""
+    """The master's first segments have expired, so the slave's log also begins far above 0. A start removes segments that no mark
+    covers."""
     async with pair(slaves=0) as two:
         store = two.lab.brokers["a"].store
         store.log.begin_at(1 << 30)
@@ -126,7 +126,7 @@ async def test_a_new_slave_with_a_slow_disk_reports_nothing_that_its_next_start_
 
 
 async def test_a_group_is_given_all_of_a_queue_that_a_new_slave_never_had(autojump_clock: MockClock) -> None:
-    """All its messages had expired when the slave copied the log, but not what the group had committed. The slave becomes the master, and
+    """All its messages had expired when the slave copied the log, but not the group's offset. The slave becomes the master, and
     the queue begins at 0 again."""
     small = {"mapped_file_size_commit_log": 1 << 16}
     async with pair(slaves=0, **small) as two:
@@ -237,7 +237,7 @@ async def test_all_means_every_registered_slave(autojump_clock: MockClock) -> No
         assert (await put(client)).code == OK
         two.lab.world.net.cut("broker-a", "broker-a2")
         assert (await put(client)).code == LATE
-        await trio.sleep(25)  # its connection is given up, but the name server still knows it
+        await trio.sleep(25)  # its connection is closed, but the name server still knows it
         assert (await put(client)).code == LATE
         two.lab.world.host("broker-a2").crash("kill")
         two.lab.world.net.heal("broker-a", "broker-a2")
@@ -284,7 +284,7 @@ async def test_a_slave_with_sync_flush_reports_only_what_is_durable(autojump_clo
         assert slave.store.max_phy == two.lab.brokers["a"].store.max_phy > slave.store.flushed
 
 
-# --- peers that cannot be right
+# --- peers with impossible reports
 
 
 @pytest.mark.parametrize("words", [[1 << 40], [-5], [0, 1 << 40], [0, 100, 50]])
@@ -332,7 +332,7 @@ async def test_a_peer_that_copies_like_apaches_slaves_counts_as_often_as_one_is_
 
 
 async def dialled(two: Pair, word: int) -> trio.abc.Stream:
-    """A connection to the master's HA port that has said one thing."""
+    """A connection to the master's HA port that has sent one word."""
     port = two.lab.brokers["a"].registration.ha_port
     stream = await two.lab.world.host("stranger").connect((two.lab.world.host("broker-a").ip, port))
     await stream.send_all(encode_report(word))
@@ -404,7 +404,7 @@ async def test_a_second_broker_in_a_place_that_is_taken_does_not_start(autojump_
 
 
 async def test_a_slave_that_knows_an_ha_address_only_is_looked_at_all_the_same(autojump_clock: MockClock) -> None:
-    """Without a name server the master is asked at the port below, where it listens unless configured otherwise."""
+    """Without a name server, the slave asks the master at the HA port minus one, which is the default."""
     async with pair(slaves=0) as two:
         ha = f"{two.lab.world.host('broker-a').ip}:10912"
         await two.slave(1, namesrv_addr="", ha_master_address=ha)
@@ -422,7 +422,7 @@ async def test_a_slave_that_knows_an_ha_address_only_is_looked_at_all_the_same(a
 async def test_a_slave_whose_master_has_an_impossible_address_goes_on_serving(
     address: str, ha_address: str, autojump_clock: MockClock
 ) -> None:
-    """A name server repeats what a broker, or somebody else, says of itself."""
+    """A name server passes on any address that a peer registers."""
     async with running("a") as lab:
         client = await Pair(lab).client()
         topics = {name: TopicConfig(name) for name in ("A", "B")}
@@ -440,7 +440,7 @@ async def test_a_slave_whose_master_has_an_impossible_address_goes_on_serving(
 
 
 async def test_a_message_given_back_is_at_the_slave_or_the_answer_says_that_it_is_not(autojump_clock: MockClock) -> None:
-    """An error makes clients store one more copy, which where no slave is there would be as alone as the first."""
+    """An error makes clients store another copy. Without a slave, that copy would not be replicated either."""
     async with pair() as two:
         client = await two.client()
         assert (await put(client)).code == OK

@@ -17,7 +17,7 @@ from trmq.wire.codes import RequestCode
 
 @pytest.mark.parametrize("flush", ["ASYNC_FLUSH", "SYNC_FLUSH"])
 async def test_a_slave_of_an_apache_master_gets_the_whole_log_though_its_disk_is_slow(flush: str, autojump_clock: MockClock) -> None:
-    """Such a master knows no JOIN, and takes a slave that has nothing for one that wants its last file only."""
+    """Apache's master has no JOIN, and sends only its last file to an empty slave."""
     small = {"mapped_file_size_commit_log": 1 << 16}
     async with pair(slaves=0, **small) as two:
         client, master = await two.client(), two.lab.brokers["a"]
@@ -32,7 +32,7 @@ async def test_a_slave_of_an_apache_master_gets_the_whole_log_though_its_disk_is
 
 
 async def test_a_slave_of_an_apache_master_gets_the_whole_log_though_its_disk_was_full_at_first(autojump_clock: MockClock) -> None:
-    """A refused write leaves a segment without anything in it. Whoever reports 0 to such a master gets its last file only."""
+    """A refused write leaves an empty segment. A slave that reports 0 to Apache's master gets only the last file."""
     small = {"mapped_file_size_commit_log": 1 << 16}
     async with pair(slaves=0, sync_from_last_file=True, **small) as two:
         client, master = await two.client(), two.lab.brokers["a"]
@@ -46,7 +46,7 @@ async def test_a_slave_of_an_apache_master_gets_the_whole_log_though_its_disk_wa
 
 
 async def alter(two: Pair, broker: str, offset: int) -> None:
-    """Behind its back, in every layer."""
+    """Corrupt the broker's log in the page cache and on the disk."""
     disk = two.lab.world.host(f"broker-{broker}").disk
     path = next(path for path in disk.paths() if path.startswith("commitlog/"))
     disk.flip(path, offset)
@@ -54,7 +54,7 @@ async def alter(two: Pair, broker: str, offset: int) -> None:
 
 @pytest.mark.parametrize("was_master", [False, True])
 async def test_damage_inside_a_log_is_told_and_nothing_is_cut(was_master: bool, autojump_clock: MockClock) -> None:
-    """Both end with the same record; a byte before it differs, which no stretch to be cut explains."""
+    """Both logs end with the same record, but an earlier byte differs. That is damage, not a diverged tail."""
     async with pair() as two:
         client = await two.client()
         for number in range(5):
@@ -80,7 +80,7 @@ async def test_damage_inside_a_log_is_told_and_nothing_is_cut(was_master: bool, 
 
 
 async def test_a_record_that_rotted_at_the_master_is_never_acknowledged_as_copied(autojump_clock: MockClock) -> None:
-    """The slave used to report it, and what follows, before it looked: SEND_OK was said of copies that it then threw away."""
+    """Regression: the slave acknowledged records before it checked them, so producers got SEND_OK for copies that it then dropped."""
     async with pair(slaves=0) as two:
         client = await two.client()
         for number in range(5):
@@ -122,7 +122,7 @@ async def test_a_slave_that_comes_while_old_segments_go_gets_all_that_is_left(au
 
 
 async def test_a_slave_that_lags_too_far_hides_nothing_though_its_disk_hangs(autojump_clock: MockClock) -> None:
-    """It says every 5 s that it lives. Consumers saw nothing new until it was given up."""
+    """The slave still sends a heartbeat every 5 s. Regression: consumers saw no new messages until the master dropped it."""
     async with pair(ha_max_gap_not_in_sync=100_000) as two, trio.open_nursery() as nursery:
         client = await two.client()
         assert (await client.send("T", b"first")).code == 0
@@ -149,7 +149,7 @@ async def test_a_master_that_can_open_no_more_files_outlives_a_slave_that_needs_
 
 
 async def test_a_read_that_fails_once_takes_nothing_from_a_slave(autojump_clock: MockClock) -> None:
-    """It has said that it holds the message, and its master is gone."""
+    """The slave has acknowledged the message, and its master is gone."""
     async with pair() as two:
         client, disk = await two.client(), two.lab.world.host("broker-a1").disk
         await put(client, b"first")

@@ -1,4 +1,4 @@
-"""Offsets, heartbeats, members and locks, asked for as clients ask."""
+"""Client requests for offsets, heartbeats, members and locks."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def test_where_a_group_that_never_committed_begins(autojump_clock: MockClo
 
 
 async def test_a_group_gets_what_came_since_it_is_there(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Official clients store no offset of a queue before it had a message for them, and that one is handled. Many end before."""
+    """Official clients commit a queue's first offset only after they have handled a message. Many stop before that."""
     monkeypatch.setattr(offset, "YOUNG_BYTES", -1)
     async with running() as lab:
         client = await lab.client()
@@ -67,13 +67,13 @@ async def test_a_group_gets_what_came_since_it_is_there(autojump_clock: MockCloc
     [
         {"where": "CONSUME_FROM_FIRST_OFFSET"},
         {"where": "CONSUME_FROM_TIMESTAMP"},
-        {"where": "CONSUME_FROM_LAST_OFFSET", "kind": "CONSUME_ACTIVELY"},  # what Java's pull consumers say, wherever they begin
+        {"where": "CONSUME_FROM_LAST_OFFSET", "kind": "CONSUME_ACTIVELY"},  # Java's pull consumers always send this
     ],
 )
 async def test_a_group_that_does_not_begin_at_the_end_says_itself_where(
     begins: dict[str, str], autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """But it gets all of a queue that is younger than itself: clients begin half an hour before they were started, whenever that was."""
+    """It still gets all of a queue that is newer than the group. Clients begin half an hour before their own start time."""
     monkeypatch.setattr(offset, "YOUNG_BYTES", -1)
     async with running() as lab:
         client = await lab.client()
@@ -281,7 +281,7 @@ async def test_no_beginning_is_kept_for_a_topic_that_is_not_there(autojump_clock
 async def test_a_group_whose_offsets_were_forgotten_goes_on_where_it_was(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """At the beginning of its queues, though what lies there is older than the group."""
+    """The group continues at the beginning of its queues, although those messages are older than the group."""
     monkeypatch.setattr("trmq.broker.handlers.offset.YOUNG_BYTES", -1)
     monkeypatch.setattr("trmq.broker.offsets.QUEUES_MAX", 2)
     async with running() as lab:

@@ -1,4 +1,4 @@
-"""Seeded bugs of a broker's tables and background work: the shipped code with one protection taken away, and the test that notices."""
+"""Seeded bugs of a broker's tables and background work. Each removes one protection, and a test must catch it."""
 
 from __future__ import annotations
 

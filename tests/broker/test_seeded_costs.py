@@ -1,4 +1,4 @@
-"""Seeded bugs by which a stranger costs everybody something: each takes one protection away, and the test that judges it has to notice."""
+"""Seeded bugs that let one client harm all others. Each removes one protection, and a test must catch it."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def everything_in_one_step(patch: pytest.MonkeyPatch) -> None:
 
 
 def long_requests_side_by_side(patch: pytest.MonkeyPatch) -> None:
-    """Each gives way, but all of them go on in each round."""
+    """Each long request yields, but all of them run in each round of the event loop."""
     original = Hub.__init__
 
     def init(self: Hub, *args: Any) -> None:
@@ -58,7 +58,7 @@ def memory_is_counted_for_each_alone(patch: pytest.MonkeyPatch) -> None:
 
 
 def the_newest_gives_its_memory_back(patch: pytest.MonkeyPatch) -> None:
-    """A client pays for those who came before it."""
+    """The newest connection is dropped for the memory that older ones use."""
     original = Budget.hold
 
     def hold(self: Budget[Any], conn: Any, size: int) -> list[Any]:

@@ -1,4 +1,4 @@
-"""Sending: what is stored, what is answered, and every way to be refused."""
+"""Sending: the stored record, the answer, and every refusal."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ LONG = "x" * 128
 
 
 async def test_who_sends_more_keys_than_can_be_indexed_waits(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They filled the memory, and a search for one of them took as long as all of them."""
+    """Regression: pending keys filled the memory, and a query for one key waited for all of them."""
     monkeypatch.setattr("trmq.log.key_index.KEYS_A_STEP", 10)
     monkeypatch.setattr("trmq.log.store.WAITING_MAX", 50)
     async with running() as lab:
@@ -139,7 +139,7 @@ async def test_who_sends_more_keys_than_can_be_indexed_waits(autojump_clock: Moc
 
 @pytest.mark.slow
 async def test_keys_of_many_batches_do_not_pile_up(autojump_clock: MockClock) -> None:
-    """Too many to be indexed at once wait; the next batch waits for them."""
+    """Keys that cannot be indexed in one step stay pending, and the next batch waits for them."""
     body = encode_batch([(0, b"x", b"KEYS\x01" + b"k " * 900)] * 20)
     async with running() as lab:
         most = 0
@@ -253,8 +253,8 @@ async def test_a_full_disk_refuses_and_recovers(autojump_clock: MockClock) -> No
 
 
 async def test_what_a_large_batch_has_gathered_is_handed_on_in_the_same_step(autojump_clock: MockClock) -> None:
-    """It is prepared in steps between which others commit: should one of these find the disk full, all that is gathered is forgotten, and
-    only those are told who have handed theirs on."""
+    """A large batch is prepared in steps, and other sends commit in between. If such a commit finds the disk full, all buffered records are
+    dropped, and only the sends that were already submitted get the error."""
     async with running(mapped_file_size_commit_log=8 << 20) as lab:
         client, log = await lab.client(), lab.broker.store.log
 
@@ -340,7 +340,7 @@ def test_what_is_remembered_of_properties_is_what_they_say(text: str) -> None:
 
 
 async def test_long_properties_are_not_remembered(autojump_clock: MockClock) -> None:
-    """Four thousand of them would take more than a gigabyte: each key is a text of its own."""
+    """Four thousand of them would take more than a gigabyte: each key is a separate string."""
     async with running() as lab:
         client = await lab.client()
         send._remembered.cache_clear()

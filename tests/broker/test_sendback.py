@@ -1,4 +1,4 @@
-"""What a consumer gives back comes again later, and at last lies in the dead-letter topic: P-RTY-1."""
+"""A message that a consumer sends back is redelivered later, and finally goes to the dead-letter topic: P-RTY-1."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ async def test_what_cannot_be_given_back(autojump_clock: MockClock, offset: int,
 
 
 async def test_another_message_that_lies_there_now_is_not_retried(autojump_clock: MockClock) -> None:
-    """As after a change of masters: the refused consumer sends the message that it still has to the retry topic itself."""
+    """This can happen after a failover. The refused consumer then sends its own copy to the retry topic."""
     async with running() as lab:
         client = await lab.client()
         await client.send("T", b"x", {"UNIQ_KEY": "U"})
@@ -177,7 +177,7 @@ async def test_what_was_accepted_is_delivered_and_taken_back_under_a_smaller_lim
 
 
 async def test_a_group_gets_back_all_that_it_gave_when_its_retry_queues_were_made_more(autojump_clock: MockClock) -> None:
-    """The retry topic has one queue, of the time before."""
+    """The retry topic was created before the change, so it has one queue."""
     async with running() as lab:
         client = await lab.client()
         await client.heartbeat("g")

@@ -1,4 +1,4 @@
-"""The broker's life: registration, restart, crash, failing disk, orderly stop."""
+"""The broker's lifecycle: registration, restart, crash, disk failure, clean stop."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ async def test_every_name_server_knows_the_broker_and_new_topics_at_once(autojum
 
 
 async def test_a_broker_with_very_many_topics_registers_in_parts(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of 50,000 with long names the request was larger than name servers take, and nobody found the broker any more."""
+    """Regression: with 50,000 long names the request exceeded the name server's limit, and clients lost the broker."""
     monkeypatch.setattr(registration, "TOPICS_A_PART", 5)
     world = World(3)
     async with trio.open_nursery() as nursery:
@@ -86,7 +86,7 @@ async def test_a_broker_with_very_many_topics_registers_in_parts(autojump_clock:
 
 
 async def test_a_proxy_before_a_name_server_that_is_away_is_not_stormed(autojump_clock: MockClock) -> None:
-    """It takes each connection and ends it. A broker dialled four hundred times a second."""
+    """The proxy accepts each connection and closes it. Regression: the broker reconnected 400 times a second."""
     world = World(3)
     taken = []
 
@@ -146,7 +146,7 @@ async def test_everything_survives_a_clean_restart(autojump_clock: MockClock) ->
 
 @pytest.mark.parametrize("how", ["kill", "power"])
 async def test_a_sync_flushed_message_survives_a_crash(autojump_clock: MockClock, how: str) -> None:
-    """Its topic too, even if topics.json was not written yet."""
+    """Its topic also survives, even if topics.json was not written yet."""
     world = World(6)
     async with running(world, flush_disk_type="SYNC_FLUSH") as lab:
         client = await lab.client()
@@ -210,7 +210,7 @@ def test_a_role_and_an_id_that_do_not_fit_are_refused(change: dict[str, object])
 
 @pytest.mark.slow
 async def test_a_thousand_held_pulls_cost_nothing_while_nothing_comes(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Counted in what the driver does, not in time: it wakes for deadlines and arrivals only."""
+    """The test counts wake-ups, not time. Only deadlines and new messages wake the task."""
     async with running() as lab, trio.open_nursery() as nursery:
         client = await lab.client()
         await client.send("T")
@@ -269,7 +269,7 @@ async def test_all_topics_are_registered_once_in_a_period_whatever_happens_in_be
                 await trio.sleep(10)
             assert (await route(asker, "10.0.0.8", "T")).code == 0
             await asker.request(*lose)
-            lab.broker.registration.topics_changed([])  # as a slave that has copied what it had already
+            lab.broker.registration.topics_changed([])  # like a slave that has copied an unchanged table
             await lab.broker.registration.told()
             assert (await route(asker, "10.0.0.8", "T")).code == ResponseCode.TOPIC_NOT_EXIST
         nursery.cancel_scope.cancel()

@@ -1,4 +1,4 @@
-"""What a slave has said that it holds stays, whatever its disk does."""
+"""A slave keeps the records that it has acknowledged, despite disk faults."""
 
 from __future__ import annotations
 

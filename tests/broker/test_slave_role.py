@@ -1,4 +1,4 @@
-"""What a slave believes of its master, and what following costs those whom it serves."""
+"""When a slave trusts its master, and how replication affects the slave's clients."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from trmq.wire.command import encode_response
 
 
 def as_apaches(master: Broker) -> None:
-    """It knows no JOIN, and does not say of which log its tables speak."""
+    """Make the master act like Apache's: it has no JOIN, and its tables do not identify their log."""
     master.handlers = {code: handler for code, handler in master.handlers.items() if code != RequestCode.TRMQ_JOIN} | {
         RequestCode.GET_ALL_DELAY_OFFSET: lambda _, __, command: encode_response(command, OK, body=master.delay.text()),
         RequestCode.GET_ALL_CONSUMER_OFFSET: lambda _, __, command: encode_response(command, OK, body=b"".join(master.offsets.pieces())),
@@ -53,7 +53,7 @@ async def test_what_an_apache_master_has_delivered_and_groups_have_consumed_wait
 @pytest.mark.slow
 @pytest.mark.parametrize("apache", [False, True])
 async def test_no_table_is_taken_from_a_master_that_came_back_with_another_log(apache: bool, autojump_clock: MockClock) -> None:
-    """Its machine says nothing when it dies, so the slave's link seems to be up for a while."""
+    """A machine that dies closes no connection, so the slave's link seems to be up for a while."""
     async with pair(slaves=0) as two:
         if apache:
             as_apaches(two.lab.brokers["a"])
@@ -105,7 +105,7 @@ async def test_tables_are_copied_though_the_master_closes_idle_connections(apach
 
 
 async def test_a_topic_that_a_killed_master_had_not_written_down_is_not_deleted(autojump_clock: MockClock) -> None:
-    """It has no queue yet from which the master could tell: its first message is a delayed one."""
+    """The master cannot restore the topic from a queue, because its only message is still delayed."""
     async with pair() as two:
         two.lab.world.host("broker-a").disk.latency = lambda op, path: 1.0 if path.startswith("config/") else 0.0
         assert (await put(await two.client(), b"delayed", DELAY="4")).code == OK
@@ -121,7 +121,7 @@ async def test_a_topic_that_a_killed_master_had_not_written_down_is_not_deleted(
 
 
 async def test_a_master_that_stops_waits_for_a_slave_that_never_joined(autojump_clock: MockClock) -> None:
-    """As Apache's do not."""
+    """Apache's slaves never send JOIN."""
     async with pair(slaves=0, broker_role="ASYNC_MASTER") as two:
         master = two.lab.brokers["a"]
         as_apaches(master)

@@ -39,7 +39,7 @@ async def test_a_slave_serves_pulls_and_refuses_everything_that_writes(autojump_
 
 
 async def test_no_request_changes_what_a_slave_copies(autojump_clock: MockClock) -> None:
-    """Whatever a slave answers: afterwards it has the topics, groups and offsets of its master. Its own offsets are handed to that one."""
+    """After any request the slave has its master's topics, groups and offsets. It forwards its own offsets to the master."""
 
     def tables(broker: Broker) -> list[bytes]:
         return [b"".join(pieces) for pieces in (broker.topics.encode(), broker.groups.encode(), broker.offsets.pieces())]

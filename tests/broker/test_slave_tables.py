@@ -40,7 +40,7 @@ async def test_topics_groups_and_offsets_come_at_once(autojump_clock: MockClock)
 async def test_a_slave_without_a_master_does_not_tell_of_its_topics_every_second(
     autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It only wants to hear of a new master, for a whole night perhaps."""
+    """The slave only waits for a new master, perhaps for a whole night."""
     caplog.set_level(logging.INFO)
     async with pair() as two:
         assert (await put(await two.client())).code == OK
@@ -65,7 +65,7 @@ async def test_a_slave_without_a_master_does_not_tell_of_its_topics_every_second
 
 @pytest.mark.slow
 async def test_a_slave_copies_a_table_of_very_many_topics(autojump_clock: MockClock) -> None:
-    """Larger than any other frame may be. The slave had none of them, and would have been a master without topics."""
+    """The table exceeds the normal frame limit. Regression: the slave copied no topic, and would have had none after a promotion."""
     async with pair() as two:
         master, slave = two.lab.brokers["a"], two.lab.brokers["a1"]
         names = [f"{number:05}{'x' * 120}" for number in range(45_000)]
@@ -79,7 +79,7 @@ async def test_a_slave_copies_a_table_of_very_many_topics(autojump_clock: MockCl
 async def test_a_slave_waits_for_the_tables_of_a_master_that_has_much_to_do(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Large ones take many steps, and all others have their turn in between."""
+    """A large table takes many steps, and other tasks run in between."""
 
     def in_ten_seconds(broker: Broker, conn: Connection, command: Command) -> Answer:
         async def answer() -> bytes:
@@ -151,7 +151,7 @@ async def test_what_clients_committed_to_the_slave_is_handed_back(autojump_clock
 
 
 async def test_a_group_that_reads_from_the_slave_hears_of_a_reset(autojump_clock: MockClock) -> None:
-    """From its master, which keeps track of who has been told: the slave sends it there."""
+    """The slave redirects the group to the master, which tracks the consumers that know of the reset."""
     async with pair() as two:
         client, reader = await two.client(), await two.client("a1")
         for _ in range(9):
@@ -194,7 +194,7 @@ async def test_offsets_wait_for_the_log(autojump_clock: MockClock) -> None:
 
 
 async def test_a_slave_believes_since_when_a_group_is_there(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The group is older than this pair, and comes to it while the master is away. One member has begun its queue when the other asks."""
+    """The group is older than this pair, and connects while the master is down. One member starts its queue before the other asks."""
     monkeypatch.setattr("trmq.broker.handlers.offset.YOUNG_BYTES", -1)
     async with pair() as two:
         began_ms = two.lab.brokers["a"].now_ms()
@@ -219,13 +219,13 @@ async def test_a_slave_writes_down_that_a_group_is_older_than_was_known(autojump
 
 
 async def test_offsets_of_a_former_master_do_not_count_in_the_next_log(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They wait for a log that never comes. That of the next master grows as long."""
+    """The offsets wait for records that never arrive. The next master's log then grows to the same length."""
     async with pair(broker_role="ASYNC_MASTER") as two:
         client, slave = await two.client(), two.lab.brokers["a1"]
         await put(client, b"first")
         await trio.sleep(10)
         with monkeypatch.context() as patch:
-            patch.setattr("trmq.replica.transfer.SlaveEnd.feed", lambda *_: None)  # it is still on its way
+            patch.setattr("trmq.replica.transfer.SlaveEnd.feed", lambda *_: None)  # the log is still in flight
             disk = two.lab.world.host("broker-a").disk
             disk.latency = lambda op, path: 100.0 if op == "sync" else 0.0
             await put(client, b"lost")

@@ -1,7 +1,7 @@
-"""Every request with the largest input that it may have, and with nonsense: no step of the event loop may be long, for others wait.
+"""Every request with the largest input that it may have, and with invalid input. No step of the event loop may be long.
 
-What a step costs is the CPU time of this thread, so that a busy machine does not matter; the bound is many times what was seen. A handler
-that reads, walks or writes something large in one step takes seconds here.
+The cost of a step is the CPU time of this thread, so that a busy machine does not matter; the bound is many times the measured cost. A
+handler that reads, walks or writes something large in one step takes seconds here.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ LARGEST = {
     RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP: ("retry policy",),
     RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST: ("group list",),
 }
-"""Bodies that mean something to a request."""
+"""Valid bodies for the requests that read one."""
 CHANGE_THE_STORE = (RequestCode.DELETE_TOPIC_IN_BROKER, RequestCode.CLEAN_EXPIRED_CONSUMEQUEUE, RequestCode.DELETE_EXPIRED_COMMITLOG)
 
 
 class LongestStep(trio.abc.Instrument):
-    """CPU time of the longest step that is none of the asking side."""
+    """CPU time of the longest step, without the client's steps."""
 
     def __init__(self) -> None:
         self.seconds = 0.0
@@ -81,7 +81,7 @@ BODIES = {
 
 
 def fields(code: int) -> dict[str, str]:
-    """A value for each field of the request's header; names of things that exist, and are large."""
+    """A value for each field of the request's header. The names refer to large objects that exist."""
     header = REQUESTS[code].header
     found = {}
     for field in msgspec.structs.fields(header) if header is not None else ():
@@ -118,7 +118,7 @@ async def fill(lab: BrokerRig) -> None:
 
 @pytest.fixture(autouse=True)
 def no_collection() -> Iterator[None]:
-    """The collector's pauses depend on all that the other tests left."""
+    """Turn off the garbage collector, because its pauses depend on the garbage of other tests."""
     gc.disable()
     yield
     gc.enable()
@@ -148,7 +148,7 @@ async def test_no_request_makes_a_long_step(autojump_clock: MockClock) -> None:
 
 @pytest.mark.slow
 async def test_what_a_consumer_says_of_itself_makes_no_long_step(autojump_clock: MockClock) -> None:
-    """Anybody may be one."""
+    """Any peer can register as a consumer."""
     async with running() as lab, trio.open_nursery() as nursery:
 
         def answer(conn: Connection, command: Command) -> bytes:
@@ -163,7 +163,7 @@ async def test_what_a_consumer_says_of_itself_makes_no_long_step(autojump_clock:
 
 
 def test_very_many_deletions_expire_in_a_short_step() -> None:
-    """Those of all the topics that were deleted while a segment of the log was filled: it may have taken a year."""
+    """All deletions within one log segment expire together, and a segment may cover a year."""
     deleted = DeletedTopics(lambda: None)
     for number in range(50_000):
         deleted.heard(f"build-{number}", number, 0)
@@ -174,7 +174,7 @@ def test_very_many_deletions_expire_in_a_short_step() -> None:
 
 
 class Reader(trio.abc.Instrument):
-    """Counts what requests read from the disk on the event loop; the store's own tasks are not meant."""
+    """Counts the disk reads of requests on the event loop. It ignores the store's own tasks."""
 
     def __init__(self, disk: SimDisk) -> None:
         self.disk = disk

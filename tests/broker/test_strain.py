@@ -1,4 +1,4 @@
-"""Requests that meet a slow disk, a full table, or many of their kind."""
+"""Requests under strain: a slow disk, a full table, or many requests of one kind."""
 
 from __future__ import annotations
 

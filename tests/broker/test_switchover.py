@@ -60,7 +60,7 @@ async def part(two: Pair) -> None:
 
 
 async def test_an_old_master_with_a_slow_disk_follows_the_new_one(autojump_clock: MockClock) -> None:
-    """It serves anew for that, and the end of its first round takes longer than a stop may take."""
+    """The truncation starts a new serving round, and the first round takes longer to end than the stop timeout."""
     async with pair() as two:
         await part(two)
         two.lab.world.host("broker-a").disk.latency = lambda op, _: 2.0 if op == "sync" else 0.0
@@ -86,7 +86,7 @@ async def test_an_old_master_over_its_quota_goes_on_serving_and_cuts_its_log_lat
 
 
 async def test_two_changes_of_masters_hide_nothing_from_who_missed_the_first(autojump_clock: MockClock) -> None:
-    """A consumer has read more of the first master than the second had, and comes back when that one is gone, too."""
+    """A consumer reads beyond the second master's log at the first master. It returns after the second master is gone too."""
     async with pair() as two:
         client = await two.client(name="consumer")
         for number in range(5):
@@ -135,7 +135,7 @@ async def test_logs_are_compared_where_the_masters_begins_later_than_the_tail_of
 
 
 async def test_a_master_that_cannot_be_asked_gets_no_slave_that_has_something(autojump_clock: MockClock) -> None:
-    """Only its HA port is known: whether the logs are one cannot be told."""
+    """Only the master's HA port is known, so the slave cannot check whether the logs have diverged."""
     async with pair(slaves=0, ha_listen_port=17000) as two:
         knows = {"namesrv_addr": "", "ha_master_address": f"{two.lab.world.host('broker-a').ip}:17000"}
         slave = await two.slave(1, **knows)
@@ -195,7 +195,7 @@ async def test_a_slave_that_is_longer_than_its_master_waits_for_a_person(autojum
 
 
 async def test_a_master_that_gave_way_to_one_that_had_lost_its_power_takes_over_by_itself(autojump_clock: MockClock) -> None:
-    """Both fell in turn. The name server goes on naming the second for two minutes, and the first used to give way to it for good."""
+    """Both masters fail in turn. The name server lists the second for two more minutes. Regression: the first never took over."""
     async with pair() as two:
         assert (await put(await two.client(), b"both")).code == OK
         two.lab.crash("a")
@@ -224,7 +224,7 @@ async def test_a_master_that_gave_way_to_one_that_had_lost_its_power_takes_over_
 
 
 async def test_a_new_master_has_the_newer_tables_before_its_role_is_noted(autojump_clock: MockClock) -> None:
-    """Killed in between, it would start again as what it is, and not raise the version once more: two masters would look alike."""
+    """Otherwise, after a kill in between, it would not raise the state version, and two masters would have the same version."""
     async with pair() as two:
         before = two.lab.brokers["a1"].topics.version.state_version
         two.lab.crash("a")
@@ -266,7 +266,7 @@ async def test_a_slave_on_a_full_disk_becomes_the_master_and_serves_what_it_has(
 
 @pytest.mark.slow
 async def test_a_master_does_not_come_back_for_one_that_was_there_and_fell_later(autojump_clock: MockClock) -> None:
-    """It was started while it could not reach the other, which went on: what that one has since must not be hidden."""
+    """It started while the other master was unreachable but running. The other master's newer messages must not be hidden."""
     async with pair() as two:
         two.lab.crash("a")
         two.lab.world.host("broker-a1").crash("kill")
@@ -311,7 +311,7 @@ async def test_a_master_that_was_replaced_while_it_was_cut_off_takes_nothing_mor
 
 
 async def test_a_master_that_stops_in_order_hands_over(autojump_clock: MockClock) -> None:
-    """Its slave is made the master then: it has every acknowledged message, delivers nothing anew, and knows where groups are."""
+    """The promoted slave has every acknowledged message and the consumer offsets, and delivers nothing twice."""
     async with pair(broker_role="ASYNC_MASTER") as two:
         client, sent = await two.client(), list[bytes]()
         await client.heartbeat("g", {"T": "*"})

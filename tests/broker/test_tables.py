@@ -1,4 +1,4 @@
-"""Topics, groups and offsets: rules of creation, versions, and Apache's files to the letter."""
+"""Topics, groups and offsets: rules of creation, versions, and the exact format of Apache's files."""
 
 from __future__ import annotations
 
@@ -225,7 +225,7 @@ def test_offsets_have_a_limit_and_what_is_known_moves_on(monkeypatch: pytest.Mon
 
 
 async def test_groups_that_were_left_long_ago_make_room_for_new_ones(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Some companies give a group a new name each day. From the millionth offset on new groups kept no progress."""
+    """Some companies rename a group each day. Regression: after a million offsets, new groups could not commit."""
     monkeypatch.setattr("trmq.broker.offsets.QUEUES_MAX", 8)
     async with running() as lab:
         client, offsets = await lab.client(), lab.broker.offsets
@@ -243,7 +243,7 @@ async def test_groups_that_were_left_long_ago_make_room_for_new_ones(autojump_cl
 
 
 def test_no_offset_is_forgotten_of_a_group_that_may_still_need_it() -> None:
-    """Where others of its queues are further, or will be, it would not go on at the beginning of this one."""
+    """If the group is, or will be, further in its other queues, it would not continue at the beginning of this queue."""
     table = OffsetTable(lambda: 0)
     for group, offsets in (("behind", (5, 9)), ("living", (5, 5)), ("gone", (5, 5))):
         for queue, offset in enumerate(offsets):
@@ -253,7 +253,7 @@ def test_no_offset_is_forgotten_of_a_group_that_may_still_need_it() -> None:
 
 
 def test_a_slave_reads_offsets_as_standard_json() -> None:
-    """In fastjson's dialect a slave of a master with 200,000 offsets did little else."""
+    """Regression: a slave spent most of its time parsing 200,000 offsets in fastjson's dialect."""
     table = OffsetTable(lambda: 7)
     for number in range(3000):
         table.commit(f"g{number}", "T", 0, number)
@@ -274,7 +274,7 @@ def test_a_slave_reads_offsets_as_standard_json() -> None:
 
 
 def test_what_was_there_at_the_start_takes_no_room_of_others(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
-    """A group that is new at a broker with a million offsets kept no progress."""
+    """Regression: a new group could not commit at a broker with a million offsets."""
     table = OffsetTable(lambda: 0)
     for queue in range(5):
         table.commit("g", "T", queue, 1)

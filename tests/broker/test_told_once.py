@@ -1,4 +1,4 @@
-"""Who is refused tries again each second. The log does not say so each time."""
+"""A refused peer retries each second. The broker does not log each attempt."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trmq.replica.transfer import encode_report
 
 
 async def test_peers_that_are_refused_again_are_logged_once(autojump_clock: MockClock, caplog: pytest.LogCaptureFixture) -> None:
-    """Though they take turns, come from another port each time, and the master's log grows. Much later it is said again."""
+    """The peers alternate, their ports change, and the master's log grows. The line is repeated only much later."""
     caplog.set_level(logging.INFO, "trmq.replica")
     async with pair(slaves=0) as two:
         client, address = await two.client(), (two.lab.world.host("broker-a").ip, two.lab.brokers["a"].registration.ha_port)

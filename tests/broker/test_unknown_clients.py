@@ -1,4 +1,4 @@
-"""What anybody may ask for without being known: it costs a bounded part of memory, disk and time, and a client in use keeps what it has."""
+"""Requests of unknown clients use limited memory, disk and time, and take nothing from active clients."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ async def test_pulls_and_heartbeats_of_any_name_make_a_bounded_number_of_groups_
 
 
 async def test_a_group_has_no_more_retry_queues_than_a_topic_may_have(autojump_clock: MockClock) -> None:
-    """Whoever asked for such a topic's state, or deleted it, stopped the broker for minutes, or took all memory."""
+    """Regression: a status request or deletion for such a topic blocked the broker for minutes, or used all memory."""
     async with running() as lab:
         client = await lab.client()
         for count, code in ((65_535, ResponseCode.SUCCESS), (65_536, ResponseCode.INVALID_PARAMETER)):
@@ -103,7 +103,7 @@ async def test_a_group_has_no_more_retry_queues_than_a_topic_may_have(autojump_c
 
 
 async def test_what_is_kept_of_a_group_is_small_and_in_order(autojump_clock: MockClock) -> None:
-    """The encoder sorts a map that comes in another order in quadratic time. One request of 1 MB ended the broker, half a minute later."""
+    """The encoder needs quadratic time for an unsorted map. Regression: one request of 1 MB stopped the broker 30 s later."""
     async with running() as lab:
         client = await lab.client()
         for count, code in ((300, ResponseCode.SUCCESS), (3000, ResponseCode.INVALID_PARAMETER)):
@@ -128,7 +128,7 @@ async def test_a_body_larger_than_its_request_needs_is_refused(autojump_clock: M
 
 @pytest.mark.parametrize("final", [False, True])
 async def test_a_held_pull_that_fails_fails_alone(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, final: bool) -> None:
-    """Whatever goes wrong when it is looked at again: the sender is answered, and so is the pull."""
+    """After any error in a woken pull, the broker answers both the producer and the pull."""
     async with running() as lab:
         client = await lab.client()
         await client.send()
@@ -215,7 +215,7 @@ async def test_a_batch_of_very_many_messages_is_stored_whole_or_refused(autojump
 
 
 async def test_a_held_pull_keeps_nothing_that_is_of_no_use_to_it(autojump_clock: MockClock) -> None:
-    """A hundred thousand may wait, and each might have brought some MB."""
+    """100,000 pulls may be held, and each request may have several MB."""
     async with running() as lab:
         client = await lab.client()
         await client.send()
@@ -263,7 +263,7 @@ async def test_many_who_ask_for_old_messages_wait_for_the_disk_and_nobody_else_d
 
 
 async def test_a_request_that_waits_keeps_no_body(autojump_clock: MockClock) -> None:
-    """A connection may have 64 that wait for a slow consumer, or for the disk."""
+    """A connection may have 64 requests that wait for a slow consumer or for the disk."""
     async with running() as lab:
         client = await lab.client()
         await client.send()
@@ -310,7 +310,7 @@ async def test_what_can_be_nobodys_name_is_not_written_down(autojump_clock: Mock
 
 
 async def test_who_catches_up_and_reads_slowly_gets_everything(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While its connection waited for the transport, all that it wanted to wait for ended: it waited for ever."""
+    """Regression: all pending answers finished while the connection waited for the transport, and it then waited for ever."""
     deliver = Connection.write_answers
 
     async def slow(conn: Connection, ready: list[Any]) -> Any:
@@ -341,7 +341,7 @@ async def test_the_broker_starts_again_whatever_groups_say(autojump_clock: MockC
 
 @pytest.mark.parametrize("field", ["language", "expression_type", "consume_type", "message_model", "consume_from_where"])
 async def test_no_long_text_is_kept_as_the_name_of_an_enum(autojump_clock: MockClock, field: str) -> None:
-    """Held pulls and members are limited by their number, to hundreds of thousands."""
+    """Only the number of held pulls and members is limited, to hundreds of thousands."""
     said = {field: "x" * 200_000}
     async with running() as lab:
         client = await lab.client()

@@ -1,4 +1,4 @@
-"""Stories of messages that were acknowledged, and of what must not come between them and their group: a power cut, a former life."""
+"""Scenarios in which acknowledged messages must reach their group despite a power cut or a recreated topic."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ GOES = (
 
 
 def latest_life(history: History) -> History:
-    """Without what was said of messages before the topic was deleted, except that they were sent: most clauses know one life of a topic."""
+    """Drop the message events before the topic's deletion, except the sends. Most clauses assume one incarnation of a topic."""
     at = next(number for number, event in enumerate(history.events) if isinstance(event, TopicDeleted))
     before = [event for event in history.events[:at] if not isinstance(event, GOES)]
     return replace(history, events=(*before, *history.events[at:]))
@@ -57,7 +57,7 @@ async def rest(lab: Cluster, *groups: str) -> None:
 
 @scenario
 def the_house_loses_its_power(seed: str, patient: bool) -> Iterator[History]:
-    """Just after the group's offsets were written, and before the log was; the group's members are in the same house."""
+    """Broker and consumers lose power after the group's offsets are written, but before the log is flushed."""
 
     async def story(lab: Cluster) -> None:
         await make_topic(lab, 1)
@@ -79,7 +79,7 @@ def the_house_loses_its_power(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def a_topic_begins_again(seed: str, patient: bool) -> Iterator[History]:
-    """It is deleted and made again, and its master dies or gives its place to the slave. Who comes then is given what was sent since."""
+    """A topic is deleted and recreated. Then its master dies or the slave takes over. A new consumer gets all new messages."""
     for switched in (False, True):
 
         async def story(lab: Cluster, switched: bool = switched) -> None:

@@ -17,7 +17,7 @@ REPORT_S = 5.0
 
 
 class BareSlave:
-    """Writes what it is sent, record or not, reports after each piece and every five seconds, dials again when it is cut off."""
+    """Writes all received bytes unchecked, reports after each piece and every five seconds, and reconnects when disconnected."""
 
     def __init__(self, lab: Cluster, name: str) -> None:
         self.lab = lab
@@ -45,7 +45,7 @@ class BareSlave:
         return stream
 
     async def run(self) -> None:
-        names = await self._register()  # it forgets us when this ends
+        names = await self._register()  # the registration ends with this connection
         async with names:
             await self._follow()
 

@@ -1,4 +1,4 @@
-"""Seeded bugs of consumption: in the client, and in what a broker does for groups. Registered beside those of replication."""
+"""Seeded bugs of consumption, in the client and in the broker. They join the registry in `mutants.py`."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ from trmq.wire.codes import RequestCode, ResponseCode
 __all__ = ["MUTANTS"]
 
 
-# --- who holds what
+# --- queue assignment
 
 
 @mutant("P-REB-1", scenarios=("shares",))
@@ -55,7 +55,7 @@ def allocation_depends_on_who_asks(patch: Patch) -> None:
 
 @mutant("P-REB-1", scenarios=("shares",))
 def allocation_forgets_the_rest(patch: Patch) -> None:
-    """What does not come out even falls to nobody."""
+    """The remainder of the queues is assigned to no member."""
 
     def average(queues: Sequence[Any], members: Sequence[str], me: str) -> Any:
         share, index = len(queues) // len(members), members.index(me)
@@ -76,7 +76,7 @@ def the_dead_stay_members(patch: Patch) -> None:
     patch.setattr(Clients, "__contains__", lambda self, conn: False)
 
 
-# --- how far a group is
+# --- consumer offsets
 
 
 @mutant("P-OFF-1", scenarios=("members_come_and_go",))
@@ -99,7 +99,7 @@ def commits_max_instead_of_min(patch: Patch) -> None:
 
 @mutant("P-OFF-2", "P-RTY-2", scenarios=("handlers_fail",))
 def sendback_failure_passes_offset(patch: Patch) -> None:
-    """What no broker takes back counts as done."""
+    """A message whose send-back fails counts as consumed."""
 
     async def give_back(self: Redelivery, message: Any, delay_level: int) -> None:
         await self.send_back(message, delay_level) or await self.republish(message, delay_level)
@@ -115,7 +115,7 @@ def offsets_not_loaded_after_restart(patch: Patch) -> None:
 
 @mutant("P-OFF-3", scenarios=("brokers_return",))
 def offsets_not_written_at_a_stop(patch: Patch) -> None:
-    """A clean stop leaves the file as it was written last."""
+    """A clean stop does not write the offsets file."""
 
     async def write(original: Any, self: Any, *, everything: bool = False) -> None:
         if everything:
@@ -127,7 +127,7 @@ def offsets_not_written_at_a_stop(patch: Patch) -> None:
 
 @mutant("P-OFF-4", scenarios=("brokers_return",))
 def beyond_the_end_waits(patch: Patch) -> None:
-    """A pull beyond the end is held as one at the end is."""
+    """A pull beyond the queue's end is held like a pull at the end."""
 
     def look(original: Any, broker: Any, header: Any, subscription: Any, offset: int) -> Any:
         pull, code = original(broker, header, subscription, offset)
@@ -138,7 +138,7 @@ def beyond_the_end_waits(patch: Patch) -> None:
 
 @mutant("P-ALO-1", "P-ALO-2", scenarios=("members_come_and_go", "in_order"))
 def skips_after_rebalance(patch: Patch) -> None:
-    """Who takes a queue for the first time starts one message after where the group is."""
+    """The new owner of a queue starts one message after the group's offset."""
     taken: set[Any] = set()
 
     async def find(original: Any, self: StartOffsets, queue: Any) -> int:
@@ -168,7 +168,7 @@ def broadcasting_is_shared(patch: Patch) -> None:
 
 @mutant("P-BRD-1", scenarios=("each_for_itself",))
 def broadcasting_repeats(patch: Patch) -> None:
-    """What fails is handed out again, as to a group."""
+    """A broadcasting consumer gets a failed message again, as in clustering mode."""
     wrap(patch, Consumer, "nacked", lambda original, self, message, delay_level: self.redelivery.offer_later(message, 1.0))
 
 
@@ -188,7 +188,7 @@ def offsets_in_the_order_of_ids(patch: Patch) -> None:
 
 @mutant("P-ORD-2", scenarios=("in_order",))
 def a_failing_message_is_overtaken(patch: Patch) -> None:
-    """It is put behind the others."""
+    """A failed message moves behind the other messages."""
 
     def retry(self: Redelivery, message: Any, delay_level: int) -> None:
         message.reconsume_times += 1
@@ -201,7 +201,7 @@ def a_failing_message_is_overtaken(patch: Patch) -> None:
 
 @mutant("P-ORD-2", scenarios=("in_order",))
 def hands_out_the_next_at_once(patch: Patch) -> None:
-    """Members that consume in order hand messages out as they come."""
+    """An orderly consumer delivers the next message before the previous one is finished."""
     patch.setattr(ProcessQueue, "has_next", property(lambda self: bool(self.pending)))
 
 
@@ -212,7 +212,7 @@ def lock_not_checked(patch: Patch) -> None:
 
 @mutant("P-LCK-3", scenarios=("in_order_across_a_swap",))
 def slaves_grant_locks(patch: Patch) -> None:
-    """As Apache's do."""
+    """Slaves grant queue locks, as Apache's slaves do."""
     patch.setitem(REQUESTS, RequestCode.LOCK_BATCH_MQ, REQUESTS[RequestCode.LOCK_BATCH_MQ]._replace(role="any"))
 
 
@@ -240,7 +240,7 @@ def retry_waits_a_level_more(patch: Patch) -> None:
 
 
 def with_put(patch: Patch, change: Any) -> None:
-    """What a give-back stores is changed first."""
+    """Change the message of a send-back before it is stored."""
 
     def send_back(original: Any, broker: Broker, conn: Any, command: Any) -> Any:
         put = broker.put
@@ -267,13 +267,13 @@ def retry_keeps_the_count(patch: Patch) -> None:
 
 @mutant("P-RTY-2", scenarios=("handlers_fail",))
 def sendback_failure_is_forgotten(patch: Patch) -> None:
-    """What no broker takes back stays undone, and nobody hands it out again."""
+    """A message whose send-back fails stays unfinished and is never redelivered."""
     patch.setattr(Redelivery, "offer_later", lambda self, message, delay: None)
 
 
 @mutant("P-RTY-3", scenarios=("handlers_fail",))
 def taken_back_and_dropped(patch: Patch) -> None:
-    """A give-back is answered with success and not stored."""
+    """A send-back is answered with success and not stored."""
     patch.setattr(sendback, "send_back", lambda broker, conn, command: sendback.encode_response(command, ResponseCode.SUCCESS))
 
 
@@ -299,7 +299,7 @@ def dlq_loses_origin(patch: Patch) -> None:
 
 @mutant("P-RTY-4", scenarios=("handlers_fail",))
 def retries_beyond_the_limit(patch: Patch) -> None:
-    """What the consumer says of its limit is not heard."""
+    """The broker ignores the consumer's retry limit."""
     patch.setattr(sendback, "VERSION_MAX_RECONSUME_TIMES", 1 << 30)
 
 
@@ -308,13 +308,13 @@ def retries_beyond_the_limit(patch: Patch) -> None:
 
 @mutant("P-DLY-1", scenarios=("delayed",))
 def delay_too_early(patch: Patch) -> None:
-    """A tenth of a second."""
+    """Delayed messages arrive 0.1 s early."""
     wrap(patch, dispatch, "delivery_ms", lambda original, properties, store_ms, levels: original(properties, store_ms - 100, levels))
 
 
 @mutant("P-DLY-2", scenarios=("delayed",))
 def delay_too_late(patch: Patch) -> None:
-    """Three seconds."""
+    """Delayed messages arrive 3 s late."""
     wrap(patch, dispatch, "delivery_ms", lambda original, properties, store_ms, levels: original(properties, store_ms + 3000, levels))
     patch.setattr(Level, "latest", lambda self: float("inf"))
 
@@ -336,7 +336,7 @@ def delay_progress_runs_ahead(patch: Patch) -> None:
 
 @mutant("P-DUP-3", scenarios=("members_come_and_go",))
 def redelivers_consumed(patch: Patch) -> None:
-    """Now and then what is done is handed out once more."""
+    """A consumed message is sometimes delivered again."""
 
     def acked(original: Any, self: Consumer, message: Any) -> None:
         original(self, message)
@@ -348,7 +348,7 @@ def redelivers_consumed(patch: Patch) -> None:
 
 @mutant("P-DUP-3", scenarios=("brokers_return",))
 def starts_from_the_beginning(patch: Patch) -> None:
-    """Who takes a queue starts at its first message."""
+    """The new owner of a queue starts at its first message."""
 
     async def find(original: Any, self: StartOffsets, queue: Any) -> int:
         await original(self, queue)
@@ -364,7 +364,7 @@ def delayed_comes_twice(patch: Patch) -> None:
 
 @mutant("P-DUP-4", scenarios=("a_slave_takes_over_under_a_group",))
 def a_stop_leaves_slaves_behind(patch: Patch) -> None:
-    """The slave that is made master delivers what was delivered."""
+    """The promoted slave repeats deliveries of the stopped master."""
 
     async def hand_over(self: MasterRole) -> None: ...
 
@@ -373,7 +373,7 @@ def a_stop_leaves_slaves_behind(patch: Patch) -> None:
 
 @mutant("P-DUP-4", scenarios=("handlers_fail",))
 def taken_back_twice(patch: Patch) -> None:
-    """A give-back is stored twice."""
+    """A send-back is stored twice."""
 
     def change(put: Any, draft: Draft) -> Any:
         put(draft)

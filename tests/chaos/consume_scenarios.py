@@ -1,4 +1,4 @@
-"""Stories of consumer groups: members join, leave, crash and fail; brokers stop under them."""
+"""Scenarios of consumer groups: members join, leave, crash and fail, and their brokers stop."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ STRATEGIES = ("average", "circular", "consistent_hash")
 
 @scenario
 def shares(seed: str, patient: bool) -> Iterator[History]:
-    """Queues and members of every number; each member is asked, and then once more in another order."""
+    """Allocate for many counts of queues and members. Each member allocates twice, with its input in different orders."""
     rng = random.Random(seed)
     for strategy in STRATEGIES:
         events = []
@@ -69,14 +69,14 @@ def members_come_and_go(seed: str, patient: bool) -> Iterator[History]:
 
 
 def fails(*bodies: str, until: int = 99) -> Callable[[Delivery], bool]:
-    """A handler that fails with these bodies, until it is their `until`-th time again."""
+    """A handler that fails for these bodies until their `until`-th retry."""
     return lambda message: message.body.decode() not in bodies or message.reconsume_times >= until
 
 
 @scenario
 def handlers_fail(seed: str, patient: bool) -> Iterator[History]:
-    """One message fails twice, one for ever, one with a delay of its own choice; then the broker is away when one fails; then its answers
-    come too late."""
+    """One message fails twice, one always, and one with a custom delay. Then a message fails while the broker is down, and then while the
+    broker answers too late."""
 
     async def story(lab: Cluster) -> None:
         await make_topic(lab, 2)
@@ -108,8 +108,8 @@ def handlers_fail(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def nobody_takes_it_back(seed: str, patient: bool) -> Iterator[History]:
-    """Messages fail while their broker is dead, stands still, has no room or cannot be reached; others of their queues are handled and
-    committed all the while."""
+    """Messages fail while their broker is dead, paused, full or unreachable. Meanwhile the group handles and commits other messages of the
+    same queues."""
     for why in ("kill", "pause", "disk_full", "part"):
 
         async def story(lab: Cluster, why: str = why) -> None:
@@ -139,7 +139,7 @@ def nobody_takes_it_back(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def answers_to_give_backs_are_lost(seed: str, patient: bool) -> Iterator[History]:
-    """What a member gives back is stored, and the answer comes too late, is held up by a cut, or waits for a flush when its broker dies."""
+    """A send-back is stored, but its answer is late, is blocked by a partition, or waits for a flush when the broker dies."""
     for why in ("slow", "cut", "kill"):
 
         async def story(lab: Cluster, why: str = why) -> None:
@@ -150,7 +150,7 @@ def answers_to_give_backs_are_lost(seed: str, patient: bool) -> Iterator[History
             await trio.sleep(30)
             for number in range(6, 10):
                 await lab.send(str(number))
-            await trio.sleep(0.05)  # they are in hand, or wait for it
+            await trio.sleep(0.05)  # the messages are in a handler, or wait for one
             if why == "cut":
                 lab.cut("a0", "c1", one_way=True)
             elif why == "slow":
@@ -171,7 +171,7 @@ def answers_to_give_backs_are_lost(seed: str, patient: bool) -> Iterator[History
 
 @scenario
 def brokers_return(seed: str, patient: bool) -> Iterator[History]:
-    """A master is stopped, killed, loses power; who consumed dies with it, so that another has to rely on what the broker kept."""
+    """A master is stopped, is killed or loses power. The consumer dies with it, so the next one depends on the broker's offsets."""
     for how in ("close", "kill", "power"):
 
         async def story(lab: Cluster, how: str = how) -> None:
@@ -243,7 +243,7 @@ def in_order(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def delayed(seed: str, patient: bool) -> Iterator[History]:
-    """Delayed messages, while nothing happens, and across a kill right after delivery, a stop, and a loss of power."""
+    """Delayed messages without faults, and across a kill right after delivery, a stop, and a power cut."""
     for flush in FLUSHES:
 
         async def story(lab: Cluster, flush: Flush = flush) -> None:
@@ -274,7 +274,7 @@ def delayed(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def each_for_itself(seed: str, patient: bool) -> Iterator[History]:
-    """Two members, each of which is to be given everything; a message fails; one leaves and comes again."""
+    """Two broadcasting members. A message fails; one member leaves and returns."""
 
     async def story(lab: Cluster) -> None:
         await make_topic(lab, 2)

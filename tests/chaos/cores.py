@@ -123,7 +123,7 @@ class Link:
     up: bytearray = attrs.Factory(bytearray)
     down: bytearray = attrs.Factory(bytearray)
     half_open: bool = False
-    """The slave has given it up; the master does not know."""
+    """The slave has closed the connection; the master does not know."""
     heard: bytearray = attrs.Factory(bytearray)
     """The incomplete word that the master has read."""
 
@@ -272,7 +272,7 @@ class Cores:
         self.arrive(link, 8)
 
     def shrink(self, n: int = 0) -> None:
-        """A slave says less than before on the same connection."""
+        """A slave reports a lower offset than before on the same connection."""
         for link in self.links[n % 3 : n % 3 + 1]:
             if link.half_open:
                 return
@@ -401,7 +401,7 @@ class Cores:
                 self.events.append(LogSnapshot(name, "a", self.moment, log.start, bytes(log.data), log.records(), self.now))
 
     def settle(self) -> None:
-        """Everything arrives, until nothing moves."""
+        """Deliver bytes until none are in flight."""
         for _ in range(400):
             before = len(self.events), self.log.end, sum(len(link.up) + len(link.down) for link in self.links)
             for n in range(len(self.links)):

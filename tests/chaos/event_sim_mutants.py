@@ -1,4 +1,4 @@
-"""Seeded bugs for the event simulator: some of those that whole clusters are judged with, and others that only reach this level."""
+"""Seeded bugs for the event simulator. Some are shared with the cluster scenarios; others show only at this level."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ Patch = pytest.MonkeyPatch
 
 @attrs.frozen
 class EventSimMutant:
-    """`kills`: clauses (or rules of the checker), of which one must be broken; where to look, and among how many seeds at most."""
+    """A seeded bug, where to search for it, and the seed limit. It must break one of the clauses or checker rules in `kills`."""
 
     name: str
     kills: tuple[str, ...]
@@ -68,7 +68,7 @@ for name, where in {
 
 @mutant("P-HA-1", "P-HA-4", "P-LOSS-1", mode="async-pair", faults=("os-crash", "power"), seeds=600)
 def longer_slave_accepted(patch: Patch) -> None:
-    """A slave that has more than its master is served all the same (ref:ha#H6)."""
+    """The master serves a slave whose log is longer than its own (ref:ha#H6)."""
     mutants.longer_slave_accepted(patch)
 
 
@@ -84,7 +84,7 @@ def report_before_write(patch: Patch) -> None:
 
 @mutant("P-HA-3", "P-ACK-8", mode="sync-pair", flush="sync")
 def report_before_sync(patch: Patch) -> None:
-    """Under SYNC_FLUSH a slave reports what is in the page cache (ref:ha#H4)."""
+    """Under SYNC_FLUSH a slave reports bytes that are only in the page cache (ref:ha#H4)."""
     mutants.report_before_sync(patch)
 
 
@@ -96,7 +96,7 @@ def flush_lies(patch: Patch) -> None:
 
 @mutant("P-HIS-3 (H3)", "P-HIS-6 (H6)", flush="async", faults=("power",), seeds=1500)
 def recovery_keeps_torn(patch: Patch) -> None:
-    """A record counts if its lengths add up, whatever its bytes are."""
+    """Recovery accepts any record whose lengths add up."""
     original = scan.parse_record
 
     def parse(view: Any, at: int, room: int, phy: int, *, check_body: bool = True) -> Any:
@@ -109,7 +109,7 @@ def recovery_keeps_torn(patch: Patch) -> None:
 
 @mutant("P-LOSS-1", "P-HA-3", "P-ACK-8", flush="sync", faults=("io-error", "power", "os-crash"), seeds=3000)
 def recovery_trusts_the_cache(patch: Patch) -> None:
-    """After a failed sync a restart believes what the page cache shows, and does not write it again (ref:store#S15)."""
+    """After a failed sync a restart trusts the page cache, and does not write it again (ref:store#S15)."""
     patch.setattr(LogEnd, "rewrite", lambda self, start, end: None)
 
 
@@ -127,7 +127,7 @@ def flush_forgets_the_folder(patch: Patch) -> None:
 
 @mutant("P-DUP-1")
 def retries_after_success(patch: Patch) -> None:
-    """Every other answer is not taken for a success, and the message is sent again."""
+    """The producer treats every second successful answer as a failure, and sends the message again."""
     verdicts = itertools.cycle((Verdict.STORED, Verdict.TRY_ANOTHER))
     patch.setattr(failover, "judge_send", lambda code: next(verdicts))
 

@@ -1,4 +1,4 @@
-"""All stories and all seeded bugs of clusters, whichever module registers them. A new module is named here."""
+"""Imports all modules that register cluster scenarios or seeded bugs. Add a new module here."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Seeded bugs of what happens around a change of masters. Registered beside those of replication."""
+"""Seeded bugs of failover. They join the registry in `mutants.py`."""
 
 from __future__ import annotations
 
@@ -33,38 +33,38 @@ def alone_skips_the_flush(patch: Patch) -> None:
 
 @mutant("P-ALO-1", "P-ALO-3", scenarios=("read_on_then_switched", "read_on_at_one_that_stood_in"))
 def other_histories_are_served(patch: Patch) -> None:
-    """Nobody asks where a consumer has its offset from."""
+    """The broker does not check which log a consumer's offset comes from."""
     patch.setattr(OffsetGuard, "place", lambda self, learned, client, group, queue, offset, *, committed, since_ms=0: offset)
     patch.setattr(pull_handler, "committed_here", lambda broker, group, topic, queue_id, end: end)
 
 
 @mutant("P-ALO-1", "P-ALO-3", scenarios=("read_on_then_anything",))
 def nobody_compares_what_was_read(patch: Patch) -> None:
-    """A consumer says which messages it has read, and brokers go by offsets alone."""
+    """A consumer reports the messages that it has read, but brokers check only the offsets."""
     patch.setattr(offset_handler, "read_trail", lambda text: [])
 
 
 @mutant("P-ALO-1", "P-ALO-3", scenarios=("read_on_then_anything",))
 def slaves_vouch_for_everybody(patch: Patch) -> None:
-    """The master is told what official consumers commit at a slave, wherever they had read before."""
+    """A slave forwards the commits of official consumers to the master, whichever log they had read."""
     patch.setattr(offset_handler, "_of_this_log", lambda *args: True)
 
 
 @mutant("P-ALO-3", scenarios=("read_on_then_emptied",))
 def empty_masters_are_taken_for_new(patch: Patch) -> None:
-    """Once it is started again, a master does not mind that it had begun empty."""
+    """After a restart, a master forgets that it began with an empty store."""
     patch.setattr(Identity, "may_lack", lambda self, host, how: self.takes_over)
 
 
 @mutant("P-ACK-11", scenarios=("reads_beside_a_slow_slave",))
 def readers_run_ahead(patch: Patch) -> None:
-    """Consumers see what is stored at once, whoever has it."""
+    """Consumers see a stored message before it is replicated."""
     patch.setattr(WritePolicy, "confirm_limit", lambda self: None)
 
 
 @mutant("P-ACK-11", scenarios=("reads_as_a_slave_leaves",))
 def readers_run_ahead_when_a_slave_leaves(patch: Patch) -> None:
-    """With one slave gone, the others hold nobody back any more."""
+    """When one slave leaves, consumers no longer wait for the other slaves."""
     wrap(
         patch,
         WritePolicy,
@@ -81,13 +81,13 @@ def any_peer_is_a_slave(patch: Patch) -> None:
 
 @mutant("P-HA-10", scenarios=("crowd_at_the_replication_port",))
 def strangers_take_all_places(patch: Patch) -> None:
-    """A slave that was admitted is turned away when others were faster."""
+    """The master refuses an admitted slave if other peers have filled the connection limit."""
     patch.setattr(master_session, "LATECOMERS_MAX", 0)
 
 
 @mutant("P-RT-8", scenarios=("masters_fall_in_turn",))
 def masters_give_way_for_good(patch: Patch) -> None:
-    """Also to one that fell before they were started."""
+    """A master also yields to a newer master that died before this one started."""
 
     async def stay(self: MasterRole) -> None:
         pass
@@ -102,5 +102,5 @@ def replaced_masters_go_on(patch: Patch) -> None:
 
 @mutant("P-RT-7", scenarios=("two_masters",))
 def a_new_master_looks_like_the_old(patch: Patch) -> None:
-    """Its state version is not raised: name servers take whoever registered last."""
+    """A new master does not raise its state version, so name servers choose the master that registered last."""
     patch.setattr(TopicTable, "take_over", lambda self: None)

@@ -1,4 +1,4 @@
-"""Stories of what a change of masters does to those who had seen more than the new master has."""
+"""Failover scenarios with consumers that have read beyond the new master's log."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ __all__ = ["SCENARIOS"]
 
 @scenario
 def read_on_then_switched(seed: str, patient: bool) -> Iterator[History]:
-    """The slave is cut off, a group reads on at the master, which dies; the slave takes over and stores more, less, or just as much as the
-    group had read on, before any member finds it. Official clients do not say what they have read."""
+    """The slave is cut off, and a group reads ahead at the master, which dies. The slave takes over. Before any member finds it, it stores
+    more, fewer or as many messages as were lost. Official clients do not report which messages they have read."""
     for stored, official in ((2, True), (6, True), (12, True), (12, False)):
 
         async def story(lab: Cluster, stored: int = stored, official: bool = official) -> None:
@@ -49,8 +49,8 @@ def read_on_then_switched(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def read_on_then_anything(seed: str, patient: bool) -> Iterator[History]:
-    """The same, and before its member pulls from the new master it reads at the old one, which is its slave now; or leaves; or that master
-    is killed, and its clock is an hour late when it is started again."""
+    """Like `read_on_then_switched`, with one more event before the first pull from the new master: the member reads from the old master
+    (now a slave), or leaves, or the new master is killed and restarts with its clock an hour behind."""
     for then, official in (("reads at a slave", False), ("reads at a slave", True), ("leaves", False), ("clock", False), ("clock", True)):
 
         async def story(lab: Cluster, then: str = then, official: bool = official) -> None:
@@ -92,8 +92,8 @@ def read_on_then_anything(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def read_on_then_emptied(seed: str, patient: bool) -> Iterator[History]:
-    """A lone master loses its disk and comes back empty. It stores more than its group had read, or less, before any member finds it; once
-    it is killed in that time as well, and once the members' clock is ahead of its own."""
+    """A single master loses its disk and restarts empty. Before any member finds it, it stores more or fewer messages than the group had
+    read. In one run it is also killed; in another the members' clock is ahead of its own."""
     for stored, then in ((9, ""), (3, ""), (9, "killed"), (9, "clock")):
 
         async def story(lab: Cluster, stored: int = stored, then: str = then) -> None:
@@ -103,7 +103,7 @@ def read_on_then_emptied(seed: str, patient: bool) -> Iterator[History]:
             await lab.send_many(6)
             await trio.sleep(8)
             lab.cut("c1", "a0")
-            lab.cut("c1", "names")  # it does not hear that the topic is gone for a moment
+            lab.cut("c1", "names")  # the consumer must not see the topic disappear
             lab.disk("a0")
             await lab.start_broker("a0")
             with suppress(ConnectionLost):
@@ -125,8 +125,8 @@ def read_on_then_emptied(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def read_on_at_one_that_stood_in(seed: str, patient: bool) -> Iterator[History]:
-    """A master dies, its slave takes over, and a group reads on there. Then that one dies, and the first is the master again as if nothing
-    had happened. It stores more than the group had read on before any member finds it."""
+    """A master dies, its slave takes over, and a group reads ahead there. Then the new master dies, and the first restarts as master.
+    Before any member finds it, it stores more messages than the group had read ahead."""
 
     async def story(lab: Cluster) -> None:
         await make_topic(lab, 1)
@@ -156,7 +156,7 @@ def read_on_at_one_that_stood_in(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def reads_beside_a_slow_slave(seed: str, patient: bool) -> Iterator[History]:
-    """A group reads while the slave is slow, stands still, is cut off, and returns."""
+    """A group reads while the slave is slow, is paused, is cut off, and returns."""
     for flush in FLUSHES:
 
         async def story(lab: Cluster) -> None:
@@ -183,7 +183,7 @@ def reads_beside_a_slow_slave(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def reads_as_a_slave_leaves(seed: str, patient: bool) -> Iterator[History]:
-    """A group reads at a master with two slaves. The one that had everything falls, the other one is slow."""
+    """A group reads at a master with two slaves. The up-to-date slave dies, and the other is slow."""
 
     async def story(lab: Cluster) -> None:
         await make_topic(lab, 1)
@@ -203,7 +203,7 @@ def reads_as_a_slave_leaves(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def crowd_at_the_replication_port(seed: str, patient: bool) -> Iterator[History]:
-    """More strangers than there are places copy the log, store nothing and say that they have it all. Then the slave comes back, twice."""
+    """Fake slaves exceed the connection limit, store nothing and acknowledge everything. Then the real slave returns, twice."""
 
     async def story(lab: Cluster) -> None:
         await lab.create_topic()
@@ -238,7 +238,7 @@ def crowd_at_the_replication_port(seed: str, patient: bool) -> Iterator[History]
 
 @scenario
 def two_masters(seed: str, patient: bool) -> Iterator[History]:
-    """A master is cut off, or stands still, and its slave is made the master, against the manual. Then it hears again."""
+    """A master is cut off or paused, and its slave is promoted against the manual's advice. Then the old master is reachable again."""
     for how in ("cut", "pause"):
 
         async def story(lab: Cluster, how: str = how) -> None:
@@ -271,7 +271,7 @@ def two_masters(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def masters_fall_in_turn(seed: str, patient: bool) -> Iterator[History]:
-    """A master dies, its slave takes over and falls as well; the first is started again while name servers still name the second."""
+    """A master dies; its slave takes over and dies too. The first restarts while name servers still list the second."""
     for how in ("power", "kill"):
 
         async def story(lab: Cluster, how: str = how) -> None:

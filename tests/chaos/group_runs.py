@@ -1,4 +1,4 @@
-"""Random runs of consumer groups: members join, leave, die and fail, brokers stop under them, messages of every kind flow."""
+"""Random runs of consumer groups: members join, leave, die and fail, brokers stop, and messages of every kind flow."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ STEPS = 14
 
 
 class ConsumerGroupRun:
-    """The verbs. Each does what it can in the state that it finds."""
+    """The actions of a run. Each action is allowed in any state."""
 
     def __init__(self, lab: Cluster, rng: random.Random, *, orderly: bool) -> None:
         self.lab = lab
@@ -103,13 +103,13 @@ class OrderlyGroupRun(ConsumerGroupRun):
     async def send(self) -> None:
         for _ in range(self.rng.randrange(4, 12)):
             await self.lab.send("slow" if self.rng.random() < (0.1 if self.most == 1 else 0.25) else "x", timeout=4)
-        if self.most > 1:  # a queue changes hands while its message is in hand
+        if self.most > 1:  # a queue changes its owner while its message is in a handler
             await self.rng.choice((self.join, self.leave))()
 
     async def hush(self) -> None:
-        """Half of the time just before locks are renewed. One queue of the broker that goes on has messages meanwhile."""
+        """Silence brokers, half of the time just before locks are renewed. Meanwhile one queue of the remaining broker gets messages."""
         groups = list(self.lab.groups)
-        busy = self.rng.choice((self.rng.choice(groups), groups[-1]))  # whoever is asked last suffers most
+        busy = self.rng.choice((self.rng.choice(groups), groups[-1]))  # the broker that is asked last has the longest delay
         if self.rng.random() < 0.5:
             renewed = next((event.at for event in reversed(self.lab.events) if isinstance(event, QueuesLocked)), 0.0)
             await trio.sleep(max(0.0, renewed + RENEWAL - 1 - trio.current_time()))
@@ -129,7 +129,7 @@ ORDER_VERBS = ("join", "join", "leave", "send", "send", "wait", "hush")
 
 
 def group_run(seed: str) -> History:
-    """Fourteen steps, and then quiet for as long as a silent machine takes to be missed and the longest retry to come."""
+    """Fourteen steps, then enough idle time to detect a silent machine and to deliver the latest retry."""
     rng = random.Random(seed)
     groups, orderly = rng.choice(SETTINGS), rng.random() < 0.3
     made: list[Cluster] = []
@@ -150,7 +150,7 @@ def group_run(seed: str) -> History:
 
 
 def orderly_run(seed: str) -> History:
-    """Fourteen steps, too, on one to five masters."""
+    """Fourteen steps, on one to five masters."""
     rng = random.Random(f"order/{seed}")
     groups = dict.fromkeys("abcde"[: rng.choice((1, 1, 2, 5))], 0)
     made: list[Cluster] = []

@@ -1,6 +1,6 @@
 """Small histories for the tests of the history checker.
 
-A history is told in few words: one group "a" with the master "a0", one queue, messages m1, m2, ...
+Each history has one group "a" with the master "a0", one queue, messages m1, m2, ...
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def slave(node: str = "a1", *, sync: bool = False) -> BrokerStarted:
 
 
 def sent(number: int, offset: int | None = None, *, status: str = "OK", node: str = "a0", at: float = 1.0, attempt: int = 1) -> list[Event]:
-    """One attempt, and what every ear hears of it."""
+    """All events of one send attempt."""
     id, offset = f"m{number}", number - 1 if offset is None else offset
     return [
         SendAttempted(id, "p", "a", 0, attempt, at=at),
@@ -59,7 +59,7 @@ def sent(number: int, offset: int | None = None, *, status: str = "OK", node: st
 
 
 def seen(number: int, offset: int | None = None, *, status: str = "OK", at: float = 1.0) -> list[Event]:
-    """The same, as a client alone sees it."""
+    """The events of one send attempt that the client sees."""
     return [event for event in sent(number, offset, status=status, at=at) if isinstance(event, SendAttempted | SendFinished)]
 
 
@@ -72,7 +72,7 @@ def failed(number: int) -> MessageHandled:
 
 
 def three() -> list[Event]:
-    """Sent and given."""
+    """Three messages, sent and delivered."""
     return [*seen(1), *seen(2), *seen(3), given(1), given(2), given(3)]
 
 
@@ -289,7 +289,7 @@ BAD: dict[str, tuple[str, list[Event]]] = {
         ],
     ),
 }
-"""What is wrong -> the rule that must see it, and no other may; the history."""
+"""Defect -> (the only rule that must catch it, the history)."""
 
 GOOD: dict[str, list[Event]] = {
     "nothing at all": [],

@@ -1,8 +1,8 @@
-"""What programs do with the client, cut off at every step, and beside a broker that has fallen silent.
+"""Client operations are cancelled at every step, also while a broker is silent.
 
-Two masters hold four queues each. A *deed* is done by a new client; at its n-th step it is cancelled. Whatever it was about to do then,
-nobody else may suffer: neighbours in the same client go on, and who comes afterwards is given everything that was not done with, and
-soon. A silent broker (its machine takes nothing in and says nothing, and its connections stay open) may cost its own queues only.
+Two masters hold four queues each. A new client runs an operation and is cancelled at its n-th step. Other tasks of that client must
+continue, and the next consumer must soon get all unfinished messages. A silent broker (it neither reads nor answers, and its connections
+stay open) may block only its own queues.
 """
 
 from __future__ import annotations
@@ -23,20 +23,20 @@ from trmq_lab.cluster import NAMES, Cluster, running
 QUEUES, EACH = 4, 8
 """Queues and messages of each broker."""
 SOON_S = 25.0
-"""Until the next look at who is in a group, and what a broker needs to notice that somebody left."""
+"""The time until the next rebalance, plus the time that a broker needs to notice that a member left."""
 ENDS_S = 12.0
 ONCE_S = 4.5
-"""A silent broker is waited for once, for 3 s, and not for each of its queues."""
+"""A client waits 3 s for a silent broker once, not once per queue."""
 OVER_S = 400.0
 MASTERS = ("a0", "b0")
 
 
 class Spoilt(AssertionError):
-    """Somebody else suffered."""
+    """The interruption harmed another task or client."""
 
 
 class Place:
-    """The cluster, and what its queues hold. `silent`: the broker that does not answer, if there is one; `ids`: the others' messages."""
+    """The cluster and its messages. `silent`: the broker that does not answer, if there is one; `ids`: the others' messages."""
 
     def __init__(self, lab: Cluster, silent: str | None) -> None:
         self.lab, self.silent = lab, silent
@@ -49,7 +49,7 @@ class Place:
 
     @property
     def answers(self) -> str:
-        """The name of a broker group that does."""
+        """The name of a broker group that answers."""
         return "b" if self.silent == "a0" else "a"
 
     async def prepare(self) -> None:
@@ -61,7 +61,7 @@ class Place:
                     self.ids.add(id)
 
     def client(self) -> AbstractAsyncContextManager[trmq.Client]:
-        """A new one on a host of its own."""
+        """A new client on its own host."""
         self.count += 1
         return trmq.connect(f"{NAMES}:9876", host=self.lab.world.host(f"user{self.count}", f"10.1.0.{self.count}"))
 
@@ -70,7 +70,7 @@ class Place:
 
 
 async def ends(what: str, operation: Callable[[], Awaitable[bool]], within_s: float) -> bool:
-    """Raises `Spoilt` if it takes longer than anybody would wait."""
+    """Raises `Spoilt` if the block takes too long."""
     began = trio.current_time()
     over = await operation()
     if trio.current_time() - began > within_s:
@@ -79,7 +79,7 @@ async def ends(what: str, operation: Callable[[], Awaitable[bool]], within_s: fl
 
 
 async def sending(place: Place, at: int) -> bool:
-    """The first send of a client is cut off; a neighbour's, which waits for the same route, is not."""
+    """A client's first send is cancelled. A second send that waits for the same route must succeed."""
     place.fall_silent()
     async with place.client() as client, client.producer() as producer, trio.open_nursery() as nursery:
 
@@ -98,7 +98,7 @@ async def sending(place: Place, at: int) -> bool:
 
 
 async def reading(place: Place, at: int) -> bool:
-    """The first call is cut off; what the others return is everything, once."""
+    """The first call is cancelled. The later calls must return every message exactly once."""
     found: list[str] = []
     async with place.client() as client, client.reader(TOPIC) as reader:
         place.fall_silent()
@@ -139,7 +139,7 @@ async def _rest_comes(place: Place, group: str, orderly: bool, done: set[str]) -
 
 
 async def consuming(place: Place, at: int, *, orderly: bool = False) -> bool:
-    """A member is cut off while it joins, works or leaves; the next one is given the rest."""
+    """A member is cancelled while it joins, works or leaves. The next member gets the remaining messages."""
     group, done = f"g{place.count}", set[str]()
 
     async def live() -> None:
@@ -160,7 +160,7 @@ async def consuming_in_order(place: Place, at: int) -> bool:
 
 
 async def leaving(place: Place, at: int) -> bool:
-    """A program goes on when it leaves a group that consumes in order: its connections stay. The broker falls silent just then."""
+    """A program leaves an orderly group and keeps its connections open. The broker goes silent at that moment."""
     group, done = f"g{place.count}", set[str]()
     async with place.client() as client:
         over = await ends("leaving", lambda: cut_off(lambda: _take(place, client, group, True, done, EACH), at), ENDS_S)
@@ -198,8 +198,8 @@ DEEDS = {deed.__name__: deed for deed in (sending, reading, consuming, consuming
 
 
 def interrupt(deed: str, seed: object, silent: bool, at: int) -> bool:
-    """In a world of its own, where one of the two brokers is `silent`. Returns whether the deed was over before it was cut off; raises
-    `Spoilt`."""
+    """Run the operation in a new world, where one of the two brokers is `silent`. Returns whether it finished before the cancellation.
+    Raises `Spoilt`."""
     found: list[bool] = []
 
     async def main() -> None:

@@ -1,4 +1,4 @@
-"""Histories that are kept because they show that something *can* happen: one word of `trmq_specs.history` per line, as Python writes it."""
+"""Saved histories that show that a situation *can* happen. Each line is the `repr` of one event of `trmq_specs.history`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def load(id: str) -> History:
 
 
 def whole(event: Any) -> str:
-    """As `repr`, with the members that it leaves out."""
+    """Like `repr`, but with the fields that `repr` hides."""
     members = ", ".join(f"{member.name}={getattr(event, member.name)!r}" for member in dataclasses.fields(event))
     return f"{type(event).__name__}({members})"
 
@@ -31,7 +31,7 @@ def shorten(event: Any) -> Any:
 
 
 def fewer_records(check: Check, events: list[Any], at: int) -> Any:
-    """The word at `at`, with only the records that are needed if it is a look at a log."""
+    """The event at `at`. If it is a log snapshot, only the necessary records stay."""
     event = events[at]
     for record in event.records if isinstance(event, LogSnapshot) else ():
         fewer = dataclasses.replace(event, records=tuple(one for one in event.records if one is not record))
@@ -41,7 +41,7 @@ def fewer_records(check: Check, events: list[Any], at: int) -> Any:
 
 
 def keep(id: str, history: History) -> None:
-    """Write the shortest history that still shows it: whatever word can be left out is left out."""
+    """Remove every event that is not needed to show the situation, and write the history."""
     check = REGISTRY[id].check
     events = [shorten(event) for event in history.events]
     assert any(check(History(tuple(events)))), f"{id} is not shown by {history.origin}"

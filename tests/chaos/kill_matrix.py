@@ -1,12 +1,12 @@
-"""The kill matrix: which clause catches which seeded bug, after how many histories.
+"""The kill matrix: which clause catches which seeded bug, after how many hiscenarios.
 
     PYTHONPATH=tests python -m chaos.kill_matrix             # all of it, for reports/runs/kill-matrix.json and reports/kill-matrix.md
-    PYTHONPATH=tests python -m chaos.kill_matrix --stale     # what is new, or is listed by other clauses than in the file
+    PYTHONPATH=tests python -m chaos.kill_matrix --stale     # only new bugs, and bugs whose clauses changed
     PYTHONPATH=tests python -m chaos.kill_matrix --only NAME ...
 
 Without `--only` and `--stale` everything is played again; with them the other rows of the file stay. The same stories are played without
-any bug first: nothing counts as caught where that baseline is not green. A bug that a clause which lists it did not notice is a survivor,
-unless `EXPLAINED` says why; the exit code is 1 then. At L2, where one of the clauses is enough, the number is that of seeds.
+any bug first: nothing counts as caught where that baseline is not green. A bug survives if a clause lists it but misses it,
+unless `EXPLAINED` says why; the exit code is 1 then. At L2, where one of the clauses is enough, the number counts seeds.
 """
 
 from __future__ import annotations
@@ -52,16 +52,16 @@ APACHE: dict[str, tuple[str, ...] | str] = {
 }
 """Bugs that lost messages of Apache RocketMQ's users, and the seeded bugs that are like them (the nearest that the code here allows)."""
 EXPLAINED: dict[str, str] = {}
-"""Survivor -> why it may live. Empty is best."""
+"""Survivor -> why it is acceptable. Keep this empty if possible."""
 MUST = tuple(clause.id for one in PAGES for clause in pages.clauses(one) if clause.kind != "may")
 """The clauses that can be broken, in the order of the manual."""
 Key = tuple[str, str]
-"""Where it is played, and its name: some of the stories' bugs are played at L2 as well."""
+"""(level, name) of a seeded bug. Some bugs of the scenarios also run at L2."""
 Row = dict[str, Any]
 
 
 def registered() -> dict[Key, tuple[str, ...]]:
-    """Every seeded bug, with the clauses (at L2: or rules) that say they catch it."""
+    """Every seeded bug, with the clauses (at L2: or rules) that must catch it."""
     found: dict[Key, tuple[str, ...]] = {}
     for name in (*upkeep_mutants.MUTANTS, *every.MUTANTS):
         found[STORIES, name] = tuple(sorted(id for id, clause in REGISTRY.items() if name in clause.mutants))
@@ -75,7 +75,7 @@ def key(row: Mapping[str, Any]) -> Key:
 
 
 def stale(rows: Iterable[Mapping[str, Any]]) -> list[Key]:
-    """What these rows do not say of the seeded bugs that there are."""
+    """The differences between these rows and the current seeded bugs."""
     known = {key(row): tuple(row["listed_by"]) for row in rows}
     return [one for one, listed in registered().items() if known.get(one) != listed]
 
@@ -86,7 +86,7 @@ def stale(rows: Iterable[Mapping[str, Any]]) -> list[Key]:
 def play(
     names: tuple[str, ...], scenarios: Mapping[str, Any], ids: tuple[str, ...], wanted: set[str], patient: bool
 ) -> tuple[Verdict, dict[str, int]]:
-    """(verdict, clause → after how many histories it was first broken), until all that is `wanted` is broken."""
+    """(verdict, clause → after how many histories it was first broken), until all `wanted` clauses are broken."""
     verdict, first = Verdict(), {}
     for name in names:
         for history in scenarios[name](SEED, patient):
@@ -143,7 +143,7 @@ def event_sim_row(mutant: event_sim_mutants.EventSimMutant) -> Row:
 
 
 def broken(mutant: event_sim_mutants.EventSimMutant, seed: int) -> set[str]:
-    """What one seed broke: clauses, and rules of the checker both as "P-HIS-3 (H3)" and "P-HIS-3"."""
+    """The clauses and checker rules that one seed broke. A rule appears both as "P-HIS-3 (H3)" and as "P-HIS-3"."""
     run = event_sim.play(atlas.draw(seed, mutant.mode, mutant.flush, mutant.faults))
     return {part for id, _ in judging.summarize(run).violations for part in (id, id.split()[0])}
 
@@ -171,7 +171,7 @@ def said(one: Row, commit: str) -> Row:
     return {**one, "commit": commit}
 
 
-# --- what came of it
+# --- results
 
 
 def summary(rows: Iterable[Row]) -> dict[str, Any]:
@@ -187,7 +187,7 @@ def summary(rows: Iterable[Row]) -> dict[str, Any]:
 
 
 def clauses_of(rows: Iterable[Row]) -> dict[str, list[str]]:
-    """Clause -> the seeded bugs of the stories that it lists and has caught."""
+    """Clause -> the seeded bugs of the scenarios that it lists and has caught."""
     found: dict[str, list[str]] = {id: [] for id in MUST}
     for one in rows:
         for id in one["caught_by"] if one["level"] == STORIES and one["green"] else ():
@@ -197,7 +197,7 @@ def clauses_of(rows: Iterable[Row]) -> dict[str, list[str]]:
 
 
 def page(found: Mapping[str, Any]) -> str:
-    """The same for readers."""
+    """The matrix as a Markdown page."""
     told = [one for one in found["rows"] if one["level"] == STORIES]
     cores = [one for one in found["rows"] if one["level"] == CORES]
     lines = [

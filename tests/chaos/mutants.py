@@ -1,4 +1,4 @@
-"""Seeded bugs of replication, each a protection taken away. A bug lists the clauses it breaks and the scenarios in which that shows."""
+"""Seeded bugs of replication. Each removes one protection, and lists the clauses that it breaks and the scenarios that show it."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def mutant(*kills: str, scenarios: tuple[str, ...]) -> Callable[[Seed], Seed]:
     return register
 
 
-# --- who holds what
+# --- quorum
 
 
 @mutant("P-ACK-1", scenarios=("one_slave_twice",))
@@ -65,7 +65,7 @@ def ack_before_report(patch: Patch) -> None:
 
 @mutant("P-ACK-6", scenarios=("core_runs",))
 def lowered_to_one(patch: Patch) -> None:
-    """enableAutoInSyncReplicas waits for nobody, whatever the minimum."""
+    """enableAutoInSyncReplicas ignores the minimum and waits for no slave."""
     patch.setattr(quorum, "lowered", lambda need, in_sync, minimum: 1)
 
 
@@ -76,14 +76,14 @@ def gap_ignored(patch: Patch) -> None:
 
 @mutant("P-ACK-9", scenarios=("core_runs",))
 def nobody_is_enough(patch: Patch) -> None:
-    """With no slave connected nobody is waited for."""
+    """With no slave connected, the master needs no ack."""
     wrap(patch, Replicas, "held", lambda original, self, need: original(self, need) if self.acks() else quorum.EVERYTHING)
     patch.setattr(Replicas, "connected", property(lambda self: 1))
 
 
 @mutant("P-ACK-9", scenarios=("core_runs",))
 def waits_for_nobody(patch: Patch) -> None:
-    """With no slave connected the timeout is waited out."""
+    """With no slave connected, the master waits for the whole timeout."""
     patch.setattr(Replicas, "connected", property(lambda self: 1))
 
 
@@ -114,7 +114,7 @@ def falling_report_believed(patch: Patch) -> None:
 
 @mutant("P-HA-1", "P-HA-4", "P-LOSS-1", scenarios=("longer_slave_returns", "longer_slave"))
 def longer_slave_accepted(patch: Patch) -> None:
-    """A slave that has more than its master is served all the same (ref:ha#H6)."""
+    """The master serves a slave whose log is longer than its own (ref:ha#H6)."""
     patch.setattr(join_protocol, "may_follow", lambda log, join: "follow")
     believe(patch, lambda end, offset, max_phy: offset > max_phy and end.requested is None)
 
@@ -262,7 +262,7 @@ def gives_up_without_trying(patch: Patch) -> None:
 
 @mutant("P-DUP-1", scenarios=("a_master_dies_and_returns",))
 def retries_after_success(patch: Patch) -> None:
-    """Every other answer is not taken for a success, and the message is sent again."""
+    """The producer treats every second successful answer as a failure, and sends the message again."""
     verdicts = itertools.cycle((Verdict.STORED, Verdict.TRY_ANOTHER))
     patch.setattr(failover, "judge_send", lambda code: next(verdicts))
 
@@ -279,7 +279,7 @@ def unwaited_waits(patch: Patch) -> None:
 
 @mutant("P-HA-3", "P-ACK-8", "P-LOSS-1", scenarios=("dual_write", "disk_dies_in_flight"))
 def report_before_write(patch: Patch) -> None:
-    """A slave reports what arrived, and then writes it."""
+    """A slave reports received bytes before it writes them."""
     reporters: list[Reporter] = []
 
     def append(original: Any, self: Follower, offset: int, records: Any) -> int:
@@ -292,7 +292,7 @@ def report_before_write(patch: Patch) -> None:
 
 @mutant("P-HA-3", "P-ACK-8", scenarios=("dual_write",))
 def report_before_sync(patch: Patch) -> None:
-    """Under SYNC_FLUSH a slave reports what is in the page cache (ref:ha#H4)."""
+    """Under SYNC_FLUSH a slave reports bytes that are only in the page cache (ref:ha#H4)."""
     pin(patch, SlaveSession, "sync_flush", False)
 
 
@@ -303,7 +303,7 @@ def slave_timeout_forgotten(patch: Patch) -> None:
 
 @mutant("P-ACK-4", scenarios=("dual_write",))
 def late_record_dropped(patch: Patch) -> None:
-    """What is answered SLAVE_NOT_AVAILABLE is not stored."""
+    """A message that is answered with SLAVE_NOT_AVAILABLE is not stored."""
 
     def finish(original: Any, self: MainPort, conn: Any, deferred: Any) -> Any:
         if self.broker.replication.policy.quorum().size > 1 and not self.broker.replication.replicas.connected:
@@ -315,7 +315,7 @@ def late_record_dropped(patch: Patch) -> None:
 
 @mutant("P-ACK-5", scenarios=("not_enough_in_sync",))
 def refused_is_stored(patch: Patch) -> None:
-    """The look at the replicas comes after the append."""
+    """The master checks the replica count after the append."""
     refused: list[bool] = []
     frames: dict[str, bytes] = {}
 
@@ -394,7 +394,7 @@ def tail_is_dropped(patch: Patch) -> None:
 
 @mutant("P-HA-9", scenarios=("switched_by_hand",))
 def cut_is_not_durable(patch: Patch) -> None:
-    """What was cut is still whole records on the platter (apache/rocketmq #10666)."""
+    """Truncated records stay intact on the disk (apache/rocketmq #10666)."""
 
     def cut(original: Any, self: CommitLog, *args: Any) -> None:
         original(self, *args)

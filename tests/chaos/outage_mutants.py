@@ -21,7 +21,7 @@ Patch = pytest.MonkeyPatch
 
 
 def offsets_of_a_former_life_stay_on_the_disk(patch: Patch) -> None:
-    """Until the next time that they are written anyway. And neither broker nor client wonders about an offset behind the end."""
+    """A deleted topic's offsets stay until the next periodic write. Broker and client accept an offset beyond the queue's end."""
     saved = Metadata.saved
 
     async def all_but_offsets(self: Metadata) -> None:

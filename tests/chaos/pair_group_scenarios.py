@@ -1,5 +1,5 @@
-"""Stories of consumer groups on a master and its slave: what members hold, commit, give back and wait for, while the master dies, stands
-still, cannot be reached, returns, or is replaced by its slave."""
+"""Scenarios of consumer groups on a master and its slave: locks, commits, send-backs and delays. The master dies, is paused, is
+unreachable, returns, or is replaced by its slave."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def cut_off(lab: Cluster, member: str, node: str, seconds: float) -> None:
 
 
 async def swap(lab: Cluster, how: str) -> None:
-    """The master falls, its slave is made master, and the old one its slave."""
+    """The master dies, its slave is promoted, and the old master becomes the slave."""
     if how == "close":
         await lab.close("a0")
     else:
@@ -41,8 +41,8 @@ async def swap(lab: Cluster, how: str) -> None:
 
 @scenario
 def a_pair_under_a_group(seed: str, patient: bool) -> Iterator[History]:
-    """Two groups, one of which fails for ever with some; delayed messages are on their way. The master is struck in four ways, each while
-    messages are in hand, failed, and waiting."""
+    """Two groups consume; one always fails for some messages. The master suffers four kinds of fault, each while messages are in a handler,
+    have failed, or are delayed."""
     for how in ("kill", "power", "pause", "cut"):
 
         async def story(lab: Cluster, how: str = how) -> None:
@@ -81,7 +81,7 @@ def a_pair_under_a_group(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def a_slave_takes_over_under_a_group(seed: str, patient: bool) -> Iterator[History]:
-    """Offsets, retries and delayed messages are the new master's business; what members finished before they left is not given again."""
+    """The new master takes over offsets, retries and delayed messages. Messages that departed members finished are not repeated."""
     for how in ("close", "kill", "disk"):
 
         async def story(lab: Cluster, how: str = how) -> None:
@@ -106,8 +106,8 @@ def a_slave_takes_over_under_a_group(seed: str, patient: bool) -> Iterator[Histo
 
 @scenario
 def in_order_across_a_swap(seed: str, patient: bool) -> Iterator[History]:
-    """Members that consume in order. Their master dies, its slave takes its place, and the old one comes back as a slave, which one of them
-    still takes for the master when the next member joins."""
+    """The master of an orderly group dies, its slave takes over, and the old master returns as a slave. One member still treats it as the
+    master when the next member joins."""
     for how in ("kill", "power", "disk"):
 
         async def story(lab: Cluster, how: str = how) -> None:
@@ -142,8 +142,8 @@ def in_order_across_a_swap(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def leaves_as_the_master_returns(seed: str, patient: bool) -> Iterator[History]:
-    """The master was restarted, and a member that has not noticed yet that it is back leaves in order: it must commit there, not at the
-    slave, which its master never asks."""
+    """A member leaves cleanly before it notices that the master has restarted. It must commit at the master, because the master never asks
+    the slave for offsets."""
     for wait_s in (0.2, 0.6, 1.4):
 
         async def story(lab: Cluster, wait_s: float = wait_s) -> None:

@@ -1,5 +1,5 @@
-"""Random runs of a consumer group on a master and its slave: members come, go and fail while the pair is struck in every way that it is
-meant to survive: its master dies, stands still, is cut off, returns, or gives its place to the slave."""
+"""Random runs of a consumer group on a master and its slave. Members join, leave and fail. The pair suffers every fault that it must
+survive: the master dies, is paused, is cut off, returns, or is replaced by the slave."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from trmq_specs.history import FaultBegan, FaultsHealed, History
 STEPS = 14
 LINGERS_S = (0.1, 3.0, 12.0, 40.0)
 QUIET_S = 330.0
-"""As long as a silent machine takes to be missed, and the longest retry to come."""
+"""Enough time to detect a silent machine and to deliver the latest retry."""
 
 
 class PairRun(ConsumerGroupRun):
@@ -35,7 +35,7 @@ class PairRun(ConsumerGroupRun):
         return "a1" if self.master == "a0" else "a0"
 
     async def linger(self) -> None:
-        """While something is wrong somebody may send."""
+        """Let the fault last for a while, and perhaps send meanwhile."""
         await trio.sleep(self.rng.choice(LINGERS_S))
         if self.rng.random() < 0.5:
             await self.send()
@@ -49,7 +49,7 @@ class PairRun(ConsumerGroupRun):
         await self.linger()
         await self.lab.start_broker(node, broker_id=0 if node == self.master else 1)
         if node == self.master and self.lab.logs[self.slave].common(self.lab.logs[node]) < self.lab.logs[self.slave].end:
-            await self.lab.close(node)  # its slave has what it lost: who operates this makes that one the master
+            await self.lab.close(node)  # the slave has the lost records, so an operator would promote it
             await self.lab.close(self.slave)
             await self.swap()
         await trio.sleep(1)
@@ -74,7 +74,7 @@ class PairRun(ConsumerGroupRun):
         self.lab.resume(node)
 
     async def is_cut_off(self) -> None:
-        """From a member."""
+        """Cut the master off from one member."""
         if self.members:
             await self.without_a_way(self.rng.choice(self.members).name, self.master, one_way=self.rng.random() < 0.3)
 
@@ -106,7 +106,7 @@ VERBS = ("join", "join", "leave", "die", "send", "send", "send", "send", "wait",
 
 
 def pair_run(seed: str) -> History:
-    """Fourteen steps, and then quiet."""
+    """Fourteen steps, then idle time."""
     rng = random.Random(f"pair/{seed}")
     orderly, sync, promoting = rng.random() < 0.4, rng.random() < 0.7, rng.random() < 0.5
     flush = rng.choice(("ASYNC_FLUSH", "SYNC_FLUSH"))

@@ -1,4 +1,4 @@
-"""Stories of a master and its slaves: they are imported by `scenarios`."""
+"""Scenarios of a master and its slaves."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def dual_write(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def slow_and_stopped_slaves(seed: str, patient: bool) -> Iterator[History]:
-    """The slave's process stands still while messages flow, goes on, is cut off, returns: FLUSH_SLAVE_TIMEOUT and nothing worse."""
+    """The slave is paused, resumes, is cut off and returns while messages flow. The worst answer is FLUSH_SLAVE_TIMEOUT."""
     for flush in FLUSHES:
 
         async def story(lab: Cluster) -> None:
@@ -165,7 +165,7 @@ def ack_is_lost(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def disk_dies_in_flight(seed: str, patient: bool) -> Iterator[History]:
-    """What is on its way to the slave, or finds its disk full, is not acknowledged; the master's disk dies, the slave becomes master."""
+    """Records that are in flight, or find the slave's disk full, are not acknowledged. The master's disk dies; the slave takes over."""
     for full in (False, True):
 
         async def story(lab: Cluster, full: bool = full) -> None:
@@ -252,7 +252,7 @@ def switched_by_hand(seed: str, patient: bool) -> Iterator[History]:
             await trio.sleep(12)
             lab.part("a0", "a1")
             await lab.send_many(6)
-            await trio.sleep(12)  # flushed: what is cut was durable
+            await trio.sleep(12)  # flushed, so the truncated tail was durable
             lab.kill("a0")
             lab.heal()
             await lab.close("a1")
@@ -275,7 +275,7 @@ def switched_by_hand(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def strangers(seed: str, patient: bool) -> Iterator[History]:
-    """At the HA port: claims that cannot be, a peer that says something once and then nothing, one that never reads."""
+    """Rogue peers at the HA port: impossible reports, a peer that reports once and goes silent, and a peer that never reads."""
 
     async def story(lab: Cluster) -> None:
         await lab.create_topic()
@@ -300,7 +300,7 @@ def strangers(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def bare_slave(seed: str, patient: bool) -> Iterator[History]:
-    """A slave that knows the bare protocol only, as Apache's: it joins late, is cut off, comes again."""
+    """A slave that knows only Apache's protocol joins late, is cut off, and returns."""
     for sync in (True, False):
         for flush in FLUSHES:
 
@@ -352,7 +352,7 @@ def late_slave(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def consumer_switches(seed: str, patient: bool) -> Iterator[History]:
-    """A consumer works; the master dies; the slave serves; the master returns; more is sent. Tables are looked at throughout."""
+    """A consumer works; the master dies; the slave serves; the master returns; more is sent. Tables are recorded throughout."""
     for sync in (True, False):
 
         async def story(lab: Cluster) -> None:
@@ -376,7 +376,7 @@ def consumer_switches(seed: str, patient: bool) -> Iterator[History]:
             await lab.probe.see_tables("a0", "a1")
             await lab.send_many(8)
             await trio.sleep(0.1)
-            lab.kill("a0")  # with it dies what it knew of the group's offsets since the slave last asked
+            lab.kill("a0")  # loses the offsets committed since the slave last copied them
             await lab.nursery.start(lab.clients.consume, "consumer2")
             await trio.sleep(60)
             await lab.start_broker("a0")
@@ -388,7 +388,7 @@ def consumer_switches(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def master_falls_silent(seed: str, patient: bool) -> Iterator[History]:
-    """The master's machine loses power: nobody closes a connection, and the name server keeps it for two minutes."""
+    """The master's machine loses power: its connections stay open, and the name server keeps it for two minutes."""
 
     async def story(lab: Cluster) -> None:
         await lab.create_topic()
@@ -408,7 +408,7 @@ def master_falls_silent(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def consumer_lags(seed: str, patient: bool) -> Iterator[History]:
-    """More is waiting than the master keeps in memory: the consumer is sent to the slave, and comes back."""
+    """The backlog exceeds the master's memory: the consumer is sent to the slave, and comes back."""
 
     async def story(lab: Cluster) -> None:
         await lab.create_topic(1)
@@ -427,7 +427,7 @@ def consumer_lags(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def slave_is_asked(seed: str, patient: bool) -> Iterator[History]:
-    """Sends to a slave, and pulls of offsets that it does not have, with its master there and not."""
+    """Sends to a slave, and pulls of offsets that it does not have, with and without its master."""
 
     async def story(lab: Cluster) -> None:
         await lab.create_topic(1)
@@ -450,7 +450,7 @@ def slave_is_asked(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def a_group_comes_late(seed: str, patient: bool) -> Iterator[History]:
-    """Much is there when the consumers come, and more is sent while they read; the slave dies and returns."""
+    """Consumers start with a large backlog, and more is sent while they read; the slave dies and returns."""
 
     async def story(lab: Cluster) -> None:
         await lab.create_topic()

@@ -1,10 +1,9 @@
-"""Random runs of one group: every verb may come at any time, and does what it can in the state it finds.
+"""Random runs of one broker group. Every action (verb) is allowed in any state.
 
-`play` plays a list of (verb, number), then heals everything, makes a slave the master if only it holds what was acknowledged, waits, and
-looks at what is left. It stays beside `trmq_lab.cluster_sim`, which has more kinds of fault, for what scenarios
-have no words for: groups with
-two slaves, the tables of `SETTINGS` (all members waited for, a minimum in sync, a need that is lowered), two producers at once, sends that
-do not want to be waited for, and consumers and senders that ask a slave.
+`play` runs a list of (verb, number) and heals all faults. It promotes a slave if only that slave holds the acknowledged messages. Then it
+waits and reads the final state. `trmq_lab.cluster_sim` has more kinds of fault, but its scenarios cannot express these cases: two slaves,
+the quorums in `SETTINGS` (all replicas, a minimum in sync, automatic downgrade), two producers at once, sends that do not wait for the
+store, and clients that talk to a slave.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ SETTINGS: tuple[dict[str, Any], ...] = (
 
 
 class BrokerGroupRun:
-    """The verbs."""
+    """The actions of a run."""
 
     def __init__(self, lab: Cluster) -> None:
         self.lab = lab
@@ -44,7 +43,7 @@ class BrokerGroupRun:
         self.paused: set[str] = set()
         self.sick: set[str] = set()
         self.replaced: set[str] = set()
-        """Masters that another one took the place of: what only they hold was not acknowledged by its group, or is given up."""
+        """Replaced masters. Records that only they hold were not acknowledged by the group, or count as lost."""
 
     @property
     def master(self) -> str:
@@ -103,7 +102,7 @@ class BrokerGroupRun:
         await self.lab.start_broker(node, broker_id=id)
 
     async def promote(self, number: int) -> None:
-        """Only when the master is down, and only the slave with the longest log."""
+        """If the master is down, promote the slave with the longest log."""
         slaves = [node for node in self.nodes if node != self.master]
         best = max(slaves, key=lambda node: self.lab.logs[node].end)
         if not self.up(self.master) and number % 2:
@@ -113,7 +112,7 @@ class BrokerGroupRun:
         self.lab.resume(node)
         self.paused.discard(node)
         if node in self.replaced and not self.up(node):
-            await self._start(node)  # as the manual says: started as the master at once it would count as the one that was replaced
+            await self._start(node)  # as the manual says: if started directly as master, it would count as the replaced master
         if self.up(node):
             await self.lab.close(node)
         self.replaced.add(self.master)
@@ -182,7 +181,7 @@ class BrokerGroupRun:
 
     async def liar(self, number: int) -> None:
         if self.up(self.master) and self.master not in self.paused:
-            with suppress(OSError):  # the master may die while it is dialled
+            with suppress(OSError):  # the master may die during the connect
                 stream = await self.lab.dial_ha(self.master)
                 await stream.send_all((self.lab.logs[self.master].end + 100_000 * (1 + number)).to_bytes(8, "big"))
 
@@ -200,7 +199,7 @@ class BrokerGroupRun:
                 lab.world.host(node).disk.hold = None
                 lab.world.host(node).disk._faults.clear()
         lab.note(FaultsHealed(trio.current_time()))
-        await trio.sleep(8)  # sends end, and who was about to fail has failed
+        await trio.sleep(8)  # pending sends and failures finish
         for node in (self.master, *self.nodes):
             if not self.up(node):
                 await self._start(node)
@@ -247,7 +246,7 @@ VERBS = (
 
 
 def play(seed: object, steps: Sequence[Step], setting: int) -> History:
-    """One run. Raises what a broker or a client raises that should not."""
+    """Play one run. Unexpected errors of brokers and clients propagate."""
     made: list[Cluster] = []
     options = dict(SETTINGS[setting % len(SETTINGS)])
 

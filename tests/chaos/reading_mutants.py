@@ -1,4 +1,4 @@
-"""Seeded bugs that a reader notices: a slave serves the wrong data, or an answer names the wrong place."""
+"""Seeded bugs that a reader notices: a slave serves the wrong data, or an answer names the wrong offset."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from trmq.log import Store
 from trmq.log.follower import Follower
 
 STORE_TIME_AT = 63
-"""Of a record: the last byte of its store timestamp, which no checksum of Apache's covers."""
+"""The position of the last byte of a record's store timestamp. Apache's checksum does not cover it."""
 
 
 @mutant("P-SLV-1", "P-HA-1", scenarios=("slave_is_asked",))
@@ -76,7 +76,7 @@ def slave_corrects_offsets(patch: Patch) -> None:
 
 @mutant("P-SLV-4", "P-HIS-6", "P-HIS-8", scenarios=("consumer_lags", "consumer_switches"))
 def switch_skips(patch: Patch) -> None:
-    """A consumer that turns to another member goes on one message later."""
+    """A consumer skips one message when it switches to another replica."""
     last: dict[int, str] = {}
 
     async def pull(original: Any, self: Puller, choice: Any) -> None:
@@ -126,7 +126,7 @@ def answers_name_another_place(patch: Patch) -> None:
 
 @mutant("P-HIS-3", "P-HIS-5", scenarios=("consumer_lags",))
 def slave_renames(patch: Patch) -> None:
-    """What is read from the second member that a consumer turns to has other ids (the body's checksum does not cover them)."""
+    """Messages from the second replica that a consumer reads have other ids (the body's checksum does not cover them)."""
     first: dict[int, str] = {}
 
     def found(original: Any, self: Puller, answer: Any, choice: Any) -> None:
@@ -139,7 +139,7 @@ def slave_renames(patch: Patch) -> None:
 
 @mutant("P-HIS-7", scenarios=("a_group_comes_late",))
 def given_in_reverse(patch: Patch) -> None:
-    """What one pull brought is handed over from its end."""
+    """The messages of one pull are delivered in reverse order."""
 
     def add(original: Any, self: ProcessQueue[Any], messages: Any, next_offset: int) -> None:
         original(self, messages, next_offset)

@@ -1,4 +1,4 @@
-"""Seeded bugs of what is listened to: one rogue peer costs more than its own connection. Registered beside those of replication."""
+"""Seeded bugs that let a rogue peer harm more than its own connection. They join the registry in `mutants.py`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ STORY = ("garbage_at_every_port",)
 
 @mutant("P-STR-1", scenarios=STORY)
 def junk_is_skipped(patch: Patch) -> None:
-    """What is no frame is thrown away, and the connection goes on."""
+    """The server discards an invalid frame and keeps the connection open."""
 
     def feed(original: Any, self: FrameDecoder, data: bytes) -> Any:
         commands = original(self, data)
@@ -45,7 +45,7 @@ def half_a_frame_is_kept(patch: Patch) -> None:
 
 @mutant("P-STR-3", scenarios=STORY)
 def strange_requests_are_dropped(patch: Patch) -> None:
-    """Who asks for what nobody knows waits for ever."""
+    """A request with an unknown code gets no answer."""
 
     def handle(original: Any, self: MainPort, conn: Any, command: Any) -> Any:
         answer = original(self, conn, command)
@@ -56,7 +56,7 @@ def strange_requests_are_dropped(patch: Patch) -> None:
 
 @mutant("P-STR-4", scenarios=STORY)
 def junk_ends_the_server(patch: Patch) -> None:
-    """The error of one connection is everybody's."""
+    """An error on one connection stops the server."""
 
     def close_soon(original: Any, self: Connection, reason: str) -> None:
         if self.decoder.failed is not None:
@@ -68,7 +68,7 @@ def junk_ends_the_server(patch: Patch) -> None:
 
 @mutant("P-STR-4", scenarios=STORY)
 def half_a_frame_holds_up_the_others(patch: Patch) -> None:
-    """Nobody is answered while somebody's frame is not complete."""
+    """An incomplete frame on one connection blocks the answers on all others."""
 
     async def deliver(original: Any, self: Connection, *answers: Any) -> Any:
         while any(other.partial_since for other in hub_of(self).connections):

@@ -1,4 +1,4 @@
-"""Stories of rogue peers at every port. Registered among the others."""
+"""Scenarios of rogue peers at every port."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ VISITED: dict[str, tuple[tuple[str, Port], ...]] = {
 
 @scenario
 def garbage_at_every_port(seed: str, patient: bool) -> Iterator[History]:
-    """Every bad input at every port, a few at a time, while messages flow; then for as long as a silent one is borne."""
+    """Every bad input at every port, a few at a time, while messages flow; then wait for the idle timeout."""
     for deployed, groups in (("single", {"a": 0}), ("pair", {"a": 1})):
 
         async def story(lab: Cluster, deployed: str = deployed) -> None:

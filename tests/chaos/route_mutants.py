@@ -1,4 +1,4 @@
-"""Seeded bugs of name servers, and of those who register there and ask there. Registered beside those of replication."""
+"""Seeded bugs of name servers, registration and route lookup. They join the registry in `mutants.py`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ __all__ = ["MUTANTS"]
 
 @mutant("P-RT-4", scenarios=("registrations",))
 def slaves_are_left_out(patch: Patch) -> None:
-    """A route has masters only; consumers could not go on from a slave."""
+    """A route lists only masters, so consumers cannot switch to a slave."""
 
     def route(original: Any, self: Registry, topic: str) -> TopicRouteData | None:
         found: TopicRouteData | None = original(self, topic)
@@ -31,7 +31,7 @@ def slaves_are_left_out(patch: Patch) -> None:
 
 @mutant("P-RT-4", scenarios=("registrations",))
 def group_hides_another(patch: Patch) -> None:
-    """Of several groups with a topic only the one that came first is shown."""
+    """A route lists only the first broker group that registered the topic."""
 
     def route(original: Any, self: Registry, topic: str) -> TopicRouteData | None:
         found: TopicRouteData | None = original(self, topic)
@@ -44,7 +44,7 @@ def group_hides_another(patch: Patch) -> None:
 
 @mutant("P-RT-5", scenarios=("name_servers_come_and_go",))
 def registers_at_one_only(patch: Patch) -> None:
-    """So does a slave."""
+    """Masters and slaves register at only one name server."""
 
     def made(original: Any, self: Registration, *args: Any) -> None:
         original(self, *args)
@@ -56,7 +56,7 @@ def registers_at_one_only(patch: Patch) -> None:
 
 @mutant("P-RT-5", scenarios=("name_servers_come_and_go",))
 def registers_once(patch: Patch) -> None:
-    """A name server that has heard of us is never told again."""
+    """A broker registers only once at each name server."""
 
     async def run(self: Link) -> None:
         while not await self._register(None):

@@ -1,4 +1,4 @@
-"""Stories of several name servers. Registered among the others."""
+"""Scenarios with several name servers."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TWO = "10.0.0.1:9876;10.0.0.2:9876"
 
 @scenario
 def name_servers_come_and_go(seed: str, patient: bool) -> Iterator[History]:
-    """Two name servers. One dies, and producers old and new go on; it returns knowing nobody; then the other dies."""
+    """One of two name servers dies, and old and new producers continue. It restarts empty; then the other dies."""
 
     async def story(lab: Cluster) -> None:
         await lab.create_topic()

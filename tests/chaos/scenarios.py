@@ -1,4 +1,4 @@
-"""Stories of clusters, as histories to be judged. Every clause has witnesses in them; seeded bugs must show in them."""
+"""Cluster scenarios that produce histories. They must exercise every clause and expose every seeded bug."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from trmq_lab.cluster import Cluster, Story, running
 from trmq_specs.history import BrokerLinkLost, BrokerRegistered, BrokerUnregistered, History, RouteSeen
 
 Scenario = Callable[[str, bool], Iterator[History]]
-"""(seed, patient) -> histories; a patient one swallows what a seeded bug makes the code raise."""
+"""(seed, patient) -> histories. With `patient`, exceptions caused by a seeded bug are ignored."""
 SCENARIOS: dict[str, Scenario] = {}
 
 
@@ -52,7 +52,7 @@ def cluster(groups: dict[str, int], story: Story, seed: str, patient: bool, **co
 
 @scenario
 def core_runs(seed: str, patient: bool) -> Iterator[History]:
-    """Random runs of a master, slaves and liars, with every setting."""
+    """Random runs of a master, slaves and fake slaves, with every setting."""
     for die in range(240):
         rng = random.Random(f"{seed}/{die}")
         need, minimum, gap, slaves, auto = SETTINGS[die % len(SETTINGS)]
@@ -86,7 +86,7 @@ def one_slave_twice(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def longer_slave_returns(seed: str, patient: bool) -> Iterator[History]:
-    """A master lost what its slave has. The slave dials again; the master goes on, and grows past the slave's end."""
+    """A master loses records that its slave has. The slave reconnects, and the master's log grows past the slave's end."""
     for announced in (True, False):
         lab = Cores(seed, slaves=1, announced=announced)
         lab.sizes = (30,)
@@ -101,7 +101,7 @@ def longer_slave_returns(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def registrations(seed: str, patient: bool) -> Iterator[History]:
-    """Brokers come, go, fall silent, lose their connection and change places; after each step the route is looked at."""
+    """Brokers join, leave, go silent, lose their connection and swap roles. The route is recorded after each step."""
     for die in range(40):
         rng = random.Random(f"{seed}/{die}")
         registry, now = Registry(), 0.0
@@ -174,7 +174,7 @@ def a_master_dies_and_returns(seed: str, patient: bool) -> Iterator[History]:
         lab.kill("b0")
         await lab.send(timeout=2)
         await lab.start_broker("b0")
-        await lab.send()  # it counts as bad still, and there is no other
+        await lab.send()  # the broker is still marked as bad, but it is the only one
         await lab.start_broker("a0")
         await trio.sleep(31)
         await lab.send_many(8)
@@ -185,7 +185,7 @@ def a_master_dies_and_returns(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def unwaited(seed: str, patient: bool) -> Iterator[History]:
-    """Messages that ask not to be waited for, among others, on a disk that is slow to sync."""
+    """Sends with and without WAIT=false, on a disk that is slow to sync."""
     for sync in (False, True):
 
         async def story(lab: Cluster) -> None:

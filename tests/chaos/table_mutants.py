@@ -22,6 +22,6 @@ def tables_are_durable_before_the_log(patch: Patch) -> None:
 
 @mutant("P-META-3", "P-ALO-4", scenarios=("a_topic_is_deleted", "a_topic_begins_again"))
 def deleted_topics_come_back(patch: Patch) -> None:
-    """What the log still holds of them is taken for topics that were not written down yet."""
+    """The broker restores a deleted topic from the records that are still in the log."""
     patch.setattr(loading, "read_deleted_topics", lambda disk: {})
     patch.setattr(recovery, "read_deleted_topics", lambda disk: {})

@@ -1,4 +1,4 @@
-"""Stories of what a broker remembers of topics and groups, when its machine loses power."""
+"""Scenarios that check a broker's topics and groups after a power cut."""
 
 from __future__ import annotations
 

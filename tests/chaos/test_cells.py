@@ -1,4 +1,4 @@
-"""Fourteen kinds of fault x four deployments x both flush modes: each cell struck while sends are on their way, judged by every clause."""
+"""Fourteen kinds of fault x four deployments x both flush modes. Each fault comes during sends, and every clause is checked."""
 
 from __future__ import annotations
 

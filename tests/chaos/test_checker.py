@@ -58,7 +58,7 @@ def test_a_bad_history_is_caught_by_its_rule_and_no_other(name: str) -> None:
 
 @pytest.mark.parametrize("name", [*BAD, *GOOD])
 def test_the_clause_of_loss_says_what_the_first_rule_says(name: str) -> None:
-    """Both ask the same model, one in a pass of its own."""
+    """Both use the same loss model, in separate passes."""
     events = BAD[name][1] if name in BAD else GOOD[name]
     history = History(tuple(events))
     if any(True for _ in history.all(FinalRead)):
@@ -86,7 +86,7 @@ def weaken(part: type, name: str, change: Callable[..., Any]) -> Callable[[pytes
 
 
 def without(rule: str) -> Callable[[pytest.MonkeyPatch], None]:
-    """The rule sees its occasions and never minds."""
+    """The rule counts its cases but never reports a violation."""
     return weaken(Report, "add", lambda original, self, name, witness: None if name == rule else original(self, name, witness))
 
 
@@ -94,13 +94,13 @@ def nothing(original: Any, self: object, *args: Any) -> None: ...
 
 
 def stranger_is_known(original: Any, self: Reads, id: str, *where: Any) -> None:
-    """The common shortcut: an id that nobody sent counts as a copy of something."""
+    """A common shortcut: an id that was never sent counts as a duplicate."""
     self.sends.attempts.setdefault(id, 1)
     original(self, id, *where)
 
 
 def forgetful(original: Any, self: Deliveries, event: MessageDelivered) -> None:
-    """Orders are compared by subsequence: a step back starts anew."""
+    """Order is checked per subsequence: a step back starts a new one."""
     for line in self.cluster.queues[event.group, event.queue].lines.values():
         line.last = max(line.last, event.queue_offset - 1)
         line.first = min(line.first, event.queue_offset)
@@ -108,7 +108,7 @@ def forgetful(original: Any, self: Deliveries, event: MessageDelivered) -> None:
 
 
 def pass_all_ears(original: Any, self: Sends, event: SendFinished) -> None:
-    """A client's own view is not listened to."""
+    """The checker ignores the client's own events."""
     self.promises.debts.setdefault((event.id, event.group), (promises.Cohort(None, 0), 0.0))  # type: ignore[arg-type]
     original(self, event)
 
@@ -202,7 +202,7 @@ def _told_for_ever(self: Queue, group: str, name: Any) -> None:
 
 
 def _as_if_it_had_failed(self: Deliveries, event: MessageDelivered) -> None:
-    """Who failed with it does not matter."""
+    """The checker ignores which consumer failed with the message."""
     line = self.cluster.queues[event.group, event.queue].lines.get(event.consumer_group)
     if line is not None and any(offset == event.queue_offset for _, offset in line.failed):
         line.failed.add((event.consumer, event.queue_offset))
@@ -236,7 +236,7 @@ def test_a_rule_that_is_taken_away_or_weakened_is_noticed(name: str, monkeypatch
 
 @pytest.mark.slow
 def test_the_checker_agrees_with_the_clauses_on_every_story() -> None:
-    """H1 and H4 are told twice, once in one pass and once as clauses: they must not differ."""
+    """H1 and H4 exist as one-pass rules and as clauses. Both forms must agree."""
     judged = 0
     for story in ("dual_write", "asynchronous_pair", "ack_is_lost", "power_goes", "switched_by_hand", "a_master_dies_and_returns"):
         for history in SCENARIOS[story]("agree", False):
@@ -250,7 +250,7 @@ def test_the_checker_agrees_with_the_clauses_on_every_story() -> None:
 
 
 def long_history(messages: int, queues: int = 8, faults: int = 40) -> Iterator[Event]:
-    """Two groups, one of which loses power now and then and what was not flushed with it; a consumer; final reads."""
+    """Two broker groups, a consumer and final reads. One group sometimes loses power and its unflushed records."""
     names = [(group, ("T", queue)) for group in "ab" for queue in range(queues)]
     logs: dict[Any, list[str]] = {name: [] for name in names}
     read_to: dict[Any, int] = dict.fromkeys(names, 0)
@@ -277,7 +277,7 @@ def long_history(messages: int, queues: int = 8, faults: int = 40) -> Iterator[E
 
 @pytest.mark.slow
 def test_a_hundred_thousand_messages_are_judged_in_one_pass(profile: str) -> None:
-    """How fast is printed; that it is linear is shown by ten times the faults costing about the same number of questions."""
+    """Prints the speed. The cost is linear: ten times the faults need about the same number of queries."""
     history = History(tuple(long_history(120_000)))
     began = time.perf_counter()
     report = check(history)

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 
 CI_SEEDS, CI_EXAMPLES = 60, 15
 RARE = (81, 96, 97, 103, 112, 132, 143, 144, 150, 175, 265, 274, 279, 307, 308, 325, 328, 346, 348)
-"""More seeds, for what is rare. Where one of them does not show it any more, another has to be found: what came about is printed."""
+"""Extra seeds that reach rare situations. If one no longer does, find another; the test prints the situations reached."""
 KEPT = Path(__file__).parent / "scenarios"
 
 
@@ -43,7 +43,7 @@ def judge(scenario: Scenario, verdict: Verdict | None = None) -> Verdict:
 
 @checks(*CLUSTER)
 def test_seeds(seed: int, profile: str) -> None:
-    """Fresh ones in the long profile, the same at every commit otherwise: with the kept ones, those bring about all that must be."""
+    """Fresh seeds in the long profile, otherwise fixed ones. With the kept scenarios, the fixed seeds reach all coverage goals."""
     verdict, hits, came, events = Verdict(), Counter[str](), Counter[str](), 0
     drawn = [draw(number) for number in (range(seed, seed + 2000) if profile == "long" else (*range(CI_SEEDS), *RARE))]
     kept = [parse(path.read_text(encoding="utf-8"), path.name) for path in sorted(KEPT.glob("*.txt"))]
@@ -64,7 +64,7 @@ def test_seeds(seed: int, profile: str) -> None:
 @settings(max_examples=CI_EXAMPLES, derandomize=True)
 @given(seed=st.integers(0, 2**32), schedule=st.integers(0, 2**32), kept=st.sets(st.integers(0, 30), max_size=30))
 def test_whatever_is_done_every_clause_holds(seed: int, schedule: int, kept: set[int]) -> None:
-    """Hypothesis draws the steps' seed, the schedule's seed and which steps are played, and shrinks what fails."""
+    """Hypothesis draws the steps' seed, the schedule's seed and which steps are played, and shrinks failures."""
     drawn = draw(seed)
     steps = [step for number, step in enumerate(drawn.steps) if number not in kept]
     scenario = Scenario(drawn.mode, drawn.flush, schedule, tuple(steps), drawn.comment)

@@ -1,4 +1,4 @@
-"""Both ends of the replication protocol and the ack rule against each other: any order, any cutting of the stream, any lie."""
+"""Both ends of the replication protocol with the ack rule: any order of steps, any split of the stream, any false report."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a history shows to have come about: each situation in the shortest history that has it, and in none that has it nearly."""
+"""Coverage goals: each is detected in the shortest history that reaches it, and not in a history that nearly reaches it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the observer of disks makes of rot: the node sees it, the observer sees what was written."""
+"""The disk observer and corruption: the node reads the corrupt bytes, and the observer reads the written bytes."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def record(at: int) -> bytes:
 
 @pytest.mark.parametrize("number", range(8))
 async def test_what_was_seen_is_looked_at_again_when_it_changed(seed: int, number: int) -> None:
-    """An observer that remembers, and one that forgets before each question: whatever happens to the disk, they see the same."""
+    """An observer with a cache and one without must agree after any change to the disk."""
     rng, size, seen = random.Random(f"{seed} {number}"), 1000, set()
     disk = SimDisk(rng=random.Random(number))
     one, other = DiskLog(disk, size), DiskLog(disk, size)
@@ -61,7 +61,7 @@ async def test_what_was_seen_is_looked_at_again_when_it_changed(seed: int, numbe
                     await disk.open(f"commitlog/{name}").sync()
             case 5:
                 await disk.sync_directory("commitlog")
-            case 6 if at % size > 300:  # cut, as a slave does
+            case 6 if at % size > 300:  # truncate, as a slave does
                 at -= 200
                 file = disk.open(path)
                 file.truncate(at % size)

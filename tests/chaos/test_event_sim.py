@@ -1,4 +1,4 @@
-"""The event simulator: many seeds, every clause judged, every rare situation seen; one seed, one run; seeded bugs are found.
+"""The event simulator: all clauses hold, all coverage goals are reached, runs are deterministic, and seeded bugs are found.
 
 To replay one: `trmq sim --seed N`, or `trmq_lab.event_sim.play.play(trmq_lab.atlas.draw(N))`.
 """
@@ -24,7 +24,7 @@ CORNERS = (
     (SearchOptions("cores", "async-pair", faults=("machine", "kill", "cut")), 200),
     (SearchOptions("cores", flush="async", faults=("power",)), 200),
 )
-"""Where the rare things are: duplicates, promotions, torn records."""
+"""These reach the rare situations: duplicates, promotions, torn records."""
 
 
 def looked(order: SearchOptions, first: int, count: int) -> Tally:
@@ -36,7 +36,7 @@ def looked(order: SearchOptions, first: int, count: int) -> Tally:
 @pytest.mark.slow
 @checks(*CORES)
 def test_every_clause_holds_and_every_rare_thing_happens(profile: str) -> None:
-    """The seeds are always the same, so that the list of what must come about can be without a zero."""
+    """The seeds are fixed, so the test can require every coverage goal."""
     tally = looked(SearchOptions("cores"), FIRST, LONG_SEEDS if profile == "long" else CI_SEEDS)
     for order, count in CORNERS:
         tally.merge(looked(order, FIRST, count))
@@ -56,7 +56,7 @@ def test_fresh_seeds(seed: int) -> None:
 
 
 def test_a_run_that_was_judged_wrongly() -> None:
-    """The answer to a first attempt, given up by the client, came after the second one had been read without a slave."""
+    """The client gave up its first attempt. The answer came after the broker, without a slave, had read the second attempt."""
     looked(SearchOptions("cores"), 91038421, 1)
 
 
@@ -80,7 +80,7 @@ def test_the_same_seed_is_the_same_run_in_every_process(seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_seeded_bugs_are_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """By one of the clauses that it names, among a bounded number of seeds of which the shipped code breaks nothing."""
+    """One of the bug's clauses must catch it within a limited number of seeds. Those seeds pass without the bug."""
     mutant = MUTANTS[name]
     seed = first_broken(mutant, monkeypatch)
     print(f"{name}: seed {seed}, the {seed - FIRST + 1}th")
@@ -114,7 +114,7 @@ def test_search_writes_its_figures(tmp_path, capsys: pytest.CaptureFixture[str])
 def test_search_fails_when_something_never_came_about(
     more: tuple[str, ...], code: int, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With fewer seeds than are enough, or not everything drawn, it only says so."""
+    """With too few seeds, or with restricted scenarios, the search only warns."""
     few = ["--seeds", "12", "--first", str(FIRST), "--jobs", "1", *more]
     assert main(few) == 0
     assert "(expected: few seeds" in capsys.readouterr().out

@@ -67,7 +67,7 @@ def test_a_run_that_once_went_wrong_or_was_judged_wrongly(name: str) -> None:
 @checks(*CLUSTER)
 @pytest.mark.parametrize("on", RUNS)
 def test_whatever_happens_groups_are_given_what_they_should(on: str, seed: int, profile: str) -> None:
-    """Fresh runs in the long profile; two that are known otherwise."""
+    """Fresh runs in the long profile, otherwise two fixed runs."""
     verdict = Verdict()
     for number in range(seed, seed + LONG_RUNS) if profile == "long" else range(2):
         judge(on, str(number), verdict)

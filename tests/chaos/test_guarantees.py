@@ -1,4 +1,4 @@
-"""The page of guarantees: generated from the kept results, current, with a promise and figures or a reason in each cell."""
+"""The page of guarantees is up to date with the saved results. Each cell has a promise with figures, or a reason."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_nothing_was_violated_and_nothing_rare_was_missed() -> None:
 
 
 def test_no_long_search_missed_what_has_to_come_about() -> None:
-    """Of those that drew everything and played enough seeds (a search says how long its scenarios were, the matrix of cells does not)."""
+    """Covers unrestricted searches with enough seeds. (A search records its scenario length; the matrix of cells does not.)"""
     long = [run for run in RUNS if run["level"] in ENOUGH and "length" in run and run["seeds"] >= ENOUGH[run["level"]]]
     assert "cores" in {run["level"] for run in long}
     for run in long:

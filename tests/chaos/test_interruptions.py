@@ -1,4 +1,4 @@
-"""Programs are cut off anywhere, beside brokers that answer and beside one that does not: nobody else suffers."""
+"""Cancelling a client operation at any step harms no other task or client, also while a broker is silent."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ STEPS_MAX = 2000
 
 
 def steps_of(deed: str, silent: bool) -> int:
-    """After how many steps it is over, about."""
+    """The approximate number of steps that the operation takes."""
     high = 64
     while high < STEPS_MAX and not interrupt(deed, "steps", silent, high):
         high *= 2
@@ -46,7 +46,7 @@ def brokers_are_left_in_turn(patch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize(("bug", "deed", "at"), [(queues_are_taken_in_turn, "consuming", 700), (brokers_are_left_in_turn, "leaving", 700)])
 def test_a_seeded_bug_is_found(bug: Callable[[pytest.MonkeyPatch], None], deed: str, at: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One silent broker costs more than its own queues."""
+    """With the bug, one silent broker blocks more than its own queues."""
     interrupt(deed, 1, True, at)
     bug(monkeypatch)
     with pytest.raises(BaseExceptionGroup) as found:

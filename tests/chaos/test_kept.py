@@ -1,4 +1,4 @@
-"""What can happen: for each such clause a history is kept that shows it, and it happens again when the story is played again."""
+"""Each "can happen" clause has a saved history that shows it, and its scenario still reaches it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MAY = {
     "P-REB-R1": "members_come_and_go",
     "P-SLV-R1": "consumer_switches",
 }
-"""Clause -> the story it was seen in."""
+"""Clause -> the scenario that reaches it."""
 
 
 def test_every_sentence_about_what_can_happen_has_its_story() -> None:
@@ -49,7 +49,7 @@ def test_every_sentence_about_what_can_happen_has_its_story() -> None:
 def test_it_is_seen_in_the_kept_history_and_again_today(id: str) -> None:
     assert any(True for _ in REGISTRY[id].check(load(id)))
     again: list[object] = []
-    for number in range(10):  # the story is the same each time, the order of tasks is not
+    for number in range(10):  # the scenario is the same each time, the order of tasks is not
         again += [witness for history in SCENARIOS[MAY[id]](f"pinned {number}", False) for witness, _ in REGISTRY[id].check(history)]
         if again:
             break

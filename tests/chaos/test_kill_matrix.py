@@ -1,7 +1,7 @@
-"""The page of the kill matrix speaks of every seeded bug and every clause that there are, and of no survivor that nobody explains.
+"""The page of the kill matrix lists every seeded bug and every clause, and has no unexplained survivor.
 
 Other tests run the bugs at every commit (`test_scenarios.py`, `property/test_scenarios.py`, `test_event_sim.py`); here names
-are compared. To mend: `PYTHONPATH=tests python -m chaos.kill_matrix --stale`.
+are compared. To update the page: `PYTHONPATH=tests python -m chaos.kill_matrix --stale`.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""Six faults of a master (and both losing power at once) x four ways to deploy x both flush modes: what may be lost, and that it is.
+"""Message loss for six faults of a master (and a power cut of both brokers) x four deployments x both flush modes.
 
-Each cell is played with chance deciding what the disks keep, and once as bad as can be. Messages are settled (flushed, replicated) or fresh
-when the fault comes. A cell where nothing may be lost must lose nothing; another loses at most what `trmq_specs.loss.may_lose`
-says, never a
-settled message unless all may go, and its worst play must really lose something.
+Each cell runs with random disk losses, and once with the worst case. At the fault, a message is settled (flushed and replicated) or fresh.
+A cell may lose only the messages that `trmq_specs.loss.may_lose` allows, and no settled message unless it may lose all. If a cell allows
+loss, its worst case must really lose a message.
 """
 
 from __future__ import annotations

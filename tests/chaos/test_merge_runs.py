@@ -1,4 +1,4 @@
-"""The parts of a search make what the search of all their seeds would have."""
+"""The merged parts of a search equal one search over all their seeds."""
 
 from __future__ import annotations
 

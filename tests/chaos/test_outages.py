@@ -1,4 +1,4 @@
-"""The power goes at random points while everything is at work, and whatever was promised arrives."""
+"""Power cuts at random points under load: every promised message must arrive."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def nothing_is_missing(first: int, cuts: int, jobs: int) -> outages.OutageTally:
 @pytest.mark.slow
 @checks(*CLUSTER)
 def test_whatever_was_promised_arrives(profile: str, seed: int) -> None:
-    """In the long profile with fresh seeds, and then everything on the list must have come about."""
+    """The long profile uses fresh seeds and requires every coverage goal."""
     if profile != "long":
         nothing_is_missing(0, CI_CUTS, 1)
         return
@@ -49,7 +49,7 @@ def test_a_run_that_once_went_wrong(name: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("known", KNOWN, ids=lambda known: known.bug.__name__)
 def test_a_seeded_bug_is_found(known: Known, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without it the same run is green."""
+    """The same run passes without the bug."""
     assert outages.search(known.seed).violations == []
     known.bug(monkeypatch)
     assert known.clause in {violation["clause"] for violation in outages.search(known.seed).violations}

@@ -1,6 +1,6 @@
 """Random runs of a group of brokers, judged by every clause of the cluster; and runs that once went wrong.
 
-To replay one: its origin, which a failure prints, is the call that makes it again.
+A failure prints the call that replays the run.
 """
 
 from __future__ import annotations
@@ -46,15 +46,15 @@ def judge(seed: object, steps: list[Step], setting: int, verdict: Verdict | None
     steps=st.lists(st.tuples(st.sampled_from(sorted(set(VERBS))), st.integers(0, 5)), max_size=20),
 )
 def test_whatever_is_done_every_clause_holds(seed: int, setting: int, steps: list[Step]) -> None:
-    """Hypothesis draws the schedule's seed, too, and shrinks what fails."""
+    """Hypothesis draws the schedule's seed, too, and shrinks failures."""
     note(f"{dict(judge(seed, steps, setting).witnesses)}")
 
 
 @pytest.mark.slow
 @checks(*CLUSTER)
 def test_fresh_runs(seed: int, profile: str) -> None:
-    """Fresh ones in the long profile, else always the same: a new seed belongs to whoever has time for what it finds (about one in five
-    hundred goes wrong). The failure prints the call that plays that run again."""
+    """Only the long profile uses fresh seeds, because about one in 500 fails and takes time to investigate. A failure prints the call that
+    replays the run."""
     verdict = Verdict()
     seed = seed if profile == "long" else CI_SEED
     for number in range(2000 if profile == "long" else CI_RUNS):
@@ -130,8 +130,8 @@ def test_a_failure_says_how_to_play_it_again() -> None:
 
 
 def test_a_master_that_stood_back_for_one_that_is_gone_is_the_master_again() -> None:
-    """Name servers still know the one between, whose machine lost its power: the one that was made the master last is the newer all the
-    same, though it never got to follow the other."""
+    """Name servers still list the interim master, which lost power. The master that was promoted last counts as newer, although it never
+    followed the interim master."""
     codes: list[int] = []
 
     async def main() -> None:

@@ -1,4 +1,4 @@
-"""Scenario files: what is written is read back; what is none is refused with a sentence; what is drawn is always playable."""
+"""Scenario files: they survive a round trip, invalid ones get a clear error, and every generated scenario can run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every clause of the cluster holds in every scenario and had something to say; a seeded bug is caught by the clauses that list it."""
+"""Every clause of the cluster holds in every scenario and is exercised; a seeded bug is caught by the clauses that list it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Shrinking: of a scenario that breaks something, what is left breaks the same, and no step or number of it can go."""
+"""Shrinking: the result has the same violation as the original scenario, and no step or number can be reduced."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The command that measures the shell under load loads it, and says what it did."""
+"""The command that measures the Trio shell under load generates the load and reports its results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""P-Q-1 and P-Q-2 as judges: what a first attempt and a retry may do, told in a few words."""
+"""P-Q-1 and P-Q-2 on small histories: which broker a first attempt and a retry may choose."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def test_that_the_failed_one_is_known_to_be_bad_is_no_excuse_to_stay_with_it() -
 
 
 def test_it_comes_back_when_the_other_cannot_be_reached() -> None:
-    """Dialling that was no attempt that anybody saw; that it is known to be bad was seen."""
+    """The failed connect is not an attempt in the history, but the history shows that the broker was marked as bad."""
     assert judged(attempt("a", 1), attempt("a", 2, "b")) == [True, True]
     assert judged(attempt("a", 1), attempt("a", 2, "a", "b")) == [True, True]
 
@@ -51,5 +51,5 @@ def test_a_bad_broker_is_nobodys_first_choice() -> None:
 
 
 def test_what_comes_late_may_not_be_the_first_choice() -> None:
-    """Seed 256215 of the cores: the good one was cut off, dialled for two seconds, and then reached by another send."""
+    """Seed 256215 of the cores: the good broker was cut off, a connect took two seconds, and then another send reached it."""
     assert first_choice("b", 3.0, 5.0) == []
