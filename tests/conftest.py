@@ -61,11 +61,11 @@ LONG = (
     "chaos/test_matrix.py",
     "chaos/test_event_sim.py",
 )
-"""Files that calculate longest: begun last, one of them would keep a single core busy at the end."""
+"""The files that use the most CPU time. If one started last, it would keep a single core busy at the end."""
 
 
 def in_turn(files: list[str]) -> list[str]:
-    """The order in which workers take files: one that waits and one that calculates, the longest of those first."""
+    """The order in which workers take files: waiting and CPU-heavy files alternate, the heaviest first."""
     waiting = [name for name in files if name.partition("/")[0] in WAITING]
     others = sorted((name for name in files if name not in waiting), key=lambda name: LONG.index(name) if name in LONG else len(LONG))
     return [name for pair in zip_longest(waiting, others) for name in pair if name is not None]

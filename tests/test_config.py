@@ -1,4 +1,4 @@
-"""Configuration: Apache's files read unchanged, every mistake named with its remedy, nothing dropped in silence."""
+"""Configuration: Apache's files work unchanged, every error says how to fix it, and no key is dropped silently."""
 
 from __future__ import annotations
 
@@ -157,7 +157,7 @@ def test_every_key_has_one_grade() -> None:
 
 
 def test_every_key_we_honour_is_read_somewhere() -> None:
-    """A key that is taken and then forgotten tells the operator that it counts. Such a key belongs among the others, which are listed."""
+    """An accepted but unused key misleads the operator. It belongs in the lists of keys that have no effect."""
     source = "".join(path.read_text() for path in sorted(PACKAGE.rglob("*.py")))
     read = set(re.findall(r"\b(?:_?config|self|c)\.(?=(\w+))", source))
     for kind in (BrokerConfig, NamesrvConfig):
@@ -235,7 +235,7 @@ def test_the_page_of_all_keys_is_current() -> None:
 
 
 def test_an_update_holds_until_the_configuration_says_something_else() -> None:
-    """By value or by place: who gives a key explicitly after an admin command means it."""
+    """A key that the operator sets after an admin command wins, whether its value or its source changed."""
     before = load_broker("fileReservedTime=48", environment={})
     kept = noted({}, before, {"fileReservedTime": "24"})
 
@@ -260,6 +260,6 @@ def test_updates_that_cannot_be_read_are_refused_with_their_file(text: bytes) ->
 
 
 def test_a_change_of_the_configuration_has_a_length() -> None:
-    """A key that nobody knows is compared with all that there are, which takes long for a long one."""
+    """An unknown key is compared with all known keys, which is slow for a long key."""
     with pytest.raises(ConfigError, match="may have 16384 characters"):
         changed(BrokerConfig(), "x" * 20_000 + "=1", "update")

@@ -1,4 +1,4 @@
-"""One scenario, one run: the same in processes that hash strings differently, at both levels; another seed, another run."""
+"""A scenario gives the same run under any string hash seed, at both levels. Another seed gives another run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A log that nobody reads delays nobody: lines are written by a thread, and what is too much is counted."""
+"""A blocked log output does not block the server: a thread writes the lines, and dropped lines are counted."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_a_reader_that_stops_holds_up_nobody_and_is_told_what_it_missed() -> Non
     handler.handle(record("first"))
     assert reader.stuck.wait(60)
     for number in range(100):
-        handler.handle(record(f"line {number}"))  # returns although nobody reads: else this test never ends
+        handler.handle(record(f"line {number}"))  # must return although the pipe is blocked, or the test hangs
     assert handler.dropped == 90
     reader.reads.set()
     handler.close()
@@ -120,7 +120,7 @@ def test_a_full_file_is_renamed_and_the_oldest_goes(tmp_path: Path) -> None:
 
 
 def test_the_log_goes_on_after_there_was_no_descriptor_for_a_new_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It was silent from then on, for the rest of the server's life."""
+    """Regression: the log stayed silent until the server restarted."""
     write = RotatingFile(tmp_path / "log", bytes_max=5)
     write(b"one\n")
     with monkeypatch.context() as patch:
@@ -139,7 +139,7 @@ def test_a_log_file_that_cannot_be_written_is_named(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("log_format", ["text", "json"])
 def test_a_line_of_any_length_takes_little_room(tmp_path: Path, log_format: Literal["text", "json"]) -> None:
-    """A name in it may be a stranger's, and a thousand lines wait."""
+    """A line may contain a name chosen by any peer, and a thousand lines may be queued."""
     path = tmp_path / "log"
     with background_log(log_format=log_format, log_file=path):
         logging.getLogger("trmq.test").warning("the broker %s", "x" * 1_000_000)
@@ -151,7 +151,7 @@ def test_a_line_of_any_length_takes_little_room(tmp_path: Path, log_format: Lite
 
 
 def test_a_full_pipe_that_does_not_block_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Trying it again and again takes a core, and the interpreter from the event loop."""
+    """Busy retries would use a whole core and take the GIL from the event loop."""
     pipe = Mock(**{"write.side_effect": [2, None, 3]})
     monkeypatch.setattr(log_output, "FileIO", Mock(return_value=pipe))
     monkeypatch.setattr("select.select", pipe.wait)
@@ -160,7 +160,7 @@ def test_a_full_pipe_that_does_not_block_is_waited_for(monkeypatch: pytest.Monke
 
 
 def test_a_log_file_may_be_a_pipe() -> None:
-    """As /dev/stdout is in a container. It is never full."""
+    """In a container, /dev/stdout is a pipe. It never reaches the size limit."""
     reading, writing = os.pipe()
     with open(reading, "rb") as reader:
         with open(writing, "wb"):

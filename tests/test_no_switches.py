@@ -1,4 +1,4 @@
-"""Seeded bugs live in the tests alone: what is shipped names none of them, and importing all of it changes nothing of it."""
+"""Seeded bugs exist only in the tests. The shipped code names none of them, and importing it patches nothing."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 SOURCE = Path(__file__).parent.parent / "src" / "trmq"
 COINCIDENCE = {"gives_up"}
-"""Also a word for what a client does when its time is over."""
+"""The client also uses this name for its timeouts."""
 EVERYTHING = """
 import importlib, inspect, pkgutil, sys, types
 import trmq
@@ -48,7 +48,7 @@ def test_production_names_no_seeded_bug() -> None:
 
 
 def test_importing_all_of_it_leaves_nothing_patched() -> None:
-    """In a process of its own: no test module comes in, and every function of a class is where it was written."""
+    """Checks in a new process that no test module is imported and no method is replaced."""
     done = subprocess.run([sys.executable, "-c", EVERYTHING], capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stderr
     print(f"{done.stdout.strip()} modules")

@@ -1,8 +1,8 @@
 """No promise in the manuals without a clause: a sentence that promises something names, in the same sentence, the clause that judges it.
 
-What a promise is, is decided by words: a sentence of `README.md` or `docs/*.md` with one of `WORDS` in it counts as one. It bears a link
-like [P-ACK-8](docs/spec.md#p-ack-8), or it stands in `NO_PROMISE` with the reason why it is none. Code blocks do not count, nor does what
-is generated. Every id that is named anywhere must exist, and its link must lead to it.
+A sentence of `README.md` or `docs/*.md` with one of `WORDS` in it counts as a promise. It has a link
+like [P-ACK-8](docs/spec.md#p-ack-8), or it is listed in `NO_PROMISE` with the reason why it is no promise. Code blocks and generated text
+do not count. Every id that is named anywhere must exist, and its link must lead to it.
 """
 
 from __future__ import annotations

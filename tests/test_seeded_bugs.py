@@ -1,5 +1,4 @@
-"""Seeded bugs of what lies between a server and its machine, and of messages that just fit: each takes one protection away, and the test
-that stands for it has to notice."""
+"""Seeded bugs of the real host and of message size limits. Each removes one protection, and its test must catch it."""
 
 from __future__ import annotations
 
@@ -34,7 +33,7 @@ def connections_take_every_descriptor(patch: Patch) -> None:
 
 
 def files_are_read_through_a_mapping(patch: Patch) -> None:
-    """What the disk cannot give is a signal then, and no error."""
+    """With a memory mapping, a read error is a signal and not an exception."""
 
     def read_at(self: RealFile, offset: int, size: int) -> memoryview:
         with mmap.mmap(self._fd, 0, prot=mmap.PROT_READ) as view:

@@ -1,6 +1,6 @@
 """Clauses, tests and seeded bugs agree: nothing is promised that no test judges, and no clause passes because it cannot fail.
 
-That each clause has witnesses and each seeded bug is caught is run in `property/test_scenarios.py` and `chaos/test_scenarios.py`.
+The clauses and seeded bugs run in `property/test_scenarios.py` and `chaos/test_scenarios.py`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ KEPT = TESTS / "chaos" / "kept"
 MUTANTS = STORE_MUTANTS | CLUSTER_MUTANTS
 MODEL_LINES = 40
 WITHOUT_ARTICLE = {"retention": "The articles do not cover retention"}
-"""Page → what it says instead."""
+"""Page → the text that replaces its citation."""
 
 
 @pytest.mark.slow
@@ -71,7 +71,7 @@ def test_specs_use_nothing_of_what_they_judge() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES, ids=name_of)
 def test_every_page_has_a_model_that_is_small_enough_to_be_obviously_right_and_is_used(page: ModuleType) -> None:
-    """The simplest thing that obeys. What no check asks is no model but an ornament."""
+    """A model is the simplest implementation of the page's rules. A check must use it."""
     found = models(page)
     assert found, f"{page.__name__}: no class of it says `Model: ...`"
     for model in found:
@@ -96,6 +96,6 @@ def test_every_page_begins_with_prose_that_cites_its_source_and_says_what_is_not
 
 @pytest.mark.slow
 def test_the_manual_is_current() -> None:
-    """When two lines of work meet here: `python -m trmq_lab.spec_manual` again."""
+    """After a merge conflict, run `python -m trmq_lab.spec_manual` again."""
     assert (SPECS.parent / "docs" / "spec.md").read_text() == manual(), "run `python -m trmq_lab.spec_manual`"
     assert "docs/spec.md" in (SPECS / "README.md").read_text()

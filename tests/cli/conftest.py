@@ -1,4 +1,4 @@
-"""Processes that a test starts by their command lines."""
+"""Fixture that starts trmq commands as processes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from process.server import MODEST
 
 @pytest.fixture
 def run() -> Iterator[Callable[..., subprocess.Popen[str]]]:
-    """`run("serve", ...)` starts a verb; whatever still runs at the end is killed. Brokers have small files."""
+    """`run("serve", ...)` starts a command. Processes that still run at the end are killed. Brokers have small files."""
     started: list[subprocess.Popen[str]] = []
 
     def start(*arguments: object, env: Mapping[str, str] = MODEST) -> subprocess.Popen[str]:

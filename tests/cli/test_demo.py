@@ -1,4 +1,4 @@
-"""`trmq demo failover`, played once with real processes, and what its exit code says."""
+"""`trmq demo failover` with real processes, and its exit codes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_failover(tmp_path: Path) -> None:
-    """Everything the demonstration promises, by its own account; nothing is left in the temporary folder."""
+    """The demo reports that it kept all its promises, and leaves nothing in the temporary folder."""
     done = trmq("demo", "failover", "--json", "--rate", 200, env=ANY_DISK_ENV | {"TMPDIR": str(tmp_path)}, seconds=120)
     assert done.code == 0, done.err
     found = json.loads(done.out)

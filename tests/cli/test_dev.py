@@ -23,7 +23,7 @@ ONE = ("--slaves", 0, "--role", "async_master")
 
 
 def base_port(nodes: int) -> int:
-    """Free with all that follow from it."""
+    """A free port whose derived ports are free too."""
     while True:
         (port,) = free_ports(1)
         if all(is_free(port + 10 * at) and is_free(port + 10 * at + 1) for at in range(nodes)):
@@ -50,7 +50,7 @@ class Dev:
         self.all_pids: set[int] = set()
 
     def until(self, pattern: str) -> str:
-        """The first line that matches, of those not read yet."""
+        """The first unread line that matches."""
         assert self.process.stdout is not None
         watchdog = threading.Timer(60, self.process.kill)
         watchdog.start()

@@ -1,4 +1,4 @@
-"""`trmq ha status`: what is made of the answers, and the verb against one master."""
+"""`trmq ha status`: how it interprets the answers, and the command against one master."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ def test_a_master_that_waits_for_slaves_it_has_not(need: str, slaves: tuple[HACo
 
 
 def test_a_refused_peer_is_told_and_is_no_problem_of_the_group() -> None:
-    """It may have been long ago, and was right."""
+    """The refusal was correct, and may be old."""
     suspicious = attrs.evolve(master(GOOD), runtime={"haState": "master", "haRefused": "2", "haProblem": "HA peer x refused: garbage"})
     (group,) = describe([suspicious, slave()], NOW)
     assert group["problems"] == []
@@ -144,7 +144,7 @@ def test_a_refused_peer_is_told_and_is_no_problem_of_the_group() -> None:
 
 
 def test_a_broker_that_knows_nothing_of_replication() -> None:
-    """A number or an answer that is missing is left out, not made up."""
+    """The output omits missing numbers and answers; it does not invent them."""
     old = BrokerReport(BrokerInfo("C", "a", 1, "h:3"), ha_error="request type 907 not supported (code 3)")
     (group,) = describe([old], NOW)
     assert group["members"][0]["max_offset"] is None

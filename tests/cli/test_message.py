@@ -1,4 +1,4 @@
-"""`trmq message` shows what it can of a message whose body cannot be unpacked."""
+"""`trmq message` shows the readable parts of a message whose body cannot be unpacked."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The parts of a local cluster, what is shown of it, and a demonstration's account: plain data in, plain data out."""
+"""The nodes of a local cluster, its status table, and the demo's delivery account. No process runs here."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tables in a narrow terminal: what people copy stays in one piece."""
+"""Tables in a narrow terminal do not split the values that users copy."""
 
 from __future__ import annotations
 

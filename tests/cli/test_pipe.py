@@ -1,4 +1,4 @@
-"""What `trmq produce` tells when not every line was sent. The verb runs in a simulated world: the client and the input are given to it."""
+"""The report of `trmq produce` when some lines were not sent. The command runs with a simulated client and input."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ async def test_a_peek_begins_where_it_is_told_to(
 
 
 class SmallDisk(io.RawIOBase):
-    """A file takes what there is room for, and fails only the next time."""
+    """A write stores the bytes that fit; only the next write fails."""
 
     room = 10_000
 
@@ -134,7 +134,7 @@ class SmallDisk(io.RawIOBase):
 
 
 class FullPipe(SmallDisk):
-    """Of a parent that made it non-blocking."""
+    """A full pipe that the parent process made non-blocking."""
 
     def write(self, data: Any) -> Any:
         return super().write(data) if self.room else None

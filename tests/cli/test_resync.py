@@ -21,7 +21,7 @@ STAY = {"config/topics.json", "lock", "trmq/role.json", "trmq/updated-config.jso
 
 @pytest.fixture
 def store(tmp_path: Path) -> Path:
-    """A stopped slave's store, made by hand: what matters here is which names move."""
+    """A hand-made store of a stopped slave. Only the file names matter here."""
     for name in (
         "commitlog/00000000000000000000",
         "consumequeue/T/0/00000000000000000000",
@@ -60,7 +60,7 @@ def test_everything_but_the_configuration_moves_and_nothing_is_lost(store: Path)
 
 
 def test_an_interrupted_resync_is_completed_by_the_next(store: Path) -> None:
-    """The commit log goes last: as long as it is there, so is the reason to run this again."""
+    """The commit log moves last, so an interrupted resync still shows that it is needed."""
     found = plan_resync(store, "commitlog", datetime(2026, 1, 1))
     assert found.moves[-1] == "commitlog"
     for end in range(len(found.moves)):

@@ -1,4 +1,4 @@
-"""What `serve` and `namesrv` do to their process."""
+"""The process settings of `serve` and `namesrv`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from trmq.cli.garbage import YOUNG_EVERY_S, collect_young, keep_survivors
 
 
 async def test_the_collector_looks_at_what_stays_once(autojump_clock: object) -> None:
-    """Each full round stops everybody for as long as there are objects to be looked at."""
+    """A full collection blocks the event loop for a time that grows with the number of objects."""
     gc.callbacks.append(keep_survivors)
     try:
         tables = [{} for _ in range(100_000)]

@@ -47,7 +47,7 @@ enableControllerMode=false
     )
     ns = run("namesrv", "-c", tmp_path / "namesrv.conf", "--store", tmp_path / "ns")
     assert line(ns) == f"The Name Server boot success. serializeType=JSON, address 127.0.0.1:{ns_port}"
-    broker = run("serve", "-c", tmp_path / "broker.conf", env=NOBODY)  # nothing may go over the file
+    broker = run("serve", "-c", tmp_path / "broker.conf", env=NOBODY)  # the environment must not override the file
     assert line(broker).startswith(
         f"The broker[broker-a, 127.0.0.1:{port}] boot success. serializeType=JSON and name server is 127.0.0.1:{ns_port}"
     )
@@ -88,7 +88,7 @@ def test_a_signal_while_starting_is_no_traceback(tmp_path: Path, run: Callable[.
 
 
 def test_an_address_of_ipv6_is_written_with_brackets(tmp_path: Path, run: Callable[..., subprocess.Popen[str]]) -> None:
-    """The broker finds the name server beside it under that text."""
+    """The broker reaches the built-in name server at that address."""
     try:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError:
@@ -103,7 +103,7 @@ def test_an_address_of_ipv6_is_written_with_brackets(tmp_path: Path, run: Callab
 
 
 def test_it_ends_with_the_program_that_started_it(tmp_path: Path) -> None:
-    """Whatever ends that program, the kernel closes its end of the pipe."""
+    """However that program ends, the kernel closes its end of the pipe."""
     command = [
         sys.executable,
         "-m",
@@ -191,7 +191,7 @@ def test_standard_input_that_cannot_end(tmp_path: Path, run: Callable[..., subpr
 
 
 def test_a_send_without_an_answer_is_exit_code_5(tmp_path: Path, run: Callable[..., subprocess.Popen[str]]) -> None:
-    """A broker that is there and says nothing: the message may be stored, and the exit code says that nobody knows."""
+    """The broker accepts the connection and never answers. The exit code says that the outcome is unknown."""
     ns = run("namesrv", "-p", 0, "--store", tmp_path / "ns")
     name_server = line(ns).rpartition(" ")[2]
     broker = run("serve", "-n", name_server, "--listen-port", 0, "--store", tmp_path / "b")

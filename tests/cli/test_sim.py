@@ -1,4 +1,4 @@
-"""`trmq sim`: a run is told and judged, the same each time; what is wrong is one sentence; a broken promise is exit code 6 and a file."""
+"""`trmq sim` prints and checks a repeatable run. A usage error is one sentence; a violation gives exit code 6 and a file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What docs/operations.md tells an operator to do, done: a switch by hand, and a slave that is copied again."""
+"""The procedures of docs/operations.md: a manual switchover, and the resync of a slave."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Group:
         return process
 
     def end(self, process: subprocess.Popen[str]) -> str:
-        """Stop it; what it said on standard error."""
+        """Stop the broker and return its standard error."""
         process.send_signal(signal.SIGTERM)
         err = process.communicate(timeout=30)[1]
         assert process.returncode == 0, err

@@ -1,4 +1,4 @@
-"""`trmq store tail` on bytes as they lie in a log: records, the filling at a file's end, records."""
+"""`trmq store tail` on raw log bytes: records, the padding at a segment's end, and more records."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every noun and verb against one running process, as a person and as a program would use them."""
+"""Every command against one running process, as a person and as a program would use it."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def test_text_there_and_back(server: Server) -> None:
 
 
 def test_jsonl_there_and_back_with_any_bytes(server: Server) -> None:
-    """What `consume -o jsonl` prints, `produce --jsonl` takes: a copy is the original."""
+    """`produce --jsonl` reads the output of `consume -o jsonl`, and the copy equals the original."""
 
     def line(number: int, body: bytes) -> str:
         try:
@@ -190,7 +190,7 @@ def test_ctrl_c_ends_consume_cleanly(server: Server) -> None:
 
 @pytest.mark.parametrize("words", [["produce", "interrupted"], ["bench", "send"]], ids=" ".join)
 def test_ctrl_c_ends_every_verb(server: Server, words: list[str]) -> None:
-    """Also one that waits for a line on standard input."""
+    """This includes a command that waits for standard input."""
     command = [sys.executable, "-m", "trmq", *words, "-n", server.name_server]
     pipe = subprocess.PIPE
     process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, env=NOBODY, start_new_session=True)
@@ -227,7 +227,7 @@ def test_a_producer_whose_output_nobody_reads_fails_and_tells_what_was_sent(serv
 
 
 def test_a_consumer_whose_output_nobody_reads_takes_nothing_more(server: Server) -> None:
-    """`| head` ends it at once, also while it waits; nothing is given back as failed, and the next consumer gets the rest."""
+    """`| head` ends it at once, also while it waits; no message is sent back as failed, and the next consumer gets the rest."""
     cli(server, "produce", "headed", "--quiet", stdin=b"first\nsecond\n")
     consume = ["consume", "headed", "--group", "headed", "--from", "first"]
     command = f"{sys.executable} -m trmq {' '.join(consume)} -n {server.name_server} | head -n 2"
@@ -310,7 +310,7 @@ def test_bench(server: Server, scenario: str) -> None:
 
 
 def test_store_check(server: Server, tmp_path: Any) -> None:
-    """On a store of its own: sound, in use, damaged, and no store at all."""
+    """Uses its own store: intact, in use, damaged, and missing."""
     own = Server(tmp_path, mappedFileSizeCommitLog=65536, **SMALL_INDEX).start()
     for n in range(50):
         assert own.put(b"%d " % n + b"z" * 2000, n % 2, f"KEYS\x01k{n}\x02").code == 0

@@ -1,4 +1,4 @@
-"""What the command line says without any cluster: help, versions, mistakes, configuration."""
+"""The command line without a cluster: help, versions, usage errors, configuration."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_help_of_a_verb_says_what_it_does_and_takes(path: list[str]) -> None:
 
 
 def test_every_verb_that_is_named_exists() -> None:
-    """Verbs are strings in the tree; one that names a function that is not there would fail only when used."""
+    """The command tree names its functions as strings, so a missing function would fail only when used."""
     import importlib
 
     from trmq.cli.commands import NOUN_HELP, NOUNS
@@ -80,7 +80,7 @@ def test_every_verb_that_is_named_exists() -> None:
 
 
 def test_help_is_quick_because_it_loads_nothing() -> None:
-    """The 300 ms of the promise are not measured here, what would break them is."""
+    """The test checks the imports that would break the promised 300 ms; it does not measure time."""
     slow = {"trio", "msgspec", "trmq.broker", "trmq.client", "trmq.log", "trmq.wire", "trmq.cli.serve", "trmq.cli.topic"}
     for code in ("import trmq.cli", "import trmq.cli; trmq.cli.run(['--help'])"):
         code += "; import sys; print(*sys.modules, file=sys.stderr)"

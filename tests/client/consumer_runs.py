@@ -1,8 +1,8 @@
-"""Random use of one consumer group through the public API, judged by what docs/client.md promises for each call.
+"""Random use of one consumer group through the public API, checked against docs/client.md.
 
-Several tasks take messages from the same consumer and ack them, let them fail, put them back, are cancelled with one in hand or while they
-wait, and decide twice or too late. Meanwhile the consumer is left and opened again, a second member comes and goes, the group is reset and
-the topic enlarged.
+Several tasks take messages from the same consumer and ack them, let them fail, put them back, are cancelled while they handle one or while
+they wait, and decide twice or too late. Meanwhile the consumer is left and opened again, a second member comes and goes, the group is reset
+and the topic enlarged.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ from .lab import ClusterRig, running
 
 STEPS = 25
 SHOWN = 60
-"""Lines of what happened before."""
+"""The number of earlier events that a failure prints."""
 SETTLED = 45.0
-"""So long after a member came or went a queue may still change hands."""
+"""A queue may change its owner for this many seconds after a member joins or leaves."""
 RETRIES = 130.0
 Place = tuple[trmq.MessageQueue, int]
 
 
 class Broken(AssertionError):
-    """A promise was."""
+    """The client broke a documented promise."""
 
 
 @attrs.define
 class Record:
-    """What was done with one stored message. `since`: when somebody got it last."""
+    """The state of one stored message. `since`: the time of its last delivery."""
 
     state: str = "new"
     since: float = 0.0
@@ -45,7 +45,7 @@ class Record:
 
 
 class Book:
-    """What was sent and what became of it."""
+    """The sent messages and their states."""
 
     def __init__(self, *, orderly: bool) -> None:
         self.orderly = orderly
@@ -53,9 +53,9 @@ class Book:
         self.done: set[str] = set()
         self.records: defaultdict[Place, Record] = defaultdict(Record)
         self.changed_at = -1000.0
-        """When queues may have begun to change hands."""
+        """The time at which the last rebalance may have begun."""
         self.era = 0
-        """Resets of the group."""
+        """The number of offset resets of the group."""
         self.log: list[str] = []
         self.taken = 0
 
@@ -71,7 +71,7 @@ class Book:
         raise Broken("\n".join([what, *self.log[-SHOWN:]]))
 
     def got(self, who: str, message: trmq.Delivery) -> int:
-        """Somebody was handed it. Returns the era."""
+        """Record a delivery. Returns the number of resets so far."""
         self.taken += 1
         record = self.records[message.queue, message.offset]
         self.note(f"{who} got {name_of(message)} ({record.state})")
@@ -108,11 +108,11 @@ class ConsumerRun:
         self.count = 0
         self.queues = rng.choice((1, 2, 4))
         self.scopes: dict[str, trio.CancelScope] = {}
-        """Of members."""
+        """The cancel scope of each member."""
         self.tasks: list[trio.CancelScope] = []
         self.ended: dict[str, trio.Event] = {}
         self.good = False
-        """Everybody does his work."""
+        """If true, all workers handle their messages correctly."""
 
     # --- one member
 
@@ -152,7 +152,7 @@ class ConsumerRun:
             self.ended[name].set()
 
     async def worker(self, name: str, consumer: trmq.Consumer) -> None:
-        """One that is cancelled is followed by another one."""
+        """A new worker replaces a cancelled one."""
         while True:
             with trio.CancelScope() as scope:
                 self.tasks.append(scope)
@@ -235,7 +235,7 @@ class ConsumerRun:
                 await message.put_back()
                 await message.ack()
 
-    # --- verbs
+    # --- actions
 
     async def send(self, count: int = 0) -> None:
         queues = [queue for queue in await self.producer.queues("T") if queue.queue_id < self.queues]
@@ -268,13 +268,13 @@ class ConsumerRun:
     async def reset(self) -> None:
         book = self.book
         if trio.current_time() < book.changed_at + SETTLED:
-            return  # of two members that both have a queue, the one that hears of it last may undo it
+            return  # if two members share a queue, the one that learns of the reset last may undo it
         book.changes("reset")
         for _ in range(self.rng.choice((1, 1, 2))):
             try:
                 await self.mq.admin.reset_offset("g", "T", to_ms=0)
             except trmq.RemoteRefused:
-                return  # nobody was ever in the group
+                return  # the group never had a member
         book.era += 1
         book.done -= set(book.sent)
         book.records.clear()
@@ -287,7 +287,7 @@ class ConsumerRun:
             await self.mq.admin.create_topic("T", queues=self.queues)
 
     async def broker(self) -> None:
-        """It dies or falls silent for a while."""
+        """The broker dies or is silent for a while."""
         name, book = self.rng.choice(sorted(self.lab.brokers)), self.book
         pause = self.rng.choice((0.1, 3.0, 12.0))
         if self.rng.random() < 0.5:
@@ -321,7 +321,7 @@ def consumer_run(seed: object, verbs: tuple[str, ...] = VERBS, *, orderly: bool 
         async with running(*names, seed=rng.getrandbits(30)) as lab, lab.connect("sender") as mq, mq.producer(group="p") as producer:
             run = ConsumerRun(lab, rng, book, mq, producer)
             await mq.admin.create_topic("T", queues=run.queues)
-            await run.send(25)  # the random steps may give hardly any
+            await run.send(25)  # the random steps may send very few messages
             async with trio.open_nursery() as nursery:
                 await run.join(nursery)
                 for _ in range(STEPS):

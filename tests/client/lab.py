@@ -1,4 +1,4 @@
-"""A name server, brokers and clients together in one simulated world: no socket, and time that jumps."""
+"""Test rig: a name server, brokers and clients in one simulated world, without sockets or real time."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ SMALL: dict[str, Any] = {
 
 
 class ClusterRig:
-    """Starts and stops the servers; gives out clients, each on a host of its own."""
+    """Starts and stops the servers, and creates each client on its own host."""
 
     def __init__(self, world: World, nursery: trio.Nursery) -> None:
         self.world = world
@@ -52,7 +52,7 @@ class ClusterRig:
         await self._start("names", main)
 
     async def start_broker(self, name: str = "a", **config: Any) -> Broker:
-        """Start it and return when the name server knows it."""
+        """Start a broker and wait until the name server knows it."""
         found: list[Broker] = []
 
         async def main(host: SimHost, *, task_status: trio.TaskStatus[object]) -> None:
@@ -69,7 +69,7 @@ class ClusterRig:
         return await self.start_broker("a", **({"broker_role": "ASYNC_MASTER"} | config))
 
     async def start_slave(self, number: int = 1, **config: Any) -> Broker:
-        """Of group "a", on host "broker-a<number>"."""
+        """Start a slave of group "a" on host "broker-a<number>"."""
         return await self.start_broker(f"a{number}", **({"broker_name": "a", "broker_role": "SLAVE", "broker_id": number} | config))
 
     def address(self, name: str) -> str:
@@ -87,7 +87,7 @@ class ClusterRig:
         await started.wait()
 
     def crash(self, name: str = "a") -> None:
-        """The broker's process dies; its disk keeps what the kernel had."""
+        """Kill the broker's process. The page cache survives."""
         self.world.host(f"broker-{name}").crash("kill")
 
     def connect(self, name: str = "client", **options: Any) -> AbstractAsyncContextManager[trmq.Client]:
@@ -124,7 +124,7 @@ def own(consumer: trmq.Consumer, topic: str) -> list[trmq.MessageQueue]:
 
 @asynccontextmanager
 async def pair(*others: str, seed: int = 1, slave: Mapping[str, Any] | None = None, **master: Any) -> AsyncIterator[ClusterRig]:
-    """Group "a" of a master (host "broker-a") and a slave ("broker-a1"), and these groups of a master alone; one name server."""
+    """Group "a" of a master (host "broker-a") and a slave ("broker-a1"), and these groups without a slave; one name server."""
     async with trio.open_nursery() as nursery:
         lab = ClusterRig(World(seed), nursery)
         await lab.start_names()
@@ -137,12 +137,12 @@ async def pair(*others: str, seed: int = 1, slave: Mapping[str, Any] | None = No
 
 
 Word = tuple[int, int, int]
-"""What a scripted member says to a pull: (code, suggested broker id, next offset)."""
+"""A scripted broker's answer to a pull: (code, suggested broker id, next offset)."""
 
 
 class Scripted:
-    """A member of a group that says to every pull what `says` makes of its offset, and notes what it is asked. It never has messages; that
-    there is nothing new (19, the offset unchanged) it says after 15 s, all else at once."""
+    """A fake broker that answers each pull with `says(offset)` and records its requests. It has no messages. It answers "nothing new" (code
+    19, same offset) after 15 s, and everything else at once."""
 
     def __init__(self, lab: ClusterRig, name: str, broker_id: int, says: Callable[[int], Word]) -> None:
         self.host = lab.world.host(f"broker-{name}{broker_id}")
@@ -152,9 +152,9 @@ class Scripted:
         self.heard: list[int] = []
         self.clients: list[str] = []
         self.thinks = 0.0
-        """Seconds before it answers a heartbeat; only then it knows what that says."""
+        """Seconds before the broker applies and answers a heartbeat."""
         self.send_code = 0
-        """What is said to each send."""
+        """The response code for each send."""
         self.sends: list[float] = []
         self._lab = lab
         self._header = RegisterBroker(

@@ -1,4 +1,4 @@
-"""What `client.admin` says and does while a master is away: never half an answer as the whole one, never half a change."""
+"""`client.admin` while a master is down: it never presents a partial answer as complete, and never makes a partial change."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def fill(lab: ClusterRig, mq: trmq.Client) -> None:
 
 
 async def why_not(question: Callable[[], Awaitable[object]]) -> str:
-    """The error it raises; empty if it does not."""
+    """The error that the call raises, or an empty text."""
     try:
         await question()
     except trmq.ConnectionLost as error:
@@ -54,7 +54,7 @@ async def test_a_slave_answers_for_its_master(autojump_clock: Clock, caplog: pyt
         )
         before = [repr(await question()) for question in questions]
         lab.crash("a")
-        for moment in (0, 5):  # the name server names the dead master still, and not any more
+        for moment in (0, 5):  # before and after the name server drops the dead master
             await trio.sleep(moment)
             assert [repr(await question()) for question in questions] == before
         told = [record.getMessage() for record in caplog.records if "slave answers" in record.getMessage()]
@@ -129,7 +129,7 @@ async def test_a_reset_to_a_time_before_1970_skips_nothing(to_ms: int, autojump_
 
 
 async def test_a_reset_reaches_a_broker_at_which_no_member_is_online(autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Apache's say so with useServerSideResetOffset=false."""
+    """Apache's brokers answer that no member is online if useServerSideResetOffset=false."""
 
     def offline(*_: object) -> None:
         raise RemoteProtocolError("Consumer not online", ResponseCode.CONSUMER_NOT_ONLINE)

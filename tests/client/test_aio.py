@@ -54,7 +54,7 @@ def test_what_is_sent_is_consumed(names: str) -> None:
 
 @pytest.mark.slow
 def test_a_time_limit_around_the_next_message_loses_none(names: str) -> None:
-    """The limit passes again and again while messages arrive; a message that came at the last moment is the next one handed out."""
+    """The timeout expires repeatedly while messages arrive. The next call returns a message that arrived at the last moment."""
 
     async def main() -> None:
         found: list[int] = []
@@ -82,7 +82,7 @@ def test_a_time_limit_around_the_next_message_loses_none(names: str) -> None:
 
 
 def cancels(function: Callable[..., Awaitable[Any]], caller: list[asyncio.Task[Any]]) -> Callable[..., Awaitable[Any]]:
-    """`function`, whose caller is cancelled in the step in which it returns."""
+    """Wrap `function` so that its caller is cancelled in the step in which it returns."""
 
     async def then(*args: Any, **options: Any) -> Any:
         result = await function(*args, **options)
@@ -140,7 +140,7 @@ def test_a_handler_that_is_done_in_spite_of_its_cancellation_is_acknowledged(nam
             try:
                 await asyncio.Event().wait()
             except asyncio.CancelledError:
-                await asyncio.sleep(0)  # it brings its work to an end
+                await asyncio.sleep(0)  # let it finish its work
 
         async with trmq.aio.connect(names) as mq, mq.producer() as producer:
             await producer.send("Finished", b"x")
@@ -193,7 +193,7 @@ def test_serve_runs_asyncio_handlers_and_ends_when_cancelled(names: str) -> None
 
 
 def test_a_handler_begins_in_asyncio(names: str) -> None:
-    """Also where `asyncio.eager_task_factory` begins each task where it is made: a library that asks which loop runs must not hear Trio."""
+    """A library that detects the running loop must not see Trio, even if `asyncio.eager_task_factory` starts tasks immediately."""
     begun: list[bool] = []
 
     def eager(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
@@ -259,13 +259,13 @@ def test_several_connections_share_a_loop_and_may_end_in_any_order(names: str) -
     async def main() -> None:
         first, second = asyncio.Event(), asyncio.Event()
         await asyncio.gather(use("a", first, second), use("b", second, first))
-        await asyncio.gather(*[use(str(n), first, second) for n in range(5)])  # a new guest, after the last one ended
+        await asyncio.gather(*[use(str(n), first, second) for n in range(5)])  # a new Trio guest run, after the last one ended
 
     asyncio.run(main())
 
 
 def test_a_connection_that_breaks_down_ends_the_body(names: str) -> None:
-    """As in `asyncio.TaskGroup`: the body is cancelled, and what went wrong is raised."""
+    """As in `asyncio.TaskGroup`: the body is cancelled, and the error is raised."""
 
     async def main() -> None:
         async with trmq.aio.connect(names) as mq, mq.consumer("Broken", group="broken") as consumer:
@@ -302,7 +302,7 @@ def test_ctrl_c_leaves_as_itself_without_asyncio_run(names: str) -> None:
 
 @pytest.mark.parametrize("kind", ["function", "lambda"])
 def test_a_handler_that_is_not_async_is_refused(names: str, kind: str) -> None:
-    """Each of its messages would count as failed, after it was handled, and end as a dead letter."""
+    """Otherwise each handled message would count as failed and become a dead letter."""
     called = []
 
     def plain(message: object) -> None:
@@ -320,11 +320,11 @@ def test_a_handler_that_is_not_async_is_refused(names: str, kind: str) -> None:
 
 
 def test_a_client_of_another_loop_says_so(names: str) -> None:
-    """A web server's worker thread, or fixtures of different scopes, which would wait for ever."""
+    """This happens in a web server's worker thread, or with fixtures of different scopes. The call would wait for ever."""
 
     async def main() -> None:
         async with trmq.aio.connect(names) as mq, mq.producer() as producer, mq.consumer("Loops", group="loops") as consumer:
-            await producer.send_batch("Loops", ["a", "b"])  # which arrive together
+            await producer.send_batch("Loops", ["a", "b"])  # both arrive together
             assert (await anext(consumer)).body == b"a"
             for call in (partial(producer.send, "Loops", "x"), partial(anext, consumer), mq.reader("Loops").__aenter__):
 

@@ -1,4 +1,4 @@
-"""Whom the client asks when members of a group refuse, lie about offsets, or come and go: against members that follow a script."""
+"""Which replica the client asks when scripted brokers refuse, report wrong offsets, or join and leave."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from .lab import ClusterRig, Scripted, Word, running
 Clock = trio.testing.MockClock
 FOUND, NOTHING, AGAIN, MOVED = 0, 19, 20, 21
 SCRIPTED_START = 7
-"""The committed offset that every scripted member tells."""
+"""The committed offset that every scripted broker reports."""
 
 
 @attrs.frozen
@@ -40,7 +40,7 @@ class Group:
 async def scripted(
     master: Callable[[int], Word], slave: Callable[[int], Word], *, filter: str = "*"
 ) -> AsyncIterator[tuple[Group, trmq.Consumer]]:
-    """Two scripted members of group "s", and a consumer of their one queue."""
+    """Two scripted brokers of group "s", and a consumer of their one queue."""
     async with running() as lab:
         group = Group(lab, Scripted(lab, "s", 0, master), Scripted(lab, "s", 1, slave))
         await group.master.start("T")
@@ -74,7 +74,7 @@ async def test_a_slave_that_refuses_is_left_to_its_master(code: int, autojump_cl
 
 
 def slowly(member: Scripted) -> Callable[[int], Word]:
-    """Progress while the clock allows 20 answers a second; nothing new in between."""
+    """Advance the offset in at most 20 answers a second, and answer "nothing new" in between."""
     last = [trio.current_time()]
 
     def says(offset: int) -> Word:
@@ -173,7 +173,7 @@ async def test_a_pull_held_by_a_stand_in_is_called_off_for_the_master(autojump_c
         await trio.sleep(10)
         assert 2 < group.slave.pulls[0][0] - cut < 5.1, "silence takes a while to tell from a long wait"
         while trio.current_time() - group.slave.pulls[-1][0] > 1:
-            await trio.sleep(0.5)  # to where the slave has just begun to hold one
+            await trio.sleep(0.5)  # until the slave has just begun to hold a pull
         group.lab.world.net.heal()
         healed = trio.current_time()
         await trio.sleep(10)
@@ -244,10 +244,10 @@ async def test_who_is_lost_is_asked_until_it_answers_or_no_route_names_it(autoju
 
 @pytest.mark.slow
 async def test_a_group_that_left_is_not_brought_back_by_a_heartbeat(autojump_clock: Clock) -> None:
-    """Heartbeats go on while it leaves, and some take longer than the good-bye."""
+    """Heartbeats continue while the consumer leaves, and some take longer than its unregister request."""
     async with running("a", "b") as lab, lab.connect() as mq, mq.producer(group="p"), trio.open_nursery() as nursery:
         await mq.admin.create_topic("T", queues=1)
-        await mq._instance.route("T")  # the producer stays, so there is always somebody to speak of
+        await mq._instance.route("T")  # the producer stays, so heartbeats continue
         lab.world.net.delay = lambda source, target, dice: dice.uniform(0, 0.05)
 
         async def beat() -> None:
@@ -261,7 +261,7 @@ async def test_a_group_that_left_is_not_brought_back_by_a_heartbeat(autojump_clo
                 assert await mq.admin.members(f"g{turn}")
         nursery.cancel_scope.cancel()
         with trio.CancelScope(shield=True):
-            await trio.sleep(1)  # what was on its way has arrived
+            await trio.sleep(1)  # requests in flight arrive
         assert {name: list(broker.clients.consumers) for name, broker in lab.brokers.items()} == {"a": [], "b": []}
 
 

@@ -1,4 +1,4 @@
-"""Opening a client, and what it is told about name servers: wrong ones, silent ones, several at once."""
+"""Opening a client with wrong, silent or several name servers."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Clock = trio.testing.MockClock
 
 @pytest.mark.parametrize("after", range(6))
 async def test_entering_in_a_cancelled_scope_ends(after: int, autojump_clock: Clock) -> None:
-    """It used to hang for ever: a program that is stopped while it starts. Cancelled `after` so many steps."""
+    """Regression: a program that was stopped during its start hung for ever. The scope is cancelled after `after` steps."""
     async with running() as lab, trio.open_nursery() as nursery:
 
         async def cancel() -> None:
@@ -67,7 +67,7 @@ def two_names(lab: ClusterRig, other: str) -> str:
 
 @pytest.mark.parametrize("silent", [False, True])
 async def test_one_of_two_name_servers_is_enough_for_every_first_send(silent: bool, autojump_clock: Clock) -> None:
-    """A dead one refuses, a silent one keeps quiet: neither may cost a send, however many ask at the same time."""
+    """Neither a dead nor a silent name server may make a send fail, however many sends run at the same time."""
     async with running() as lab:
         lab.world.host("other", "10.0.0.99")
         for turn in range(8):
@@ -83,7 +83,7 @@ async def test_one_of_two_name_servers_is_enough_for_every_first_send(silent: bo
 
 
 async def test_a_cancelled_send_takes_nobody_along(autojump_clock: Clock) -> None:
-    """Both wait for the same route; the one that asked for it is cancelled."""
+    """Two sends wait for the same route, and the send that requested it is cancelled."""
     async with running() as lab, lab.connect() as mq, mq.producer(retries=0) as producer:
         lab.world.net.delay = 0.1
         async with trio.open_nursery() as nursery:
@@ -113,7 +113,7 @@ async def test_all_sends_to_a_missing_topic_get_the_same_error(autojump_clock: C
 
 
 async def test_a_consumer_of_a_missing_topic_asks_now_and_then(autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It used to ask thousands of times a second."""
+    """Regression: it asked thousands of times a second."""
     async with running() as lab, lab.connect() as mq, mq.consumer("notyet", group="g"):
         asked = 0
         ask = mq._instance.table._ask
@@ -142,7 +142,7 @@ async def test_lost_name_servers_are_told_once(autojump_clock: Clock, caplog: py
 
 
 def start_another(lab: ClusterRig, nursery: trio.Nursery) -> SimHost:
-    """A second name server, at which nobody has registered yet."""
+    """A second name server, at which no broker has registered yet."""
     host = lab.world.host("names-2")
     nursery.start_soon(host.run, lambda host: NameServer(host, NamesrvConfig(bind_address=host.ip)).run())
     return host
@@ -171,7 +171,7 @@ async def test_a_name_server_that_was_restarted_is_not_asked_first(autojump_cloc
 
 
 async def test_a_name_server_that_knows_no_broker_yet_is_not_believed(autojump_clock: Clock) -> None:
-    """It was restarted, and Apache's brokers register every 30 s. Whichever of the two a new client asks first."""
+    """The name server has restarted, and Apache's brokers register only every 30 s. A new client may ask either server first."""
     async with running() as lab, trio.open_nursery() as nursery:
         new = start_another(lab, nursery)
         for number in range(8):
@@ -184,7 +184,7 @@ async def test_a_name_server_that_knows_no_broker_yet_is_not_believed(autojump_c
 
 
 async def test_a_name_server_that_moved_to_another_machine_is_found(autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its old machine says nothing any more, not even that the connection has ended: the system would find that out in 15 minutes."""
+    """The old machine is silent and does not close the connection. The kernel would notice that only after 15 minutes."""
     async with running() as lab, trio.open_nursery() as nursery:
         world, home = lab.world, ["names"]
         new = start_another(lab, nursery)
@@ -203,7 +203,7 @@ async def test_a_name_server_that_moved_to_another_machine_is_found(autojump_clo
 
 
 async def test_who_still_consumes_when_the_connection_is_left_says_how_far_it_came(autojump_clock: Clock) -> None:
-    """A service that runs in a task beside the connection: nothing that it handled comes again, what it has in hand included."""
+    """A service runs in a separate task. No message that it handled is redelivered, including those in progress."""
     handled: list[bytes] = []
     busy = trio.Event()
 

@@ -53,7 +53,7 @@ async def test_a_new_slave_changes_nobodys_queues(autojump_clock: Clock) -> None
     async with pair() as lab, lab.connect("one") as one:
         await one.admin.create_topic("T", queues=8)
         async with one.consumer("T", group="g") as a, trio.open_nursery() as nursery:
-            await trio.sleep(10)  # they do not look at the routes at the same time
+            await trio.sleep(10)  # so that they refresh their routes at different times
             b = await nursery.start(second_member, lab)
             await trio.sleep(5)
             for number in (2, 3, 4):
@@ -68,7 +68,7 @@ async def test_a_lone_broker_that_lost_its_connections_is_missed_in_time(autojum
     async with running() as lab, lab.connect() as mq:
         await mq.admin.create_topic("T", queues=1)
         async with mq.consumer("T", group="g"):
-            await trio.sleep(31)  # it has just done what it does every 20 and 30 s
+            await trio.sleep(31)  # its periodic tasks (20 s and 30 s) have just run
             lab.world.host("broker-a").crash("power")
             await lab.start_broker()
             back = trio.current_time()
@@ -78,7 +78,7 @@ async def test_a_lone_broker_that_lost_its_connections_is_missed_in_time(autojum
 
 
 async def test_a_commit_over_another_connection_shows_what_was_read(autojump_clock: Clock) -> None:
-    """The broker behind it may have another log, with other messages at these offsets."""
+    """The broker on the new connection may have another log, with other messages at these offsets."""
     async with running() as lab, lab.connect() as mq:
         await fill(mq, 5)
         handlers, shown = lab.brokers["a"].handlers, list[bool]()
@@ -125,7 +125,7 @@ async def test_a_broker_that_the_name_server_forgot_is_told_the_offsets(autojump
 
 
 def name_the_end(patch: pytest.MonkeyPatch) -> None:
-    """Brokers that tell whoever has read beyond their end only where that is, as Apache's do."""
+    """Make brokers answer a pull beyond the queue's end with only the end offset, as Apache's do."""
     look = pull.look
 
     def changed(*args: Any) -> Any:
@@ -187,7 +187,7 @@ async def test_the_filter_of_a_pull_is_its_own(autojump_clock: Clock) -> None:
 
 
 async def test_who_is_cancelled_while_it_gives_a_queue_back_says_how_far_it_is(autojump_clock: Clock) -> None:
-    """A rolling update of a service that consumes in order: the new member has just begun, and a message is in hand."""
+    """A rolling update of a service that consumes in order: the new member has just begun, and a message is in a handler."""
     async with running() as lab, lab.connect() as mq, lab.connect("new") as new, trio.open_nursery() as nursery:
         await fill(mq, 2, queues=2)
         ready, life = trio.Event(), trio.CancelScope()
@@ -226,7 +226,7 @@ async def test_a_reset_concerns_what_a_member_has(autojump_clock: Clock) -> None
 
 
 async def test_a_reset_that_was_answered_outlives_its_broker(autojump_clock: Clock) -> None:
-    """The broker dies before the consumer, which has heard of it, could store where it goes on."""
+    """The consumer learns of the reset, but the broker dies before the consumer can commit the new offset."""
     async with running() as lab, lab.connect() as mq:
         await fill(mq, 5)
         async with mq.consumer("T", group="g", from_where="first") as consumer:
@@ -239,7 +239,7 @@ async def test_a_reset_that_was_answered_outlives_its_broker(autojump_clock: Clo
 
 
 async def test_who_reconnects_sets_nobody_back(autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It asks where its group is, of many queues and on a slow network, while another member takes some of them and goes on."""
+    """A member queries the offsets of many queues on a slow network, while another member takes over some of them and advances."""
     back: list[tuple[int, int]] = []
     commit = OffsetTable.commit
 
@@ -255,7 +255,7 @@ async def test_who_reconnects_sets_nobody_back(autojump_clock: Clock, monkeypatc
         async with mq.consumer("T", group="g", from_where="first", prefetch_messages=2) as consumer:
             await take(consumer, 20)
             for _ in range(20):
-                await anext(consumer)  # in hand: nothing more is pulled, and what is pulled next would ask as well
+                await anext(consumer)  # left unfinished, so no new pull runs; a pull would also query the offset
             lab.world.net.reset("client", "broker-a")
             await trio.sleep(4)
             async with other.consumer("T", group="g", from_where="first") as newcomer:
@@ -265,7 +265,7 @@ async def test_who_reconnects_sets_nobody_back(autojump_clock: Clock, monkeypatc
 
 
 async def test_a_consumer_that_was_cut_off_hears_of_a_reset(autojump_clock: Clock) -> None:
-    """The broker tells it on a connection that leads nowhere any more."""
+    """The broker sends the reset on a dead connection."""
     async with running() as lab, lab.connect("admin") as admin, lab.connect() as mq:
         await fill(admin, 5)
         async with mq.consumer("T", group="g", from_where="first") as consumer:
@@ -343,7 +343,7 @@ async def test_an_error_after_the_decision_stays_inside(autojump_clock: Clock) -
 
 
 async def test_whoever_waits_gets_the_message_of_one_who_was_cancelled(autojump_clock: Clock) -> None:
-    """He was woken for it, and cancelled before he took it."""
+    """A task is woken for a message, and is cancelled before it takes the message."""
     async with running() as lab, lab.connect() as mq, mq.producer(group="p") as producer:
         await mq.admin.create_topic("T", queues=1)
         async with mq.consumer("T", group="g") as consumer, trio.open_nursery() as nursery:
@@ -382,7 +382,7 @@ async def test_what_was_fetched_outlives_retention(autojump_clock: Clock) -> Non
 
 
 async def test_many_queues_are_taken_and_left_in_time(autojump_clock: Clock) -> None:
-    """Each costs two or three round trips: one after the other they would take a minute, and leaving has 5 s."""
+    """Each queue costs two or three round trips. In sequence they would take a minute, but leaving must end in 5 s."""
     async with running() as lab, lab.connect() as mq:
         await fill(mq, 1, queues=150)
         lab.world.net.delay = 0.05
@@ -418,7 +418,7 @@ def test_properties_are_left_out_until_a_retry_fits() -> None:
 async def test_a_message_at_the_limit_becomes_a_dead_letter(autojump_clock: Clock) -> None:
     async with running() as lab, lab.connect() as mq, mq.producer(group="p") as producer:
         await mq.admin.create_topic("T", queues=1)
-        message = producer.prepare("T", "poison", properties={"colour": "green"})  # which leaves room; other producers do not
+        message = producer.prepare("T", "poison", properties={"colour": "green"})  # `prepare` leaves room; other producers do not
         await producer.send(attrs.evolve(message, properties=f"{message.properties}long\x01{'v' * 32_600}\x02"))
         async with mq.consumer("T", group="g", from_where="first", max_reconsume_times=0) as consumer:
             await (await anext(consumer)).nack()
@@ -483,7 +483,7 @@ async def test_taking_many_queues_does_not_compare_each_with_each(autojump_clock
 async def test_a_message_with_a_separator_in_a_value_comes_again(autojump_clock: Clock) -> None:
     async with running() as lab, lab.connect() as mq, mq.producer(group="p") as producer:
         await mq.admin.create_topic("T", queues=1)
-        message = producer.prepare("T", "odd")  # which refuses such a value; other producers do not
+        message = producer.prepare("T", "odd")  # `prepare` refuses such a value; other producers do not
         await producer.send(attrs.evolve(message, properties=f"{message.properties}row\x01a\x01b\x02"))
         async with mq.consumer("T", group="g", from_where="first") as consumer:
             await (await anext(consumer)).nack()

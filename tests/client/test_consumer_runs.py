@@ -1,4 +1,4 @@
-"""Runs of one group, drawn from their seeds: `consumer_runs` says what happens in them and what is promised."""
+"""Random runs of one consumer group. `consumer_runs` describes the actions and the promises."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""A record that was damaged in a broker's log keeps no group from what stands behind it (one sector of a disk was written to the wrong
-place in seed 1005)."""
+"""A damaged record in a broker's log does not block the messages after it. (Seed 1005 found this with a misdirected sector write.)"""
 
 from __future__ import annotations
 
@@ -18,11 +17,11 @@ from trmq_specs.history import MessageDelivered, OffsetCommitted
 
 QUEUE = MessageQueue(TOPIC, "a", 0)
 SENT, DAMAGED = 7, 2
-"""So many messages, and which of them is damaged."""
+"""The number of messages, and the index of the damaged one."""
 
 
 def head(at: int, code: str, value: int) -> Callable[[bytes], bytes]:
-    """The record with another value in its head."""
+    """The record with one header field changed."""
 
     def change(record: bytes) -> bytes:
         found = bytearray(record)
@@ -48,7 +47,7 @@ DAMAGES: dict[str, Callable[[bytes], bytes]] = {
 
 
 def damage(lab: Cluster, node: str, change: Callable[[bytes], bytes]) -> str:
-    """Behind the broker's back. Returns the id of the message."""
+    """Damage a record directly on the disk. Returns the message id."""
     log = lab.logs[node]
     record = log.records()[DAMAGED]
     lab.world.host(node).disk.rot(

@@ -23,7 +23,7 @@ FIRST = trmq.FromWhere.FIRST
 
 @attrs.define
 class Seen:
-    """What a consumer was given: (time, queue id, offset, address it was read from)."""
+    """The deliveries to a consumer: (time, queue id, offset, broker address)."""
 
     rows: list[tuple[float, int, int, str]] = attrs.Factory(list)
 
@@ -35,7 +35,7 @@ class Seen:
                 await trio.sleep(pause)
 
     def first(self, address: str, since: float) -> float:
-        """Seconds from `since` until something came from there."""
+        """Seconds from `since` until the first message from that address."""
         return next((at for at, _, _, served in self.rows if served == address and at >= since), float("inf")) - since
 
     def places(self) -> Counter[tuple[int, int]]:
@@ -49,7 +49,7 @@ class Seen:
 
 @asynccontextmanager
 async def consuming(mq: trmq.Client, *, pause: float = 0.0) -> AsyncIterator[tuple[trmq.Consumer, Seen]]:
-    """A consumer of T that is never far ahead of its program, so that the rest has to come from somebody alive."""
+    """A consumer of T that prefetches little, so that the remaining messages must come from a live broker."""
     seen = Seen()
     async with trio.open_nursery() as nursery, mq.consumer("T", group="g", from_where=FIRST, prefetch_messages=4, pull_batch=4) as consumer:
         nursery.start_soon(seen.read, consumer, pause)
@@ -251,8 +251,8 @@ async def test_a_reader_reads_the_slave_and_comes_back(autojump_clock: Clock) ->
 
 @pytest.mark.slow
 async def test_a_reader_gets_all_of_a_new_master_and_finds_what_it_seeks(autojump_clock: Clock) -> None:
-    """The slave lacked the last messages that it had read; what took their places is new to it. An offset that the program names is
-    meant."""
+    """The slave lacks the last messages that the reader has read, so the reader must get the new messages at those offsets. An explicit
+    seek is followed exactly."""
     async with pair() as lab, lab.connect() as mq, filled_reader(mq, 5) as reader, mq.producer(group="p") as producer:
         (queue,) = reader.queues()
         await trio.sleep(5)
@@ -347,7 +347,7 @@ async def test_running_clients_go_on_without_any_name_server(autojump_clock: Clo
 @pytest.mark.slow
 @pytest.mark.parametrize("late", [0, 20])
 async def test_brokers_that_exchanged_their_addresses_are_told_apart(late: int, autojump_clock: Clock) -> None:
-    """As containers do that are started again. The consumer hears of it from the name server after `late` seconds."""
+    """Restarted containers can swap addresses. The consumer gets the new route after `late` seconds."""
     got: Counter[int] = Counter()
     count = 0
 

@@ -1,4 +1,4 @@
-"""Messages that a filter left out are lost with the power, and wanted ones take their places: who keeps its own offsets gets those."""
+"""A power cut loses filtered-out messages, and matching ones reuse their offsets. A client with local offsets must get them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .lab import ClusterRig, own, take
 
 @asynccontextmanager
 async def one_stored(tag: str = "Aa") -> AsyncIterator[tuple[ClusterRig, trmq.Producer]]:
-    """It is on the disk; what follows is flushed late."""
+    """Store one durable message. Later messages are flushed late."""
     async with trio.open_nursery() as nursery:
         lab = ClusterRig(World(1), nursery)
         await lab.start_names()

@@ -1,4 +1,4 @@
-"""A consumer that starts before its cluster waits for it; what cannot get better is raised at once."""
+"""A consumer that starts before its cluster waits for it. Permanent errors are raised at once."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ async def test_readers_have_places_of_their_own(autojump_clock: Clock) -> None:
 
 
 async def test_a_broker_with_an_address_of_another_network_is_told(autojump_clock: Clock, caplog: pytest.LogCaptureFixture) -> None:
-    """As one in a container registers. One that was there before has a good address."""
+    """A broker in a container can register such an address. An earlier broker has a good address."""
     async with running() as lab, lab.connect() as mq, mq.producer(group="p") as producer:
         await producer.send("T", "x")
         lab.crash()

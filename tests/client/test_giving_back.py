@@ -1,4 +1,4 @@
-"""A message that failed is done with only when its copy is safe, and nothing that it carries keeps it from being copied."""
+"""A failed message is finished only when its retry copy is safe. No content of the message can prevent that copy."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .lab import pair, running, take
 
 
 def store(broker: Broker, body: bytes, properties: dict[str, str], sys_flag: int = 0) -> None:
-    """As another client, or Apache's broker, left it in the log."""
+    """Store a message as another client, or Apache's broker, would."""
     broker.put(Draft("T", 0, body, properties, flag=0, sys_flag=sys_flag, born_ms=1, born_host=encode_host(("10.0.0.9", 1)), again=True))
 
 

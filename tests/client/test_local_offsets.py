@@ -1,4 +1,4 @@
-"""Progress of broadcasting members on one host: each gets everything, and a folder that cannot be written is told at once."""
+"""Progress of broadcasting members on one host: each gets everything, and a folder that cannot be written is reported at once."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_who_could_have_been_any_goes_on_from_the_last_of_them() -> None:
 
 
 async def test_a_clock_that_was_ahead_costs_the_other_member_nothing(autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """By the time that one wrote when it left, the other had been gone for a day."""
+    """According to the timestamp that one member wrote when it left, the other had been gone for a day."""
     host = World(1).host("one")
     first, second = LocalOffsets(host, "g"), LocalOffsets(host, "g")
     async with first:
@@ -53,12 +53,12 @@ async def test_members_at_the_same_time_have_files_of_their_own(autojump_clock: 
             assert await second.read(A) is None
             await second.commit({A: 2}, confirmed=False)
         await first.commit({A: 9}, confirmed=False)
-    async with first, second:  # whichever they were
+    async with first, second:  # each may get either member's offsets
         assert [await first.read(A), await second.read(A)] == [2, 2]
 
 
 async def test_a_member_that_stays_alone_gets_nothing_again(autojump_clock: Clock) -> None:
-    """Whether it ends in order, or is killed after a while. One that is killed at once may have been either of the two."""
+    """The member stops cleanly, or is killed after a while. If killed at once, it could be either of the two members."""
     world = World(1)
     host = world.host("one")
     first, second = LocalOffsets(host, "g"), LocalOffsets(host, "g")
@@ -141,7 +141,7 @@ async def test_a_topic_that_is_made_while_its_member_restarts_is_read_from_its_b
 
 
 async def make_anew(mq: trmq.Client, count: int) -> None:
-    """Topic T with so many messages and no others."""
+    """Recreate topic T with only this many messages."""
     if "T" in await mq.admin.topics():
         await mq.admin.delete_topic("T")
     await mq.admin.create_topic("T", queues=1)
@@ -215,7 +215,7 @@ async def test_who_never_read_from_a_queue_gets_all_of_its_next_life(count: int,
 async def test_a_next_life_is_noticed_at_a_broker_that_ignores_what_was_read(
     wanted: str, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As Apache's do."""
+    """Apache's brokers ignore which messages a consumer has read."""
     monkeypatch.setattr("trmq.broker.handlers.pull.valid_offset", lambda broker, conn, group, topic, queue_id, offset, **_: offset)
     async with twenty_old() as (mq, other):
 
@@ -241,7 +241,7 @@ async def test_a_member_whose_machine_loses_power_gets_what_was_sent_meanwhile(s
         await member.__aenter__()
         for _ in range(commits):
             sent = await producer.send("T", "read")
-            await trio.sleep(100)  # simulated: beyond the minute that comes again since clocks differ
+            await trio.sleep(100)  # simulated: beyond the minute that is redelivered because clocks differ
             await member.commit({sent.queue: sent.offset + 1}, confirmed=sent.offset == 0)
         lab.world.host("one").crash("power")
         await producer.send("T", "meanwhile")

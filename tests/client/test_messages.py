@@ -1,4 +1,4 @@
-"""What goes out and what comes in: limits before sending, records decoded like the general decoder does, compression."""
+"""Client messages: limits before sending, agreement with the general record decoder, compression."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_decoding_agrees_with_the_general_decoder(topic: str, born: bytes, store
 
 @given(st.integers(0, len(record()) - 1), st.integers(0, 255))
 def test_a_damaged_record_is_an_error_never_a_short_list(at: int, value: int) -> None:
-    """Java drops the rest of an answer in silence; here a wrong length is seen, or the damage lies in a field that no check covers."""
+    """Java silently drops the rest of an answer. Here a wrong length raises; only damage in an unchecked field passes."""
     data = bytearray(record() * 2)
     data[at] = value
     try:

@@ -18,7 +18,7 @@ ORDERLY: dict[str, Any] = {"group": "g", "orderly": True, "from_where": "first"}
 
 
 class InHand:
-    """Reads with several tasks, each message for `seconds`, and notes whether two messages of a queue are ever in hand together."""
+    """Reads with several tasks, each message for `seconds`, and notes whether two messages of a queue are ever handled at once."""
 
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
@@ -52,7 +52,7 @@ async def test_a_lock_that_was_not_renewed_once_changes_nothing(autojump_clock: 
             nursery.start_soon(hand.member, mq)
             await trio.sleep(19)
             silence(lab, "a", "client")
-            await trio.sleep(5)  # the renewal falls into this
+            await trio.sleep(5)  # the lock renewal is due in this time
             lab.world.net.heal()
             await trio.sleep(45)
             nursery.cancel_scope.cancel()
@@ -92,7 +92,7 @@ async def test_a_queue_changes_hands_when_its_handler_is_done(autojump_clock: Cl
 
 
 async def test_a_queue_that_comes_back_outlives_the_end_of_its_former_turn(autojump_clock: Clock) -> None:
-    """Its lock was lost while it was given back; and when its last message is done, another commit takes long."""
+    """The lock is lost while the queue is being released. After its last message is finished, another commit is slow."""
     async with running() as lab, lab.connect("one") as one, lab.connect("two") as two, one.producer(group="p") as producer:
         _, second = await fill(one, 1, queues=2)
         async with one.consumer("T", **ORDERLY) as consumer:
@@ -132,7 +132,7 @@ async def test_whoever_leaves_while_it_takes_its_queues_keeps_no_lock(autojump_c
     async with running() as lab, lab.connect("one") as one, lab.connect("two") as two:
         await fill(one, 1, queues=16)
         with trio.CancelScope() as scope, pytest.MonkeyPatch.context() as patch:
-            patch.setattr(Consumer, "gained", lambda consumer, cache, subscription: scope.cancel())  # at the first
+            patch.setattr(Consumer, "gained", lambda consumer, cache, subscription: scope.cancel())  # at the first queue
             async with one.consumer("T", **ORDERLY):
                 raise AssertionError("it was cancelled while it opened")
         assert scope.cancelled_caught

@@ -1,4 +1,4 @@
-"""Asking several at the same time: each waits for itself only."""
+"""Parallel requests to several peers: a slow peer delays only its own answer."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Clock = trio.testing.MockClock
 
 
 class Peers:
-    """Names and how long each takes to answer; a negative time fails after as long."""
+    """Peers by name, with their answer times. A negative time means a failure after that long."""
 
     def __init__(self, **seconds: float) -> None:
         self.seconds = seconds

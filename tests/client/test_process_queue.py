@@ -1,4 +1,4 @@
-"""The commit rule against a dumb second implementation, and the limits of the cache."""
+"""The commit rule against a naive second implementation, and the limits of the cache."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Reader`: its positions stand for what `getmany` has returned, whatever ends it, and a silent broker delays nobody else's messages."""
+"""`Reader`: its positions match the messages that `getmany` returned, however it ends. A silent broker delays only its own queues."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def two_brokers(at_a: int, at_b: int = 0) -> AsyncIterator[Two]:
             try:
                 yield Two(lab, reader, a, b)
             finally:
-                lab.world.host("broker-b").resume()  # who stands still cannot end
+                lab.world.host("broker-b").resume()  # a paused broker cannot stop
 
 
 def test_what_does_not_fit_stays_unread() -> None:
@@ -95,7 +95,7 @@ async def test_what_a_time_limit_cut_off_is_read_again(autojump_clock: Clock) ->
         two.lab.world.host("broker-b").pause()
         got: list[int] = []
         for _ in range(10):
-            with trio.move_on_after(0.5):  # less than a silent broker is given
+            with trio.move_on_after(0.5):  # less than the timeout for a silent broker
                 got += [m.offset for m in await two.reader.getmany(64)]
             assert two.reader.position(two.a) == len(got)
         assert got == list(range(40)), "the silent one was found out meanwhile"
@@ -109,7 +109,7 @@ async def test_a_silent_broker_costs_a_moment_and_no_message(autojump_clock: Clo
         assert trio.current_time() - began < 1.1
         for timeout in (0, 1, 5):
             began = trio.current_time()
-            with pytest.raises((trmq.RequestTimeout, trmq.ConnectionLost)):  # and not []: that says that there is nothing more
+            with pytest.raises((trmq.RequestTimeout, trmq.ConnectionLost)):  # not [], which would mean that no message is left
                 await two.reader.getmany(64, timeout=timeout)
             assert trio.current_time() - began < max(timeout, 3) + 0.1
         two.lab.world.host("broker-b").resume()
@@ -118,7 +118,7 @@ async def test_a_silent_broker_costs_a_moment_and_no_message(autojump_clock: Clo
 
 
 async def test_queues_that_a_topic_gets_later_are_read(autojump_clock: Clock) -> None:
-    """Also by a reader that waits for messages meanwhile."""
+    """This includes a reader that is waiting for messages."""
     async with running() as lab, lab.connect() as mq, lab.connect("other") as other, other.producer(group="p") as producer:
         await other.admin.create_topic("T", queues=1)
         async with mq.reader("T") as reader, trio.open_nursery() as nursery:
@@ -134,7 +134,7 @@ async def test_queues_that_a_topic_gets_later_are_read(autojump_clock: Clock) ->
 
 
 async def test_queues_that_a_topic_loses_keep_nobody_from_the_others(autojump_clock: Clock) -> None:
-    """What was read of them is not read again when it gets them back."""
+    """If the topic gets the queues back, the reader does not read their messages again."""
     async with running() as lab, lab.connect() as mq, lab.connect("other") as other, other.producer(group="p") as producer:
         await other.admin.create_topic("T", queues=3)
         first, _, last = await producer.queues("T")
@@ -239,7 +239,7 @@ async def make_again(mq: trmq.Client, count: int) -> None:
 
 @asynccontextmanager
 async def twenty_old() -> AsyncIterator[tuple[trmq.Client, trmq.Client]]:
-    """Two clients, a group "g", and a topic with so many messages."""
+    """Two clients, a group "g", and a topic with twenty messages."""
     async with running() as lab, lab.connect() as mq, lab.connect("other") as other, other.producer() as producer:
         await other.admin.create_topic("T", queues=1)
         await other.admin.create_group("g")

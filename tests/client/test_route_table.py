@@ -33,7 +33,7 @@ def test_which_groups_are_without_a_master() -> None:
 
 
 async def test_a_broker_that_lives_keeps_its_queues_when_a_name_server_was_restarted(autojump_clock: Clock) -> None:
-    """Apache's brokers register there again within 30 s. A key must not change its queue meanwhile. One that died is not kept."""
+    """Apache's brokers register there again within 30 s. A key must not change its queue meanwhile. A dead broker is dropped."""
     async with running("a", "b") as lab, lab.connect() as mq, mq.producer(group="p") as producer:
         await mq.admin.create_topic("T", queues=2)
         keys = "abcdefgh"
@@ -72,7 +72,7 @@ def test_the_queues_of_a_group_are_kept_in_order() -> None:
 
 @pytest.mark.parametrize("others", [("b",), ()])
 async def test_a_group_that_was_gone_altogether_is_found_within_ten_seconds(others: tuple[str, ...], autojump_clock: Clock) -> None:
-    """Each switch by hand leaves a group without any member for a moment. Who asked just then used to look again after 30 s."""
+    """A manual switchover leaves a group without brokers for a moment. Regression: a client that asked just then waited 30 s."""
     async with running("a", *others) as lab, lab.connect() as mq, mq.producer(group="p") as producer:
         await mq.admin.create_topic("T", queues=1)
         await producer.send("T", "m")
@@ -80,7 +80,7 @@ async def test_a_group_that_was_gone_altogether_is_found_within_ten_seconds(othe
             old = lab.address("a")
             lab.crash("a")
             await trio.sleep(downtime)
-            await lab.start_broker("a", listen_port=lab.brokers["a"].address[1] + 10)  # another address: only the route can tell
+            await lab.start_broker("a", listen_port=lab.brokers["a"].address[1] + 10)  # a new address, known only from the route
             new = lab.address("a")
             assert new != old
             await trio.sleep(11)
@@ -92,7 +92,7 @@ async def test_a_group_that_was_gone_altogether_is_found_within_ten_seconds(othe
 @pytest.mark.slow
 @pytest.mark.parametrize("downtime", [20.0, 23.0, 26.0, 29.0])
 async def test_a_master_that_the_name_servers_had_dropped_is_found_where_it_was(downtime: float, autojump_clock: Clock) -> None:
-    """It was looked for by its route alone, every ten seconds by then: meanwhile its consumers shared its queues by two opinions."""
+    """Regression: clients checked only the route, every ten seconds. Meanwhile consumers disagreed on the queue assignment."""
     async with pair("b") as lab, lab.connect() as mq, mq.producer(group="p") as producer:
         await mq.admin.create_topic("T", queues=1)
         await producer.send("T", "m")
@@ -114,7 +114,7 @@ async def test_each_loss_is_looked_at_soon_however_long_another_one_lasts(autoju
         await mq.admin.create_topic("T", queues=1)
         await producer.send("T", "m")
         lab.crash("a")
-        await trio.sleep(35)  # by now that one is asked about every ten seconds
+        await trio.sleep(35)  # by now the client asks for that broker every ten seconds
         lab.crash("b")
         await trio.sleep(3.5)
         known = mq._instance.known_route("T")

@@ -1,4 +1,4 @@
-"""Seeded bugs of consumers, readers and producers: each takes one protection away, and the test that stands for it has to notice."""
+"""Seeded bugs of consumers, readers and producers. Each removes one protection, and its test must catch it."""
 
 from __future__ import annotations
 

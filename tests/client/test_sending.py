@@ -25,7 +25,7 @@ Clock = trio.testing.MockClock
 
 @pytest.mark.slow
 async def test_more_sends_than_a_broker_can_take_in_time(autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each needs 0.1 s, ten go at a time: the last one's turn comes after 20 s, and its 3 s begin then."""
+    """Each send needs 0.1 s, and ten run at a time. The last one starts after 20 s, and its 3 s timeout begins then."""
     monkeypatch.setattr(window, "SENDS_MAX", 10)
     async with running() as lab, lab.connect() as mq, mq.producer(retries=0) as producer:
         await producer.send("T", "first")
@@ -103,7 +103,7 @@ async def test_send_many_keeps_order_reads_lazily_and_tells_all_failures(autojum
 
         def bodies() -> Any:
             nonlocal read
-            for read in range(1, 1001):  # looked at below
+            for read in range(1, 1001):  # used below
                 yield b"%d" % read
 
         results = await producer.send_many("T", bodies())
@@ -213,7 +213,7 @@ def test_the_options_are_those_of_the_functions_that_take_them() -> None:
 
 
 async def test_a_program_that_begins_with_many_sends_has_not_looked_for_its_brokers_yet(autojump_clock: Clock) -> None:
-    """It is busy with starting them for longer than a send may take: that time is nobody's fault."""
+    """Starting the tasks takes longer than the send timeout. That time must not count against a send or a broker."""
     async with running() as lab, lab.connect() as mq, mq.producer(timeout=2) as producer, trio.open_nursery() as nursery:
 
         async def be_busy() -> None:
@@ -311,7 +311,7 @@ async def test_a_send_outlives_a_change_of_masters(chosen: bool, away: float, au
 
 
 async def test_a_program_that_starts_while_its_broker_restarts(autojump_clock: Clock) -> None:
-    """It was told at once that there is no such topic, and to create it."""
+    """Regression: the client reported at once that the topic does not exist, and advised creating it."""
     async with running() as lab:
         async with lab.connect() as mq:
             await mq.admin.create_topic("T", queues=1)

@@ -1,4 +1,4 @@
-"""Sends that a broker refuses, or stores without the copies that were asked for: who is tried next, and what is told in the end."""
+"""A broker refuses a send, or stores it with too few replicas: which broker the client tries next, and the final result."""
 
 from __future__ import annotations
 

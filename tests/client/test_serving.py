@@ -1,4 +1,4 @@
-"""`serve`: who may be a handler, what one slow key costs the others, and how a service ends."""
+"""`serve`: valid handlers, how one slow key affects the others, and how a service ends."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ async def test_a_plain_function_is_refused_before_it_is_called(handler: Any, aut
 
 @pytest.mark.parametrize("ordered_by", [None, "sharding_key"])
 async def test_handlers_that_block_leave_others_their_turn(ordered_by: str | None, autojump_clock: Clock) -> None:
-    """They call what knows nothing of Trio, and wait for nothing else. Brokers have to be told how far they are all the same."""
+    """The handlers call blocking code and never await. The consumer must still commit its offsets."""
     async with running() as lab, lab.connect() as mq, mq.producer(group="p") as producer, trio.open_nursery() as nursery:
         for number in range(30):
             await producer.send("T", str(number), sharding_key="k")
@@ -116,7 +116,7 @@ async def test_a_slow_key_takes_one_worker(autojump_clock: Clock) -> None:
 
 @pytest.mark.parametrize("lingers", [0.0, 1.0])
 async def test_what_is_put_back_is_not_overtaken_by_its_key(lingers: float, autojump_clock: Clock) -> None:
-    """Whether the handler ends at once then, or another worker has the message already."""
+    """This holds if the handler returns at once, and if another worker already has the message."""
     handled: list[int] = []
     put_back: set[bytes] = set()
 

@@ -245,8 +245,8 @@ async def test_a_queue_goes_to_its_next_member_as_soon_as_its_message_is_finishe
 async def test_what_nobody_waited_for_does_not_undo_the_offset_of_a_handover(
     autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Apache's brokers take the requests of one connection side by side. At this one every commit that is not answered for (one-way,
-    or along with a pull) is handled late; in order, no message may come twice for that."""
+    """Apache's brokers handle the requests of one connection in parallel. This broker delays every unacknowledged commit (one-way, or in a
+    pull). An orderly consumer must still get no duplicate."""
     update, commit = offset.update_consumer_offset, OffsetTable.commit
     answered = False
 
@@ -320,7 +320,7 @@ async def test_an_orderly_limit_buries_the_message_and_goes_on(autojump_clock: C
             assert [m.body for m in await reader.getmany(timeout=10)] == [b"poison"]
 
 
-# --- the rest
+# --- other cases
 
 
 async def test_broadcasting_progress_is_a_file(autojump_clock: Clock) -> None:

@@ -1,5 +1,4 @@
-"""A consumer that gets nothing says why, once, in a sentence that tells what to do. And what moves one that stood still, or has fetched a
-lot already."""
+"""A stalled consumer logs the reason once, with advice. Also: offset changes for a consumer that was paused or has prefetched a lot."""
 
 from __future__ import annotations
 
@@ -74,7 +73,7 @@ async def test_a_queue_that_nobody_acknowledges_is_told(autojump_clock: Clock, c
 @pytest.mark.slow
 @pytest.mark.parametrize("orderly", [False, True])
 async def test_handlers_that_all_hang_are_told(orderly: bool, autojump_clock: Clock, caplog: Caught) -> None:
-    """A few messages fill no cache, and the service would stand still without a word."""
+    """A few messages do not fill the cache, so the service would stall without a warning."""
     async with running() as lab, lab.connect() as mq, mq.producer(group="p") as producer, trio.open_nursery() as nursery:
         await mq.admin.create_topic("T", queues=1)
 
@@ -84,7 +83,7 @@ async def test_handlers_that_all_hang_are_told(orderly: bool, autojump_clock: Cl
 
         nursery.start_soon(partial(mq.serve, "T", handle, group="g", concurrency=2, orderly=orderly))
         for _ in range(3):
-            await trio.sleep(2000)  # a service without work is no news
+            await trio.sleep(2000)  # an idle service logs nothing
             await producer.send("T", b"quick")
         assert not told(caplog)
         await producer.send_many("T", [b"hang"] * 5)
@@ -96,7 +95,7 @@ async def test_handlers_that_all_hang_are_told(orderly: bool, autojump_clock: Cl
 
 @pytest.mark.slow
 async def test_a_topic_that_was_deleted_is_told_once(autojump_clock: Clock, caplog: Caught) -> None:
-    """Its queues are asked for every second, but the log does not grow with that."""
+    """The client asks for the queues every second, but logs only once."""
     caplog.set_level("INFO", "trmq.client")
     async with running() as lab, lab.connect() as mq, lab.connect("operator") as operator:
         await mq.admin.create_topic("T", queues=2)
@@ -124,7 +123,7 @@ async def test_members_with_different_topics_are_told(autojump_clock: Clock, cap
 
 
 async def test_a_reset_skips_what_was_fetched_already(autojump_clock: Clock) -> None:
-    """And at once, not with the next message or the end of a long poll."""
+    """The reset applies at once, not with the next message or at the end of a long poll."""
     async with running() as lab, lab.connect() as mq, mq.producer(group="p") as producer:
         await mq.admin.create_topic("T", queues=1)
         await producer.send_many("T", [b"old"] * 20)
@@ -141,7 +140,7 @@ async def test_a_reset_skips_what_was_fetched_already(autojump_clock: Clock) -> 
 
 @pytest.mark.slow
 async def test_who_stood_still_does_nothing_again(autojump_clock: Clock) -> None:
-    """Its brokers gave it up, and another member did its work: it goes on where the group is, and does not set the group back."""
+    """The brokers dropped the paused member, and another did its work. It continues at the group's offset and does not lower it."""
     seen: dict[str, list[tuple[int, int]]] = {"one": [], "two": []}
 
     async def member(host: SimHost) -> None:
@@ -174,7 +173,7 @@ async def test_who_stood_still_does_nothing_again(autojump_clock: Clock) -> None
 
 
 async def test_who_stood_still_for_a_while_does_not_set_the_group_back(autojump_clock: Clock) -> None:
-    """Its brokers have not missed it, but a member has come, and works on one of its queues."""
+    """The brokers have not dropped the paused member, but a new member works on one of its queues."""
 
     async def member(host: SimHost) -> None:
         async with trmq.connect(f"{NAMES}:9876", host=host) as mq, mq.consumer("T", group="g") as consumer:

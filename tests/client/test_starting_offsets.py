@@ -24,7 +24,7 @@ from .lab import ClusterRig, pair, running, take
 
 @pytest.mark.parametrize("broadcasting", [False, True])
 async def test_whoever_is_inside_misses_nothing(broadcasting: bool, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A new group on an old topic, which begins at its end; and queues that are added later and filled before their consumer knows them."""
+    """A new group starts at the end of an old topic. Later, queues are added and filled before the consumer knows them."""
     monkeypatch.setattr(offset, "YOUNG_BYTES", -1)
     monkeypatch.setattr(OffsetTable, "since_ms", lambda *_: None)  # as with Apache's brokers
     async with running() as lab, lab.connect() as mq, lab.connect("other") as other, other.producer(group="p") as producer:
@@ -43,7 +43,7 @@ async def test_whoever_is_inside_misses_nothing(broadcasting: bool, autojump_clo
 async def test_a_group_that_was_away_misses_nothing_of_new_queues(
     broadcasting: bool, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A nightly job, and much is stored meanwhile: the new queues are young no more."""
+    """The group is a nightly job. Many messages are stored in between, so the new queues no longer count as young."""
     async with running() as lab, lab.connect() as mq:
         await fill(mq, 1, queues=1)
         for _ in range(2):
@@ -106,7 +106,7 @@ async def test_a_broker_that_was_away_when_a_group_began_gives_it_nothing_old(
 async def test_a_broker_that_a_group_could_not_reach_is_not_passed_over(
     pause: int, broadcasting: bool, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is new, and a firewall keeps the service from it until that is started again."""
+    """The broker is new, and a firewall blocks it until the service restarts."""
     monkeypatch.setattr(offset, "YOUNG_BYTES", -1)
     async with running("a") as lab, lab.connect() as mq, mq.producer(group="p") as producer:
         await fill(mq, 1, queues=1)
@@ -132,7 +132,7 @@ async def test_a_broker_that_a_group_could_not_reach_is_not_passed_over(
 async def test_members_that_start_a_group_together_miss_nothing(
     earlier: float, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The first is inside, and relies on what is sent, while the other one, whose network is slow, has not begun its queue."""
+    """The first member is open and expects all new messages. The second has a slow network and has not started its queue yet."""
     monkeypatch.setattr(offset, "YOUNG_BYTES", -1)
     got: list[bytes] = []
 
@@ -160,7 +160,7 @@ async def test_members_that_start_a_group_together_miss_nothing(
 @pytest.mark.parametrize("orderly", [False, True])
 async def test_a_new_group_commits_where_it_begins(orderly: bool, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
     async def unknown(self: BrokerOffsets, queue: trmq.MessageQueue, since_ms: int | None) -> None:
-        """As of a topic whose first messages are deleted; a young one begins at its beginning."""
+        """Answer as for a topic whose first messages have expired. A young topic would start at its beginning."""
 
     monkeypatch.setattr(BrokerOffsets, "begin", unknown)
     async with running() as lab, lab.connect() as mq, mq.producer(group="p") as producer:
@@ -186,7 +186,7 @@ async def add_a_broker_while_the_group_is_away(lab: ClusterRig, mq: trmq.Client)
 async def test_a_slave_says_since_when_a_group_is_there_while_its_master_is_away(
     autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nobody else knows it: the other broker is newer than the group's last visit."""
+    """Only the slave knows it, because the other broker was added after the group last connected."""
     async with pair() as lab, lab.connect() as mq:
         await add_a_broker_while_the_group_is_away(lab, mq)
         await fill(mq, 3)
@@ -202,7 +202,7 @@ async def test_a_slave_says_since_when_a_group_is_there_while_its_master_is_away
 async def test_a_new_slave_that_is_still_copying_takes_no_group_for_new(
     case: str, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It has no offsets before it has the log. The group began at the end of what was copied, and the master was told so later."""
+    """A slave gets the offsets only after the log. Regression: the group began at the copied end, and that offset reached the master."""
     monkeypatch.setattr(offset, "YOUNG_BYTES", -1)
     async with running() as lab, lab.connect() as mq:
         await fill(mq, 0)
@@ -237,7 +237,7 @@ async def test_a_new_slave_that_is_still_copying_takes_no_group_for_new(
 
 @pytest.mark.slow
 async def test_a_slow_broker_is_heard_on_since_when_a_group_is_there(autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody else knows it, and the answer takes two seconds."""
+    """Only the slow broker knows it, and its answer takes two seconds."""
 
     def slowly(broker: Broker, conn: Connection, command: Command) -> Answer:
         async def answer() -> Any:
@@ -262,7 +262,7 @@ async def test_a_slow_broker_is_heard_on_since_when_a_group_is_there(autojump_cl
 async def test_a_group_goes_back_when_the_broker_returns_that_knows_since_when_it_is_there(
     orderly: bool, failures: int, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Until then it cannot be told from a new one, and reads what is new. `failures`: of the commit that takes it back."""
+    """Until then the group looks new and reads only new messages. `failures`: how often the commit that rewinds it fails."""
     store, errors = BrokerOffsets.store, [trmq.RequestTimeout("no answer")] * failures
 
     async def failing(self: BrokerOffsets, queue: trmq.MessageQueue, place: int, trail: Trail | None = None) -> None:

@@ -1,4 +1,4 @@
-"""The window of sends under way to one broker: bounds, order, and places given back."""
+"""The window of sends in flight to one broker: limits, order, and released slots."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ async def test_who_may_go_to_several_waits_for_the_first_that_has_room(autojump_
 
 
 async def test_nobody_waits_at_a_window_with_room(autojump_clock: Clock) -> None:
-    """ "a" is silent and full. "b" is idle: no send leaves it, and nobody would ever be called there."""
+    """ "a" is silent and full. "b" is idle, so no finished send would ever wake a waiter there."""
     windows = Windows()
     for _ in range(SENDS_MAX):
         assert windows["a"].enter_now(1)

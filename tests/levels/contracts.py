@@ -1,7 +1,7 @@
-"""Contracts of pure decisions, as CrossHair reads them (PEP 316): each function here asks shipped code and says what must come out.
+"""Contracts of pure decisions, as CrossHair reads them (PEP 316): each function calls shipped code and states the result.
 
 Everything is bounded, so that "confirmed over all paths" can be reached: four slaves, six queues, one segment size. Decisions over plain
-numbers carry their contract where they stand (`trmq.replica.quorum`); those that want an object around them are called from here.
+numbers carry their contract in their own module (`trmq.replica.quorum`); those that need an object are called from here.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from trmq.route import latency, rebalance, selection
 SEGMENT = 1024
 
 
-# --- who holds what
+# --- quorum
 
 
 def held_is_the_most(acks: list[int], need: int) -> int:
-    """No more is held by `need` than is said: of the slaves fewer than need-1 are further.
+    """The result is the highest offset that `need` replicas hold: fewer than need-1 slaves are beyond it.
 
     pre: 2 <= need <= 4 and need - 1 <= len(acks) <= 3 and all(a >= 0 for a in acks)
     post: __return__ in acks
@@ -47,7 +47,7 @@ def strangers_count_with_what_they_have(acks: list[int], allowed: int) -> list[i
 
 
 def report_believed(before: int, offset: int, max_phy: int) -> bool:
-    """A report is believed exactly if the master's log reaches that far and the slave did not say more before.
+    """A report is accepted exactly if the master's log reaches that far and the slave did not report more before.
 
     pre: -1 <= before <= max_phy <= 3 and -1 <= offset <= 4
     post: __return__ == (0 <= offset <= max_phy and offset >= before)
@@ -62,7 +62,7 @@ def report_believed(before: int, offset: int, max_phy: int) -> bool:
 
 
 def sliced(start: int, max_phy: int, batch: int) -> tuple[int, int]:
-    """What is sent next continues what was sent, stays in its segment, in the log and within the limit, and is not empty.
+    """The next slice continues the previous one, stays in its segment, in the log and within the limit, and is not empty.
 
     pre: 0 <= start < max_phy <= 4096 and 1 <= batch <= 4096
     post: __return__[0] == start and 1 <= __return__[1] <= batch
@@ -77,11 +77,11 @@ def sliced(start: int, max_phy: int, batch: int) -> tuple[int, int]:
     return found
 
 
-# --- which queue, whose queue
+# --- queue selection and allocation
 
 
 def chosen(brokers: list[int], last: int, turn: int) -> int:
-    """The next queue's broker is another than the one that failed, if there is another.
+    """The next queue's broker differs from the one that failed, if there is another.
 
     pre: 1 <= len(brokers) <= 3 and 0 <= turn <= 3
     post: __return__ in brokers
@@ -94,7 +94,7 @@ def chosen(brokers: list[int], last: int, turn: int) -> int:
 
 
 def shared_out(queues: int, members: int) -> list[list[int]]:
-    """By ranges: each queue falls to exactly one member, and no two shares differ by more than one.
+    """Allocation by ranges: each queue goes to exactly one member, and no two shares differ by more than one.
 
     pre: 0 <= queues <= 6 and 1 <= members <= 4
     post: [q for share in __return__ for q in share] == list(range(queues))
@@ -104,7 +104,7 @@ def shared_out(queues: int, members: int) -> list[list[int]]:
 
 
 def dealt_out(queues: int, members: int) -> list[list[int]]:
-    """In turn, as cards are.
+    """Round-robin allocation gives the same guarantees as allocation by ranges.
 
     pre: 0 <= queues <= 6 and 1 <= members <= 4
     post: sorted(q for share in __return__ for q in share) == list(range(queues))
@@ -119,7 +119,7 @@ def _shares(strategy: Any, queues: int, members: int) -> list[list[int]]:
 
 
 def pauses(fast: int, slow: int) -> tuple[int, int]:
-    """Who took longer is left alone no shorter.
+    """A slower broker is avoided at least as long as a faster one.
 
     pre: 0 <= fast <= slow
     post: 0 <= __return__[0] <= __return__[1] <= 30_000
@@ -128,7 +128,7 @@ def pauses(fast: int, slow: int) -> tuple[int, int]:
 
 
 def left_alone(first: int, second: int, later: int) -> tuple[int, int]:
-    """A quick answer does not bring a broker back: the time until which it is left alone only grows.
+    """A quick answer does not bring a broker back: the time until which it is avoided only grows.
 
     pre: 0 <= first and 0 <= second and 0 <= later
     post: __return__[0] <= __return__[1]
@@ -162,7 +162,7 @@ def sized(body: int, topic: int, properties: int) -> int:
 
 
 def found_first(low: int, count: int, edge: int) -> int:
-    """The binary search finds the first place where the condition holds, or the end.
+    """The binary search finds the first index where the condition holds, or the end.
 
     pre: 0 <= low and 0 <= count <= 6
     post: __return__ == min(max(low, edge), low + count)
@@ -171,7 +171,7 @@ def found_first(low: int, count: int, edge: int) -> int:
 
 
 def pulled(offset: int, low: int, high: int) -> tuple[int, int]:
-    """What a pull answers by code: moved to an end of the queue that it was not at, or to wait where it is.
+    """A pull outside the queue is moved to the nearest end. Any other pull keeps its offset.
 
     pre: 0 <= low <= high and 0 <= offset
     post: implies(high > 0 and low <= offset <= high, __return__[1] == offset and __return__[0] != pull.MOVED)
@@ -198,7 +198,7 @@ class _Reader(reader.StoreReader):
 
 
 def deleted(ages: list[int], reserve: int, force: bool) -> int:
-    """Only the oldest go, in order, never the last segment (which has no age), and unforced only what is old enough.
+    """Retention deletes the oldest segments first and never the last (which has no age). Unless forced, it deletes only expired ones.
 
     pre: len(ages) <= 3 and all(a >= 0 for a in ages) and reserve >= 0
     post: 0 <= __return__ <= len(ages)
@@ -226,7 +226,7 @@ def answered(steps: list[int], mark: int) -> list[int]:
 
 
 def patience(gaps: list[int], head: int) -> tuple[float, float]:
-    """When the head of a level came, and how long it waits at most: its delay, however roughly a level remembers, and no step more.
+    """(arrival, latest due time) of a level's first message. It waits for its delay, plus less than one step of rounding.
 
     pre: 1 <= len(gaps) <= 3 and all(0 <= gap <= 100 for gap in gaps) and 0 <= head < len(gaps)
     post: __return__[0] + 512 <= __return__[1]
@@ -239,7 +239,7 @@ def patience(gaps: list[int], head: int) -> tuple[float, float]:
         now += gap
         level.note(number + 1, now)
         came = now if number == head else came
-    level.offset, level.longer = head, (head, 0)  # whole again: sums of floats take the solver a minute
+    level.offset, level.longer = head, (head, 0)  # integers again: sums of floats take the solver a minute
     return came, level.latest()
 
 
@@ -254,7 +254,7 @@ def due(level: int, store_ms: int, levels_ms: list[int]) -> int | None:
 
 
 def given_back(times: int) -> tuple[int | None, int]:
-    """Whether a broker takes a message back or its consumer publishes it anew, it waits as long; and a level longer than the time before.
+    """A send-back and a retry that the consumer publishes itself get the same delay level, one higher than the last time.
 
     pre: times >= 0
     post: __return__[0] == __return__[1]

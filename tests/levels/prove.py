@@ -1,7 +1,7 @@
 """CrossHair over the catalogue of contracts, in a process of its own: `python tests/levels/prove.py [--mutant N] [FUNCTION...]`.
 
 One line of JSON per condition: function, condition, state, seconds. CrossHair's own exit code does not tell "confirmed" from "not
-confirmed", so nobody asks it: states are what counts. A seeded bug is one piece of shipped text replaced by another, in this process only.
+confirmed", so the tests read the states. A seeded bug is one piece of shipped text replaced by another, in this process only.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ RETRY, SENDBACK = "trmq.client.retry", "trmq.broker.handlers.sendback"
 
 
 class Proof(NamedTuple):
-    """`slow`: wants more than the budget of a commit, so it is run in the long profile only. Then the seeded bug that it finds."""
+    """A function to prove, and the seeded bug that the proof must find. A `slow` proof runs only in the long profile."""
 
     function: str
     where: str
@@ -66,7 +66,7 @@ BY_NAME = {proof.function: proof for proof in PROOFS}
 
 
 def seed_bug(proof: Proof) -> None:
-    """Put a copy of the module with one piece of text replaced in the shipped one's place."""
+    """Replace the shipped module with a copy in which one piece of text is changed."""
     shipped = importlib.import_module(proof.module)
     text = inspect.getsource(shipped)
     assert text.count(proof.right) == 1, f"{proof.function}: {proof.right!r} stands {text.count(proof.right)} times in {proof.module}"

@@ -1,4 +1,4 @@
-"""What a long run found, kept as one small file each under `reports/runs/`."""
+"""Saves the results of each long run as a small file under `reports/runs/`."""
 
 from __future__ import annotations
 

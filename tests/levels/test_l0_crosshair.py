@@ -1,7 +1,7 @@
 """L0: the pure decisions hold for *all* inputs in a bound. CrossHair runs them on symbols and says "confirmed over all paths", or shows
 an input that breaks the contract.
 
-The catalogue (`prove.PROOFS`) lists what is to be confirmed, each with a seeded bug. Not confirmed is a failure here, though CrossHair
+The catalogue (`prove.PROOFS`) lists the contracts, each with a seeded bug. Not confirmed is a failure here, though CrossHair
 calls it a success. `python tests/levels/prove.py` prints the report by hand.
 """
 
@@ -28,7 +28,7 @@ SAMPLED = ("held", "sliced", "shared_out")
 
 
 def report(*arguments: str, seconds: float) -> list[dict[str, str]]:
-    """What CrossHair said, one entry per postcondition."""
+    """CrossHair's results, one entry per postcondition."""
     paths = os.pathsep.join(str(ROOT / folder) for folder in ("src", "specs", "lab", "tests"))
     command = [sys.executable, "-W", "ignore", str(ROOT / "tests/levels/prove.py"), "--seconds", str(seconds), *arguments]
     done = subprocess.run(command, capture_output=True, text=True, env={**os.environ, "PYTHONPATH": paths}, check=False)

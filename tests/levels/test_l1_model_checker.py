@@ -1,5 +1,5 @@
 """L1: every order of steps in a small scope, over the shipped replication cores. The seeded bugs are found with their shortest schedules,
-whose lengths are written down: a longer one means that a step has become dearer, or that the search no longer goes level by level.
+whose lengths are written down: a longer one means that a step now needs more actions, or that the search no longer runs breadth first.
 """
 
 from __future__ import annotations
@@ -99,7 +99,7 @@ def one_too_few(patch: pytest.MonkeyPatch) -> None:
 
 
 def begins_at_the_end(patch: pytest.MonkeyPatch) -> None:
-    """A slave that has something is not sent what it missed while it was away; it is told that nothing is missing."""
+    """The master starts a returning, non-empty slave at the log's end, and skips the records that it missed."""
     patch.setattr(transfer, "beginning", lambda requested, min_phy, max_phy, *_: max_phy)
     patch.setattr(transfer.SlaveEnd, "_begin_frame", lambda self, offset, length, gathered: setattr(self, "_body_left", length))
     patch.setattr(transfer.SlaveEnd, "_whole", lambda self, run: len(run))

@@ -1,6 +1,6 @@
-"""S: a TLA+ model of log, flush, replication and acks, written from the documents; what it promises holds, what it does not can be lost.
-And histories of the shipped cores are histories that the model allows, be they moved at random or by the event simulator with its disks and
-faults: judged by its twin in Python for many, by TLC for a few.
+"""S: a TLA+ model of log, flush, replication and acks, written from the documents. Its promises hold, and other messages can be lost.
+The model must also allow the histories of the shipped cores, from random steps and from the event simulator. A Python copy of the model
+checks many histories, and TLC checks a few.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ FOUND: dict[str, dict[str, object]] = {}
 MODELLED = [verb for verb in VERBS if verb != "expire_segments"]
 """Retention is not in the model."""
 UNKNOWN = {"rot"}
-"""Nor is a disk that gives back something else than what was written."""
+"""The model has no disk corruption."""
 KNOWN = sorted(set(FAULTS) - UNKNOWN)
 KEPT = Path(__file__).parent.parent / "chaos" / "scenarios"
 TRACES: dict[str, object] = {}
@@ -48,7 +48,7 @@ TRACES: dict[str, object] = {}
 
 @cache
 def checked(config: str, long: bool) -> tlc.Found:
-    """Two tests ask for one of the small configurations."""
+    """Cached, because two tests check the same small configuration."""
     return tlc.check("Replication", config, long=long)
 
 
@@ -75,7 +75,7 @@ def test_the_twin_and_the_model_have_the_same_states() -> None:
 
 
 def lived(seed: object, steps: int) -> History:
-    """A random life of the shipped cores."""
+    """A random run of the shipped cores."""
     rng = random.Random(f"trace/{seed}")
     need, minimum, gap, slaves, auto = SETTINGS[rng.randrange(len(SETTINGS))]
     lab = Cores(seed, need=need, minimum=minimum, gap=gap, slaves=slaves, auto=auto)
@@ -83,14 +83,14 @@ def lived(seed: object, steps: int) -> History:
 
 
 def scene(seed: int) -> Scenario:
-    """Of a pair, with faults that the model knows."""
+    """A scenario for a pair, with only the faults that the model knows."""
     rng = random.Random(f"trace/{seed}")
     mode, flush = rng.choice(PAIRS), rng.choice(FLUSHES)
     return draw(seed, mode, flush, rng.sample(KNOWN, rng.choice((1, 1, 2, 3))), length=16)
 
 
 def allowed(histories: Iterable[History]) -> dict[str, object]:
-    """All of these are; how many events of which kind they were."""
+    """Assert that the model allows all these runs. Returns the event counts by kind."""
     kinds: Counter[str] = Counter()
     count = 0
     for history in histories:
@@ -140,7 +140,7 @@ REJECTED = (
     "flush_lies",
     "recovery_trusts_the_cache",
 )
-"""Seeded bugs of L2, by name, whose runs the model must not allow. Others break what it does not speak of: frames, times, tries."""
+"""Seeded bugs of L2, by name, whose runs the model must not allow. Other bugs affect things outside the model: frames, times, tries."""
 
 
 @pytest.mark.parametrize("name", REJECTED)
@@ -160,7 +160,7 @@ def test_the_model_does_not_allow_what_a_seeded_bug_does(name: str, monkeypatch:
 
 
 def corrupted(acts: list[Act], rules: Rules) -> list[Act]:
-    """The first ack that needed a report moved before that report."""
+    """Move the first ack that needed a report before that report."""
     for at, act in enumerate(acts):
         before = [n for n in range(at) if acts[n][0] == "hear"]
         if act[0] == "ack" and before and rules.need > 1:
@@ -175,7 +175,7 @@ LIVED = {"cores": lambda seed: lived(seed, 40), "heap": lambda seed: event_sim.p
 
 
 def waited(who: str = "cores") -> tuple[Rules, list[Act]]:
-    """A short history in which an ack waited for a slave; of L2, one in which a slave takes over, too."""
+    """A short history in which an ack waited for a slave. At L2, a slave also takes over in it."""
     wanted = {"ack"} if who == "cores" else {"ack", "promote", "return"}
     for seed in range(200):
         history = LIVED[who](seed)

@@ -1,4 +1,4 @@
-"""Seeded bugs of the store that one of its own tests has to notice: the shipped code with one protection taken away, and that test."""
+"""Seeded bugs of the store. Each removes one protection and names the test that must catch it."""
 
 from __future__ import annotations
 

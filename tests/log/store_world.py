@@ -1,4 +1,4 @@
-"""A machine for store tests: a simulated disk, a clock that only moves when told, and a workload that remembers what it was promised."""
+"""Test rig for the store: a simulated disk, a manual clock, and helpers that run and read a store."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import trio
-import trio._core._run as trio_run  # private: the scheduler's dice, so that one seed is one history
+import trio._core._run as trio_run  # private: the scheduler's random generator, so that one seed is one history
 import trio.testing
 
 from trmq.log import PullStatus, StoreConfig, StoreService, index_keys, open_store
@@ -22,7 +22,7 @@ WIDE = StoreConfig(segment_size=8192, queue_units=100, index_slots=100, index_en
 
 
 class Machine:
-    """What a store needs of a `Host`."""
+    """The parts of a `Host` that a store needs."""
 
     name = "machine"
     process_id = 4711
@@ -41,7 +41,7 @@ class Machine:
 
 @asynccontextmanager
 async def serving(machine: Machine, config: StoreConfig = SMALL, *, close: bool = True) -> AsyncIterator[StoreService]:
-    """A store that runs; closed in order at the end unless told otherwise (then its process just ends)."""
+    """A running store. By default it is closed cleanly at the end; otherwise its process just ends."""
     service = await open_store(machine, config)  # type: ignore[arg-type]  # only what a store uses of a Host
     async with trio.open_nursery() as nursery:
         await nursery.start(service.run)
@@ -86,7 +86,7 @@ def everything(service: StoreService) -> dict[tuple[str, int], list[bytes]]:
 
 
 def run_until_dead(machine: Machine, main: Callable[[], Any]) -> bool:
-    """Run `main` to its end, or until the disk dies under it; True if it ended by itself."""
+    """Run `main` to its end, or until the disk crashes; True if it ended by itself."""
     died = False
     trio_run._r.seed(machine.disk.random.random())
 

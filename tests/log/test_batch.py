@@ -1,4 +1,4 @@
-"""A batch has the bytes of its messages one by one, and appending it runs no line per message."""
+"""A batch has the same bytes as its single messages, and appending it runs no Python line per message."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The records of several queues lie in turn in the log: they are read with few calls, and always right."""
+"""Records of several queues are interleaved in the log. The store reads them correctly and with few calls."""
 
 from __future__ import annotations
 

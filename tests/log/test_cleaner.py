@@ -1,4 +1,4 @@
-"""Retention and the others: a log may have a thousand segments and a hundred thousand queues, and something has to be read of each."""
+"""Retention must not block other tasks, although it may read from 1,000 segments and 100,000 queues."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ QUEUES = 5 * QUEUES_PER_SLICE
 
 
 class LongestRow(trio.abc.Instrument):
-    """How many queues one step of a task looked at, at most."""
+    """The largest number of queues that one step of a task visited."""
 
     def __init__(self) -> None:
         self.row = self.longest = 0
@@ -63,7 +63,7 @@ async def test_nobody_waits_while_old_segments_go(used: bool, autojump_clock: ob
 
 
 async def test_retention_goes_on_after_it_found_no_room(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Some file systems want new room for what is written anew, and before segments go their marks are."""
+    """Retention rewrites the marks before it deletes segments, and on some file systems a rewrite needs free space."""
 
     async def no_room(*args: object, **options: object) -> None:
         raise DiskFull("no room for the marks")
@@ -114,7 +114,7 @@ async def test_files_of_a_deleted_topic_that_cannot_go_now_stop_no_broker(
 
 @pytest.mark.parametrize("room", [True, False])
 async def test_a_quiet_queue_keeps_its_numbering_when_its_newest_messages_go(room: bool, autojump_clock: object) -> None:
-    """Where the queue finds no room, a segment goes first and makes some."""
+    """If there is no space to write the queue, retention first deletes a segment."""
     machine = Machine()
     async with serving(machine, close=False) as service:
         put(service, "quiet", 0, b"x")

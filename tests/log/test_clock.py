@@ -1,4 +1,4 @@
-"""A wall clock that jumps: what records are stamped with, what counts as old, and when something that waits is due."""
+"""A wall clock that jumps: record timestamps, the age of segments, and due times."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ T = 1_800_000_000_000
 
 
 class Ticking(Machine):
-    """Its wall clock goes with Trio's, `now_ms` ahead."""
+    """A host whose wall clock is Trio's clock plus `now_ms`."""
 
     def wall_ms(self) -> int:
         return self.now_ms + int(trio.current_time() * 1000)
@@ -117,7 +117,7 @@ async def test_a_clock_that_is_ahead_for_a_while_deletes_nothing(stands_s: float
 
 @pytest.mark.parametrize("noted", [True, False])
 async def test_a_restart_under_a_wrong_clock_deletes_nothing_either(noted: bool, autojump_clock: MockClock) -> None:
-    """The last message was stored under the wrong clock too, so it cannot tell."""
+    """The last message was stored under the wrong clock too, so its timestamp does not reveal the error."""
     machine = Ticking(now_ms=T)
     config = attrs.evolve(SMALL, delete_when=tuple(range(24)), clean_interval_s=600)
     async with serving(machine, config) as service:

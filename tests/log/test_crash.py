@@ -19,7 +19,7 @@ Sent = dict[tuple[str, int], list[bytes]]
 
 
 class Workload:
-    """Sends groups of messages of uneven size over two topics and three segments; knows what was tried and what was promised."""
+    """Sends groups of messages of uneven size over two topics and three segments; records attempts and acknowledgements."""
 
     def __init__(self, machine: Machine, *, sync_flush: bool) -> None:
         self.machine = machine
@@ -45,7 +45,7 @@ class Workload:
                 self.acked = promised
                 if group == 3:
                     await service.flush()
-                    key = ("A", 0)  # something that is written and dispatched, but not durable, when the indexes are
+                    key = ("A", 0)  # a record that is written and dispatched, but not yet durable when the indexes are
                     self.tried[key].append(b"between")
                     put(service, *key, b"between", KEYS="between")
                     service.store.commit()
@@ -137,8 +137,8 @@ def test_a_crash_inside_recovery_changes_nothing(fuse: int) -> None:
 
 @pytest.mark.slow
 def test_marks_never_fall_back_behind_durable_ones() -> None:
-    """Killed after a note without a sync, started again, and the power goes while the first marks are saved. Older ones would know nothing
-    of where the log begins by now, and a start removes segments that no mark speaks of."""
+    """The store is killed after an unsynced write of the marks, restarts, and loses power while it saves its first marks. Older marks would
+    not know the log's new start, and a start removes segments that no mark covers."""
     for seed in range(400):
         machine = Machine(SimDisk(seed=seed))
 

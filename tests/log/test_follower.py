@@ -22,7 +22,7 @@ from trmq.replica.transfer import PeerRefused, encode_header, encode_report
 
 
 async def master(count: int = 24, config: StoreConfig = SMALL) -> StoreService:
-    """A running master's store would do as well: one that was filled and is only read from now on."""
+    """A filled master store that is only read from now on. A running one would work too."""
     machine = Machine()
     service = await open_store(machine, config)  # type: ignore[arg-type]
     more(service, count)
@@ -30,7 +30,7 @@ async def master(count: int = 24, config: StoreConfig = SMALL) -> StoreService:
 
 
 class Wire:
-    """Both ends of the HA protocol, and what is on its way between them in pieces of any size."""
+    """Both ends of the HA protocol, and the bytes in flight, in pieces of any size."""
 
     def __init__(self, source: StoreService, follower: Follower, rng: random.Random) -> None:
         self.source, self.follower, self.rng = source, follower, rng
@@ -117,7 +117,7 @@ async def test_no_queue_is_built_of_a_deleted_topic(autojump_clock: object) -> N
 
 
 async def test_no_room_for_the_next_segment_leaves_nothing_of_what_reaches_into_it(autojump_clock: object) -> None:
-    """What came is sent again by the master, from where the log ends, and must not land behind a part of itself."""
+    """The master resends from the log's end, so no part of the refused write may stay in the log."""
     source, slave = await master(30), Machine()
     log = source.store.log
     data = b"".join(bytes(log.read(base, min(1024, log.max_phy - base)) or b"") for base in range(0, log.max_phy, 1024))
@@ -137,8 +137,7 @@ async def test_no_room_for_the_next_segment_leaves_nothing_of_what_reaches_into_
 @pytest.mark.slow
 @pytest.mark.parametrize(("how", "expired"), [("kill", 0), ("power", 0), ("kill", 2), ("power", 2)])
 def test_a_crash_in_any_disk_call_of_a_copy_costs_nothing_that_the_master_has(how: str, expired: int) -> None:
-    """Killed anywhere, a slave goes on where its log ends, and has everything in the end; each point is tried. The master's first segments
-    may have expired."""
+    """After a kill at any point, a slave continues at its log's end and gets all records. The master's first segments may have expired."""
     points = 0
     for fuse in range(1, 400):
         slave = Machine()
@@ -159,7 +158,7 @@ def test_a_crash_in_any_disk_call_of_a_copy_costs_nothing_that_the_master_has(ho
                     if rng.random() < 0.2:
                         await service.flush()
                     if rng.random() < 0.1:
-                        await trio.sleep(6)  # the keeper of the indexes comes by
+                        await trio.sleep(6)  # the indexes are written back
                 while follower.dispatch(1000):
                     pass
                 assert everything(service) == everything(source)
@@ -176,7 +175,7 @@ def test_a_crash_in_any_disk_call_of_a_copy_costs_nothing_that_the_master_has(ho
 ALIKE = (
     "UNIQ_KEY\x01ABCDEFGHIJKL\x02TAGS\x01x\x02",
     "UNIQ_KEY\x01abcdefghijkl\x02TAGS\x01x\x02",
-    "UNIQ_KEY\x01AB\x02KEYS\x01zzzz\x02TAGS\x01x\x02",  # as long as the others, begins and ends as they do, and says something else
+    "UNIQ_KEY\x01AB\x02KEYS\x01zzzz\x02TAGS\x01x\x02",  # same length, start and end as the others, but other properties
     "UNIQ_KEY\x01\u3042\u3043\u3044\u3045\x02TAGS\x01x\x02",
     "UNIQ_KEY\x01ABCDEFGHIJKM\x02TAGS\x01y\x02",
     "UNIQ_KEY\x01ABCDEFGHIJKM\x02KEYS\x01x\x02",
@@ -262,8 +261,8 @@ async def test_a_body_that_does_not_match_its_checksum_is_refused_before_it_coun
 
 
 async def test_no_altered_bit_is_reported_as_written_and_then_found_to_be_damage(autojump_clock: object) -> None:
-    """Whatever bit of whichever shape of record rots at the master: either it is refused before it counts, or it is a record for whoever
-    dispatches it. (One sector that was altered between lengths and topic, seed 339151 of the cores: both copies were useless.)"""
+    """After any bit flip in a master's record, the slave either refuses the record before the ack, or can dispatch it. (In seed 339151 of
+    the cores, a damaged sector between lengths and topic made both copies useless.)"""
     source = await master(6)
     ends = await starts(source)
     data = bytes(source.store.log.read(0, ends[4]) or b"")
@@ -333,7 +332,7 @@ async def test_a_log_whose_first_segment_went_before_a_flush_keeps_the_rest(auto
 
 
 async def test_retention_leaves_what_is_copied_but_not_indexed(autojump_clock: object) -> None:
-    """A slave copies a log whose first files are due, much faster than it can index them."""
+    """A slave copies a log whose first files have expired, much faster than it can index them."""
     source = await master(60)
     log = source.store.log
     slave = Machine()
@@ -394,7 +393,8 @@ async def test_retention_may_take_a_segment_whose_checksums_found_no_room(autoju
 
 @pytest.mark.parametrize("common", [0, 1])
 async def test_checksums_of_a_lost_segment_say_nothing_against_the_next_one_in_its_place(common: int, autojump_clock: object) -> None:
-    """Power takes a master's new segment and leaves its checksums. As a slave it gets other records there, and dies before dispatch."""
+    """A power cut removes a master's new segment but not its checksums. As a slave it gets other records there, and dies before
+    dispatch."""
     source, machine = await master(0), Machine()
     async with serving(machine, close=False) as service:
         for each, body in ((source, b"new"), (service, b"old")):

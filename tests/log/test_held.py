@@ -1,4 +1,4 @@
-"""Writes that the system keeps waiting: what is gathered meanwhile, what a refusal takes along, what a crash leaves."""
+"""Writes that block in the kernel: the records that are buffered meanwhile, and the effects of a refusal or a crash."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LARGE = attrs.evolve(SMALL, segment_size=64 << 10)
 
 
 def held_for(machine: Machine, service: StoreService, seconds: float) -> Held:
-    """Commit, with the write kept waiting."""
+    """Commit with a write that blocks."""
     machine.disk.hold = lambda: seconds
     with pytest.raises(Held) as caught:
         service.store.commit()
@@ -77,7 +77,7 @@ async def test_only_so_much_is_gathered_while_a_write_is_held(autojump_clock: ob
             put(service, "A", 0, bytes(100))
         with pytest.raises(Held):
             put(service, "A", 0, bytes(600))
-        service.store.rollback()  # of what was gathered; what is held stays
+        service.store.rollback()  # drops the buffered records; the held write stays
         assert put(service, "A", 0, b"two").queue_offset == 1
         await held.over()
         service.store.commit()
@@ -98,7 +98,7 @@ async def test_a_store_that_closes_waits_for_what_is_held(autojump_clock: object
 
 @pytest.mark.parametrize("how", ["kill", "os", "power"])
 async def test_a_crash_while_writes_are_held_loses_nothing_that_was_committed(autojump_clock: object, how: Crash, seed: int) -> None:
-    """Each round writes groups, some of them held, and dies somewhere: what `commit` had returned for is there, in order."""
+    """Each round writes groups, some of them held, and crashes. All records whose `commit` returned must survive, in order."""
     rng, machine, kept = random.Random(seed), Machine(), list[bytes]()
     for round_ in range(12):
         service: StoreService
@@ -154,12 +154,12 @@ async def test_a_slave_serves_while_its_checksums_are_held(autojump_clock: objec
             pass
         follower.append(half, data[half:])
         slave.disk.hold = lambda: 4.0
-        while follower.dispatch(1 << 20):  # writes the checksums of those before
+        while follower.dispatch(1 << 20):  # writes the checksums of the earlier records
             pass
         slave.disk.hold = None
         assert slave.disk.struck["held-write"] == 1
         assert len(everything(service)["A", 0]) == 230
-        assert follower.write_checksums() == 0  # what a start relies on does not go beyond what is there
+        assert follower.write_checksums() == 0  # the mark that a start trusts does not pass the written checksums
         await service.checkpoint_now()
         assert follower.write_checksums() == end
         assert checksummed(slave, service) == 230

@@ -31,7 +31,7 @@ class Record(NamedTuple):
 
 
 def make_log(start: list[Record], count: int, salt: str) -> list[Record]:
-    """`start` and what follows: other keys and queues for another salt."""
+    """A log that begins with `start`. Each salt gives other keys and queues."""
     log = list(start)
     dice = random.Random(salt)
     for n in range(len(log), count):
@@ -95,7 +95,7 @@ async def work(state: Indexes, log: list[Record], done: int = 0) -> None:
 
 
 async def crashed(disk: SimDisk, how: str, fuse: int, log: list[Record], proven: int, kept: str | None) -> tuple[SimDisk, int, bool]:
-    """Run on `disk` until its `fuse` burns; returns the disk of the next incarnation, what was proven, and whether it died."""
+    """Run on `disk` until it crashes at call `fuse`. Returns the next incarnation's disk, the proven offset, and whether it crashed."""
     disk.fuse = fuse
     died = True
     state = None
@@ -107,7 +107,7 @@ async def crashed(disk: SimDisk, how: str, fuse: int, log: list[Record], proven:
 
 
 def survivors(log: list[Record], proven: int, how: str, dice: random.Random) -> list[Record]:
-    """What the next incarnation finds of the log: all after a kill; after losing power at least what was proven."""
+    """The records that survive: all after a kill, and at least the proven ones after a power cut."""
     sure = sum(r.phy < proven for r in log)
     return log if how == "kill" else log[: dice.randrange(sure, len(log) + 1)]
 

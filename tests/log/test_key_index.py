@@ -128,7 +128,7 @@ def test_colliding_keys_hide_nothing():
 
 
 def test_hashes_of_unique_keys_are_those_of_any_text():
-    """The shortcut for keys as long as a UNIQ_KEY against `String.hashCode` as it is defined."""
+    """Compares the fast path for keys of UNIQ_KEY length with the definition of `String.hashCode`."""
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
     dice = random.Random(seed)
@@ -388,7 +388,7 @@ def test_the_header_is_apaches():
 
 @pytest.mark.parametrize(("zone", "name"), [("UTC0", "20270115080000123"), ("EST5", "20270115030000123"), ("CST-8", "20270115160000123")])
 def test_files_are_named_in_local_time_as_apache_names_them(zone: str, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """West of Greenwich Apache would else take its own newer files for older ones."""
+    """Otherwise, west of Greenwich, Apache would treat its own newer files as older."""
     monkeypatch.setenv("TZ", zone)
     time.tzset()
     try:
@@ -435,7 +435,7 @@ def test_a_file_that_expires_before_its_turn_is_not_made_again(work):
 
 @pytest.mark.parametrize("work", ["write-back", "query"])
 def test_keys_that_come_meanwhile_are_not_waited_for(work):
-    """They may come faster than they are put, for as long as a producer likes."""
+    """A producer can send keys faster than they are indexed, for any length of time."""
     disk, many = SimDisk(), ["a"] * KEYS_A_STEP
     index = index_on(disk, entries=100_000)
     index.put_all([("T", keys, phy, BEGIN) for phy, keys in enumerate([many, many, many, ["b"]])])

@@ -1,4 +1,4 @@
-"""A sector of a queue file reads as zeros: who needs its units is told so, and no message is passed over."""
+"""A sector of a queue file reads as zeros. A read of its units fails with an error, and no message is skipped."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ async def test_after_a_crash_they_are_not_taken_for_the_end(sector: int, in_use:
     machine.disk.rot(f"consumequeue/T/0/{4000:020d}", sector * 512, bytes(512))
     for _ in range(2):
         async with serving(machine, CONFIG) as service:
-            if in_use:  # the start has looked at it, and built it again
+            if in_use:  # the start has checked and rebuilt the queue
                 assert service.store.pull("T", 0, 200, 200, 1 << 20).count == 101
             else:
                 with pytest.raises(CorruptIndex, match=REMEDY):

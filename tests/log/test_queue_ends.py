@@ -20,7 +20,7 @@ KEYS = [("A", 0), ("A", 1), ("B", 0)]
 
 
 async def stopped(config: StoreConfig = CONFIG) -> Machine:
-    """A store stopped in order, 12 messages in each of three queues."""
+    """A store that stopped cleanly, with 12 messages in each of three queues."""
     machine = Machine()
     async with serving(machine, config) as service:
         for number in range(12):
@@ -35,7 +35,7 @@ def content(keys: list[tuple[str, int]] = KEYS) -> dict[tuple[str, int], list[by
 
 
 async def remove_tree(machine: Machine, folder: str) -> None:
-    """Durably."""
+    """Remove the folder durably."""
     for name in machine.disk.names(folder):
         path = f"{folder}/{name}"
         if machine.disk.is_folder(path):
@@ -77,7 +77,7 @@ async def test_damage_refuses_that_queue_until_its_folder_is_removed(
 ) -> None:
     machine = await stopped()
     damage(machine)
-    for _ in range(2):  # a start and a clean stop in between do not make it true
+    for _ in range(2):  # a start and a clean stop must not hide the damage
         async with serving(machine, CONFIG) as service:
             assert service.report.how == "clean"
             says = rf"consumequeue/A/0: .* {numbers} \(exclusive\) but held 0 to 12 .* remove the whole consumequeue folder"
@@ -136,7 +136,7 @@ async def test_a_crash_while_queues_are_built_again_leaves_none_short(folder: st
 
 
 async def emptied() -> tuple[Machine, StoreConfig]:
-    """A store stopped in order whose queue Old/0 reached 2 and then lost all its messages to retention; its queue files are removed."""
+    """A cleanly stopped store whose queue Old/0 reached 2 and then lost all its messages to retention; its queue files are removed."""
     config = attrs.evolve(CONFIG, segment_size=1024, reserve_ms=1000)
     machine = Machine()
     async with serving(machine, config) as service:

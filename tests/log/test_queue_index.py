@@ -1,4 +1,4 @@
-"""The consume queue index: bytes as Apache writes them, idempotent appends, both ends, lives of a topic, many queues."""
+"""The consume queue index: bytes as Apache writes them, idempotent appends, both ends, recreated topics, many queues."""
 
 from __future__ import annotations
 
@@ -265,7 +265,7 @@ class TestLoading:
         disk.remove(f"{FOLDER}/00000000000000000200")
         with pytest.raises(CorruptIndex, match="missing"):
             queue_on(disk, clean=True)
-        assert queue_on(disk).max_offset == 10  # an unclean stop may have lost the name: what comes after is built again
+        assert queue_on(disk).max_offset == 10  # an unclean stop may have lost the name: later units are rebuilt
 
 
 @pytest.mark.parametrize("bad", [UNIT.pack(-1, 5, 0), UNIT.pack(5, 0, 0), UNIT.pack(5, -5, 0), bytes(20)])

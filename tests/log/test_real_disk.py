@@ -1,4 +1,4 @@
-"""What only a real file system does to a store."""
+"""Store behaviour that shows only on a real file system."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def test_queues_may_lie_beside_a_lost_and_found_that_is_roots(tmp_path: Pa
 
 
 async def test_a_stop_does_not_hide_that_one_of_several_syncs_failed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else closing the store would sync that file again, and believe it."""
+    """Otherwise closing the store would sync that file again and trust the result."""
     disk, stop = RealHost(tmp_path).disk, trio.CancelScope()
     disk._threads.sync_limiter.total_tokens = 1
     files = [disk.open(name) for name in "ab"]

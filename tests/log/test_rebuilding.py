@@ -1,4 +1,4 @@
-"""Queues that are cut or built again: whatever comes between, none is taken for whole that is not."""
+"""Truncating and rebuilding queues: after any interruption, an incomplete queue never counts as complete."""
 
 from __future__ import annotations
 

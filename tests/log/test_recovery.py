@@ -1,4 +1,4 @@
-"""What the next start makes of damage: a torn tail is cut, anything that was proven durable is never given up silently."""
+"""Recovery from damage: a torn tail is truncated, and data that was proven durable is never dropped silently."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ async def test_damage_below_the_proven_mark_is_refused_with_file_and_remedy(auto
     with pytest.raises(CorruptRecord, match=rf"{LOG}: damaged at byte {starts[1]} .*trmq store check"):
         await open_store(machine, WIDE)  # type: ignore[arg-type]
     assert machine.disk.peek(LOG) == before
-    machine.disk.lock("lock")  # was given back
+    machine.disk.lock("lock")  # the lock was released
 
 
 async def test_what_was_cut_never_comes_back(autojump_clock: object) -> None:
@@ -107,12 +107,12 @@ async def test_apache_in_between_makes_our_marks_void(autojump_clock: object) ->
 
 @pytest.mark.slow
 async def test_our_marks_stay_void_when_the_power_goes_while_the_store_is_taken_over(autojump_clock: object) -> None:
-    """A power cut may give back Apache's file as we wrote it, while the queues that were being built again keep what was cut off."""
+    """A power cut may restore our version of Apache's checkpoint file, while the queues under rebuild keep their truncated units."""
     machine, _ = await filled(SMALL, count=18)
     async with serving(machine, SMALL, close=False) as service:
         await service.checkpoint_now()
     file = machine.disk.open("checkpoint")
-    file.write_at(0, b"\1" * 40)  # Apache's, and nobody has synced it
+    file.write_at(0, b"\1" * 40)  # written by Apache, and not synced
     for fuse in range(1, 60):
         for kept in ("none", "all", "random"):
             dying = Machine(machine.disk.clone())
@@ -134,7 +134,7 @@ async def test_damage_that_apache_would_cut_away_is_refused_when_durable_records
 
 @pytest.mark.parametrize("clean", [True, False])
 async def test_lost_indexes_are_built_again(clean: bool, autojump_clock: object) -> None:
-    """P-CQ-6: the same bytes as before."""
+    """P-CQ-6: the rebuilt files have the same bytes as before."""
     machine, _ = await filled(SMALL, count=25, close=True)
     if not clean:
         async with serving(machine, SMALL, close=False):
@@ -181,7 +181,7 @@ async def test_another_segment_size_is_refused_with_the_key_to_set(autojump_cloc
 
 
 async def test_another_size_of_queue_files_is_refused_after_a_kill(autojump_clock: object) -> None:
-    """It would suit the queue that is looked at first, which has one file, but not the other; and then no size would suit both."""
+    """The new size fits the first queue, which has one file, but not the second. If accepted, no size would fit both."""
     machine = Machine()
     async with serving(machine, SMALL, close=False) as service:
         for number in range(26):
@@ -196,7 +196,7 @@ async def test_another_size_of_queue_files_is_refused_after_a_kill(autojump_cloc
 
 
 async def test_an_empty_store_takes_another_segment_size(autojump_clock: object) -> None:
-    """As a new slave is told to that has another one than its master."""
+    """A new slave whose segment size differs from its master's is advised to change it."""
     machine = Machine()
     for config in (SMALL, WIDE):
         async with serving(machine, config):
@@ -238,7 +238,7 @@ async def test_a_missing_segment_in_the_middle_is_refused(autojump_clock: object
 
 
 async def test_a_short_way_back_after_kill(autojump_clock: object) -> None:
-    """Only what came after the last write-back of the indexes is parsed again."""
+    """Only the log after the last write-back of the indexes is parsed again."""
     machine = Machine()
     async with serving(machine, WIDE, close=False) as service:
         for number in range(100):
@@ -256,7 +256,7 @@ async def test_a_short_way_back_after_kill(autojump_clock: object) -> None:
 
 @pytest.mark.slow
 async def test_the_way_back_stays_short_while_slaves_always_lag(autojump_clock: object) -> None:
-    """In a stream of messages consumers are shown what was stored some moments ago: at no time everything that is durable."""
+    """Under constant traffic, dispatch always lags a little and never reaches the durable end of the log."""
     machine, ends = Machine(), [0] * 10
     machine.disk.latency = 0.001
     async with serving(machine, attrs.evolve(WIDE, sync_flush=True), close=False) as service:
@@ -277,13 +277,13 @@ async def test_the_way_back_stays_short_while_slaves_always_lag(autojump_clock: 
     [
         ([[0, 1, 2, 3, 4], [3, 4, 5]], [0, 1, 2, 5, 6, 7], 0),  # the files already have the later ones
         ([[0, 1, 2, 3, 4, 3, 4, 5]], [0, 1, 2, 5, 6, 7], 2),
-        ([[0, 1, 2, 3], [4, 5, 4, 5]], [0, 1, 4, 5, 6, 7], 2),  # those behind the hole moved up: unit 2 is of queue offset 4
+        ([[0, 1, 2, 3], [4, 5, 4, 5]], [0, 1, 4, 5, 6, 7], 2),  # units after the hole moved up: unit 2 is of queue offset 4
     ],
 )
 async def test_queue_offsets_that_apache_gave_out_twice_stop_no_start(
     offsets: list[list[int]], queue: list[int], replaced: int, autojump_clock: object
 ) -> None:
-    """ref:store#S19: the power took the end of the queue's file, and Apache's broker went on from there. Later messages have the places."""
+    """ref:store#S19: a power cut lost the end of the queue file, and Apache's broker reused those offsets. The later messages win."""
     machine = Machine()
     fill_as_apache(machine.disk, offsets, queue)
     kept = [b"m%d" % number for number in ([0, 1, 2, 3, 6, 7] if offsets == [[0, 1, 2, 3], [4, 5, 4, 5]] else [0, 1, 2, 5, 6, 7])]
@@ -319,7 +319,7 @@ def fill_as_apache(disk: SimDisk, offsets: list[list[int]], queue: list[int]) ->
 
 
 async def test_apaches_checkpoint_is_not_ahead_of_the_queues_while_slaves_hold_them_back(autojump_clock: object) -> None:
-    """ref:store#S19: what Apache's broker takes for durable in the queues it does not build again. Topic A has nothing in the last
+    """ref:store#S19: Apache's broker does not rebuild queue units that it considers durable. Topic A has nothing in the last
     segments."""
     machine, config = Machine(), attrs.evolve(SMALL, queue_units=100)
     sent: dict[tuple[str, int], list[bytes]] = {("A", 0): [], ("B", 0): []}
@@ -343,7 +343,7 @@ async def test_apaches_checkpoint_is_not_ahead_of_the_queues_while_slaves_hold_t
 
 
 async def test_who_removes_abort_after_a_kill_misses_nothing(autojump_clock: object) -> None:
-    """As people do with Apache's broker. The process died while it wrote its queues: some reach further than others."""
+    """Operators do this with Apache's broker. The process died while it wrote its queues, so some are longer than others."""
     machine, config = Machine(), attrs.evolve(SMALL, queue_units=100)
     async with serving(machine, config, close=False) as service:
         for number in range(20):
@@ -358,7 +358,7 @@ async def test_who_removes_abort_after_a_kill_misses_nothing(autojump_clock: obj
 
 @pytest.mark.parametrize("clean", [True, False])
 async def test_a_log_that_was_copied_from_another_broker_is_never_removed(clean: bool, autojump_clock: object) -> None:
-    """The disk of the commit log was lost, and the slave has only what came later."""
+    """The disk of the commit log was lost, and the slave has only the later records."""
     machine, _ = await filled(SMALL, count=5, close=clean, flush=True)
     slave, _ = await filled(SMALL, count=60, close=True)
     for name in machine.disk.names("commitlog"):
@@ -379,7 +379,7 @@ async def test_a_log_that_was_copied_from_another_broker_is_never_removed(clean:
 
 
 async def test_files_behind_a_gap_that_no_power_cut_leaves_are_never_removed(autojump_clock: object) -> None:
-    """A copy of the log that was interrupted, say."""
+    """For example, an interrupted copy of the log leaves such a gap."""
     machine, _ = await filled(SMALL, count=5, close=True)
     far = f"commitlog/{1 << 30:020d}"
     machine.disk.open(far, SMALL.segment_size).write_at(0, b"something")
@@ -389,7 +389,7 @@ async def test_files_behind_a_gap_that_no_power_cut_leaves_are_never_removed(aut
 
 
 async def test_checksums_of_a_lost_segment_do_not_come_back_against_the_next_one(autojump_clock: object) -> None:
-    """Power takes a segment and leaves its checksums; what is stored in its place is found after a kill, and power goes again."""
+    """A power cut removes a segment but not its checksums. New records at those offsets must survive a kill and another power cut."""
     machine = Machine()
     async with serving(machine, SMALL, close=False) as service:
         put(service, "A", 0, b"lost")
@@ -412,7 +412,7 @@ async def test_checksums_of_a_lost_segment_do_not_come_back_against_the_next_one
 
 @pytest.mark.parametrize("zeros", [2, 255, 510])
 async def test_a_message_with_zero_bytes_in_its_keys_takes_nothing_with_it(zeros: int, autojump_clock: object) -> None:
-    """Power takes the checksums and leaves what was synced: the message is no damage, and what follows it stays."""
+    """A power cut loses the checksums but not the synced log. The message must not count as damage, and later records stay."""
     machine = Machine()
     async with serving(machine, WIDE, close=False) as service:
         for number, body in enumerate(bodies(9)):
@@ -427,7 +427,7 @@ async def test_a_message_with_zero_bytes_in_its_keys_takes_nothing_with_it(zeros
 
 @pytest.mark.slow
 async def test_an_interrupted_start_after_apaches_broker_loses_no_key(autojump_clock: object) -> None:
-    """Its newest index file is not trusted after a crash, and built again. Who dies in that has removed the file already."""
+    """After a crash the start removes and rebuilds Apache's newest index file. The test interrupts that rebuild."""
     machine, _ = await filled(SMALL, count=60, close=True)
     for path in machine.disk.paths():
         if path.startswith("trmq/"):
@@ -447,7 +447,7 @@ async def test_an_interrupted_start_after_apaches_broker_loses_no_key(autojump_c
 
 
 async def test_apaches_log_may_have_more_segments_than_the_process_may_open_files(autojump_clock: object) -> None:
-    """All of them are looked through where the key index has to be built."""
+    """A rebuild of the key index scans all of them."""
     machine = Machine()
     async with serving(machine) as service:
         for _ in range(100):

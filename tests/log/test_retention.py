@@ -126,7 +126,7 @@ async def test_retention_stops_before_what_somebody_begins_to_need(autojump_cloc
 
 
 async def test_puts_are_taken_as_soon_as_there_is_room_again(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Then each queue is looked at, which takes minutes where there are many on a slow disk."""
+    """Retention then visits each queue, which takes minutes with many queues on a slow disk."""
     machine, seen = Machine(), list[str | None]()
     async with serving(machine) as service:
         await fill(service)

@@ -28,7 +28,7 @@ LARGE = attrs.evolve(SMALL, segment_size=1 << 20, queue_units=100, index_slots=5
 
 
 def state(service: StoreService) -> object:
-    """What clients can see. Asserts that queues and key index say exactly what the log holds."""
+    """The state that clients can see. Asserts that the queues and the key index match the log exactly."""
     store = service.store
     bodies: dict[tuple[str, int], list[bytes]] = {}
     keyed: dict[tuple[str, str], list[int]] = {}

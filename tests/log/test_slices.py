@@ -1,4 +1,4 @@
-"""A start that looks through a long log: in slices, with the indexes written in between, and given up or killed anywhere without harm."""
+"""A start scans a long log in slices and writes the indexes in between. A cancellation or kill at any point does no harm."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def small_slices(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def fill(machine: Machine) -> dict[tuple[str, int], list[bytes]]:
-    """A store that was stopped in order and then lost some of its indexes."""
+    """A store that was stopped cleanly and then lost some of its indexes."""
     async with serving(machine) as service:
         for number in range(45):
             put(service, *QUEUES[number % 3], b"m%d" % number * 5, KEYS=f"k{number}")
@@ -83,7 +83,7 @@ async def test_a_start_can_be_given_up_anywhere(lost: tuple[str, ...], autojump_
 def test_a_crash_in_any_disk_call_of_a_rebuild_leaves_one_that_can_be_done_again(
     lost: tuple[str, ...], how: str, gathered: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whether indexes are written while the log is looked through, or all at its end."""
+    """This holds if the indexes are written during the scan, and if they are written at its end."""
     monkeypatch.setattr(slices, "GATHER_RECORDS", gathered)
     fuse = 0
     while True:
@@ -148,7 +148,7 @@ async def test_little_is_gathered_and_others_have_their_turn(autojump_clock: Moc
 
 
 async def test_a_start_after_a_kill_writes_no_queue_and_holds_none_open(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its time does not grow with the number of files: the queues, written when it was killed or not, are built again in memory."""
+    """The start time does not grow with the number of files, because the queues are rebuilt in memory."""
     machine = Machine()
     async with serving(machine, close=False) as service:
         for number in range(9):
@@ -178,7 +178,7 @@ async def test_a_start_after_a_kill_writes_no_queue_and_holds_none_open(autojump
 
 
 async def test_a_start_after_a_kill_looks_once_at_each_queue(autojump_clock: MockClock) -> None:
-    """There may be 100,000 of them. What the marks call durable stays, what was written behind it does not count."""
+    """There may be 100,000 queues. Units below the durable marks stay, and later units are ignored."""
     machine = Machine()
     async with serving(machine, close=False) as service:
         for number in range(21):

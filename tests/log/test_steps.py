@@ -1,4 +1,4 @@
-"""What the store does in one step of the event loop is bounded by its size, and not by a count alone."""
+"""The store limits its work in one step of the event loop by size, not only by count."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ async def test_retention_opens_long_queues_a_few_at_a_time(autojump_clock: objec
 
 
 async def test_queues_that_begin_in_the_middle_are_written_one_at_a_time(autojump_clock: object) -> None:
-    """Those of a new slave: megabytes of dummy units stand before the first one of each."""
+    """On a new slave, each queue may have megabytes of dummy units before its first real unit."""
     machine = Machine()
     async with serving(machine, WIDE) as service:
         indexes = service.store.indexes

@@ -1,4 +1,4 @@
-"""Putting and pulling: what exists after `commit`, what does not after a failed one, and the answers of `pull`."""
+"""Putting and pulling: the state after a successful or failed `commit`, and the answers of `pull`."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ async def test_what_waits_for_dispatch_shrinks_while_many_messages_come(autojump
 
 
 async def test_what_waited_for_a_slave_that_hung_is_dispatched_in_steps(autojump_clock: object) -> None:
-    """Of a million messages in one, which took the broker four seconds."""
+    """Regression: a million messages were dispatched in one step, which blocked the broker for four seconds."""
     machine = Machine()
     async with serving(machine, StoreConfig(segment_size=1 << 20)) as service:
         store, seen = service.store, []
@@ -106,7 +106,7 @@ async def test_what_waited_for_a_slave_that_hung_is_dispatched_in_steps(autojump
 
 
 async def test_a_log_may_have_more_segments_than_the_process_may_open_files(autojump_clock: object) -> None:
-    """A broker had stored as many GiB as it may have files open, and then took no message and no connection any more."""
+    """Regression: with as many segments as its limit of open files, a broker accepted no more messages or connections."""
     machine = Machine()
     for _ in range(2):
         machine.disk.handles = 60
@@ -115,7 +115,7 @@ async def test_a_log_may_have_more_segments_than_the_process_may_open_files(auto
                 put(service, "A", 0, b"x" * 600)
                 service.store.commit()
                 await service.flush()
-            await service.clean_expired(machine.now_ms, due=True)  # which looks at each
+            await service.clean_expired(machine.now_ms, due=True)  # visits each segment
             messages = everything(service)["A", 0]
         machine.disk = machine.disk.crash("kill")
     assert len(messages) == 200
@@ -136,7 +136,7 @@ async def test_who_still_holds_a_removed_segment_does_not_bring_it_back(autojump
 
 @pytest.mark.parametrize("topic", ["A", "%RETRY%" + "g" * 200])
 async def test_a_message_that_cannot_be_encoded_leaves_no_gap(topic: str, autojump_clock: object) -> None:
-    """A consumer gave back a message that said it had come back 2^31 - 1 times. All that came next was stored in the wrong place."""
+    """Regression: after a send-back with a retry count of 2^31 - 1, all later messages were stored at wrong offsets."""
     machine = Machine()
     async with serving(machine, close=False) as service:
         put(service, topic, 0, b"first")
@@ -177,7 +177,7 @@ async def test_pull_answers_as_apache_does(autojump_clock: object) -> None:
             return answer.status, answer.next_offset, answer.count
 
         assert pull(0) == (PullStatus.FOUND, 10, 10)
-        assert len(store.pull("A", 0, 0, 32, 1 << 18).slices) == 1  # neighbours are one slice
+        assert len(store.pull("A", 0, 0, 32, 1 << 18).slices) == 1  # adjacent records form one slice
         assert pull(2, 3) == (PullStatus.FOUND, 5, 3)
         assert pull(0, 32, 1) == (PullStatus.FOUND, 1, 1)  # one message at least, whatever its size
         assert pull(10) == (PullStatus.OFFSET_OVERFLOW_ONE, 10, 0)
@@ -201,7 +201,7 @@ async def test_queries_drop_hash_collisions_and_hide_nothing(autojump_clock: obj
 
 
 async def test_a_start_has_what_the_next_messages_keys_need_in_memory(autojump_clock: object) -> None:
-    """After a reboot nothing is. Each message needs two places of the hash table or more, and nobody else is served while they are read."""
+    """After a reboot the page cache is empty. Each message needs two or more hash slots, and reading them blocks the event loop."""
     machine, loaded = Machine(), []
 
     def latency(op: str, path: str) -> float:
@@ -215,7 +215,7 @@ async def test_a_start_has_what_the_next_messages_keys_need_in_memory(autojump_c
     machine.disk.latency = latency
     async with serving(machine) as service:
         assert ("load", "index") in loaded
-        for number in range(2):  # nor are they a night later, when others have used the page cache
+        for number in range(2):  # the slots are also cold after other files have filled the page cache
             for name in machine.disk.names("index"):
                 machine.disk.evict(f"index/{name}")
             put(service, "T", 1, b"x", KEYS=f"k{number}")
@@ -281,7 +281,7 @@ def test_keys_are_those_apache_indexes() -> None:
 
 
 async def test_a_message_whose_topic_goes_before_its_commit_leaves_no_queue(autojump_clock: object) -> None:
-    """A send and the deletion of its topic in one read: the topic's next life begins at 0, with its own messages only."""
+    """A send and the deletion of its topic in one read: the recreated topic begins at 0, with its own messages only."""
     machine = Machine()
     async with serving(machine, WIDE) as service:
         for body in (b"old0", b"old1"):
@@ -299,7 +299,7 @@ async def test_a_message_whose_topic_goes_before_its_commit_leaves_no_queue(auto
 
 
 async def test_the_files_of_a_deleted_topic_go_a_few_at_a_time(autojump_clock: object) -> None:
-    """Removing those of 2,000 queues at once kept everybody waiting for seconds."""
+    """Removing those of 2,000 queues at once blocked the event loop for seconds."""
     machine = Machine()
     async with serving(machine, WIDE) as service:
         for queue_id in range(50):
@@ -322,7 +322,7 @@ async def test_the_files_of_a_deleted_topic_go_a_few_at_a_time(autojump_clock: o
 
 
 async def test_a_query_walks_a_long_chain_in_steps(autojump_clock: object) -> None:
-    """A key with the hash of a frequent one: every entry of that is read and compared, a few at a time, while others put and delete."""
+    """The key's hash equals that of a frequent key. The query compares a few entries per step, while other tasks put and delete."""
     config = attrs.evolve(WIDE, index_entries=3000, segment_size=1 << 20)
     async with serving(Machine(), config) as service:
         store = service.store
@@ -337,14 +337,14 @@ async def test_a_query_walks_a_long_chain_in_steps(autojump_clock: object) -> No
             store.commit()
         assert len(search.found) == 1
         assert steps > 2500 // 64
-        search, steps = store.search("T", "Aa", 32, 0, 1), 1  # none of that time, whatever the hash
+        search, steps = store.search("T", "Aa", 32, 0, 1), 1  # no entry is in that time range
         while not search.step():
             steps += 1
         assert steps == 1
 
 
 async def test_closing_has_time_while_it_gets_on(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A store with many queues takes longer to close than its broker allows a stop: it is not given up while they are being written."""
+    """With many queues, closing takes longer than the broker's stop timeout. It is not cancelled while it makes progress."""
     machine = Machine()
     sync_all, write_back = machine.disk.sync_all, QueueIndexSet.write_back
 

@@ -64,7 +64,7 @@ async def test_a_failed_commit_uses_up_no_offset_and_leaves_no_record(path: str,
 
 
 async def test_no_space_for_the_checkpoint_stops_nothing(autojump_clock: object) -> None:
-    """Overwriting in place takes room where a file system copies on write. What was put is durable without it."""
+    """A copy-on-write file system needs space to overwrite. Stored messages are durable without the checkpoint."""
     machine = Machine()
     async with serving(machine, WIDE) as service:
         machine.disk.fail("write", errno.ENOSPC, path="trmq/checkpoint", times=2)

@@ -1,6 +1,6 @@
-"""Records of transactions, by whoever builds the indexes: no consumer is given half of a transaction, or one that was rolled back.
+"""Transaction records, in every path that builds the indexes: consumers get no half message and no rolled-back message.
 
-The broker takes no transactions yet, but stores of Apache's brokers hold them, and what is written here is what they will stand on.
+The broker does not accept transactions yet, but Apache's stores contain them, and later support will build on this behaviour.
 """
 
 from __future__ import annotations

@@ -139,7 +139,7 @@ async def test_an_error_in_any_disk_call_of_a_cut_leaves_queues_that_fit_the_log
 
 
 async def test_bad_sectors_in_queues_and_keys_hinder_no_cut(autojump_clock: object) -> None:
-    """An old master has to follow the new one, whatever the disk cannot read but the log."""
+    """An old master must follow the new one as long as its log is readable."""
     whole = Machine()
     async with serving(whole, SMALL) as service:
         more(service, 14)
@@ -161,7 +161,7 @@ async def test_bad_sectors_in_queues_and_keys_hinder_no_cut(autojump_clock: obje
 
 
 async def test_a_tail_does_not_take_the_place_of_another(autojump_clock: object) -> None:
-    """Two switches by hand, and each time the old master has one message of the same size too much."""
+    """Two manual switchovers. Each time the old master has one extra message of the same size."""
     machine = Machine()
     async with serving(machine, SMALL) as service:
         more(service, 3)

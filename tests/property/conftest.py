@@ -1,4 +1,4 @@
-"""Limits small enough to be met."""
+"""Lowers the store's limits so that the tests reach them."""
 
 from __future__ import annotations
 
@@ -9,5 +9,5 @@ from trmq.log import marks
 
 @pytest.fixture(autouse=True)
 def small_reach(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The mark up to which the log may be written ahead of what is durable: a few segments instead of 256 MiB."""
+    """The mark up to which the log may be written ahead of its durable end: a few segments instead of 256 MiB."""
     monkeypatch.setattr(marks, "REACH_BYTES", 6000)

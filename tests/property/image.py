@@ -1,4 +1,4 @@
-"""What the files say: log, queues and their ends, read byte by byte from the disk and not through the store that wrote them."""
+"""Reads the log, the queues and their ends directly from the disk, without the store that wrote them."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def segments(disk: SimDisk) -> dict[int, str]:
 
 
 def walk(disk: SimDisk, size: int, start: int, sent: dict[str, Sent]) -> tuple[list[DiskRecord], list[tuple[int, int]], int]:
-    """(records, blanks, end): every whole record from `start` on until something is none."""
+    """(records, blanks, end): every whole record from `start` on up to the first invalid bytes."""
     records: list[DiskRecord] = []
     blanks: list[tuple[int, int]] = []
     at = start
@@ -91,7 +91,7 @@ def walk(disk: SimDisk, size: int, start: int, sent: dict[str, Sent]) -> tuple[l
 
 
 def as_record(raw: bytes, position: int, sent: dict[str, Sent]) -> DiskRecord:
-    """Raises `CorruptRecord` if none begins here. A wrong body CRC or offset is reported, not refused."""
+    """Raises `CorruptRecord` if no record begins here. A wrong body CRC or offset is reported, not refused."""
     message = decode_record(raw, check_crc=False)
     whole = raw[: message.size]
     id = message.properties.get("UNIQ_KEY", "?")
@@ -132,7 +132,7 @@ def record_id(view: memoryview) -> str:
 
 
 def decode_delivered(view: memoryview, sent: dict[str, Sent]) -> list[DiskRecord]:
-    """The records of a pull answer; `position` is what they say."""
+    """The records of a pull answer; `position` comes from the record itself."""
     raw, at, found = bytes(view), 0, []
     while at < len(raw):
         found.append(as_record(raw[at:], int.from_bytes(raw[at + 28 : at + 36], "big"), sent))
@@ -141,7 +141,7 @@ def decode_delivered(view: memoryview, sent: dict[str, Sent]) -> list[DiskRecord
 
 
 def stale_records(disk: SimDisk, size: int, end: int) -> list[str]:
-    """Whole records that stand anywhere behind the end of the log, where a later recovery could run into them."""
+    """Whole records anywhere beyond the end of the log, where a later recovery could find them."""
     found = []
     for base, path in segments(disk).items():
         data = disk.peek(path)
@@ -159,8 +159,8 @@ def stale_records(disk: SimDisk, size: int, end: int) -> list[str]:
 def read_units(
     disk: SimDisk, index: QueueIndex, queue: tuple[str, int], min_phy: int, sent: dict[str, Sent], records: list[DiskRecord]
 ) -> tuple[QueueEntry, ...]:
-    """Every unit that stands in the queue's files, wherever, except dummies and those of records that retention took. Units that a start
-    built in memory take the places of those in the files, as they will when they are written."""
+    """All units in the queue's files, except dummies and units of expired records. Units that a start built in memory replace those in the
+    files, as they will after the write-back."""
     folder = f"consumequeue/{queue[0]}/{queue[1]}"
     at = {r.position: r for r in records}
     end = index._base * 20 if index._tail else 1 << 62

@@ -1,4 +1,4 @@
-"""What the tests of stories have in common: every clause holds in all of them, and each had something to say."""
+"""Shared check of the scenario tests: every clause holds in all scenarios, and every clause is exercised."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from trmq_specs.clause import Verdict
 from trmq_specs.history import History
 
 FEWEST = 2
-"""Witnesses of a clause in all stories together: a single one may be an accident."""
+"""The minimum number of cases per clause over all scenarios. A single case may be an accident."""
 Scenario = Callable[[str, bool], Iterator[History]]
 
 
 def holds_and_speaks(scenarios: Iterable[Scenario], seed: str, wanted: Iterable[str], judged: Iterable[str] | None = None) -> None:
-    """Judge the histories of `scenarios` by the clauses `judged` (None: all); each of `wanted` must have had some witnesses."""
+    """Judge the histories of `scenarios` by the clauses `judged` (None: all); each of `wanted` must be exercised."""
     verdict = Verdict()
     for scenario in scenarios:
         for history in scenario(seed, False):

@@ -1,8 +1,8 @@
 """A broker's store on a simulated disk, driven through several restarts, with all events recorded as a `History`.
 
-`StoreRig` is the host of one store. `live(ops)` starts the real `StoreService`, answers puts as the broker does (the ack board), plays the
-operations and ends in a clean close, or in whatever kills it. `crash` decides what of the disk survives; `fork` makes an independent copy,
-so that one moment of death can be survived in many ways. What is durable is measured on the platter, never taken from the store's word.
+`StoreRig` is the host of one store. `live(ops)` starts the real `StoreService`, answers puts as the broker does (pending acks), plays the
+operations and ends in a clean close, or in a crash. `crash` decides which data survives; `fork` makes an independent copy,
+so that one crash can have many outcomes. The rig measures durability on the simulated disk and does not trust the store.
 
 All randomness comes from the seed; a history's `origin` says how to make it again.
 """
@@ -63,7 +63,7 @@ Op = tuple[Any, ...]
 
 
 class StoreRig:
-    """See the module. `events` is the history so far; `patient` swallows what seeded bugs make the store raise.
+    """The host of one store. `events` is the history so far; `patient` ignores exceptions caused by seeded bugs.
 
     This class is long because each operation of a workload is one short method, and all of them write to one history.
     """
@@ -94,7 +94,7 @@ class StoreRig:
         pass
 
     def _watch(self, disk: SimDisk) -> None:
-        """From now on this is our disk: who locks it and who changes it is written down."""
+        """Use this disk from now on, and record which process locks or changes it."""
         self.disk = disk
         disk.latency = 0.0
         self._touched = self._claimed = False
@@ -123,7 +123,7 @@ class StoreRig:
     # --- stopping
 
     def fork(self) -> StoreRig:
-        """An independent copy of disk and history, for another way on from here."""
+        """An independent copy of disk and history, for a different continuation."""
         other = StoreRig.__new__(StoreRig)
         other.__dict__.update(self.__dict__)
         other.events, other.sent = list(self.events), dict(self.sent)
@@ -145,11 +145,11 @@ class StoreRig:
             origin=f"StoreRig(seed={self.seed!r}, sync_flush={self.config.sync_flush}) {origin}",
         )
 
-    # --- living
+    # --- running
 
     def live(self, ops: Sequence[Op] = (), *, end: str = "close", final: bool = True) -> bool:
-        """One life: start, look at the whole image, play `ops`, end. True if it came to its end; False if the disk died under it (the
-        caller says what happened by `crash`) or it failed. `end`: "close", or "leave" to be crashed by the caller."""
+        """Run one incarnation: start, record the image, play `ops`, end. False if the store failed or the disk crashed (the caller then
+        calls `crash`). `end` is "close", or "leave" if the caller will crash the store."""
         self.process_id += 1
 
         async def main() -> None:
@@ -165,7 +165,7 @@ class StoreRig:
             return False
         except BaseExceptionGroup as group:
             if self.disk.dead and group.split((Dead, DiskFailed))[1] is None:
-                return False  # who waited for the flush in which it died learns that it failed
+                return False  # a task that waited for the crashed flush sees only a failure
             failed, rest = group.split(DiskFailed)
             if rest is None and failed is not None:
                 return False  # the broker stops by itself, as it must
@@ -204,7 +204,7 @@ class StoreRig:
                     return
                 if end == "close":
                     await self._wait_for_answers()
-                else:  # whoever waits sees its connection close
+                else:  # waiting producers see their connection close
                     self._connected = False
                     self.events.extend(PutAnswered(id, "CONNECTION_CLOSED", trio.current_time()) for id in self._unanswered)
                 nursery.cancel_scope.cancel()
@@ -231,7 +231,7 @@ class StoreRig:
         end = found_in_log(self.disk, self.config.segment_size, self.service.store.max_phy)
         self.events.append(LogDurable(end))
 
-    # --- what a broker does: answer when it may, or when it is too late
+    # --- the broker's part: answer a send when it is complete or has timed out
 
     def _answered(self, ids: list[str], code: int) -> None:
         self._unanswered = [id for id in self._unanswered if id not in ids]
@@ -384,7 +384,7 @@ class StoreRig:
         try:
             await self.service.flush()
         except DiskFailed:
-            if not self.disk.dead:  # whoever waits for a flush that a dead disk ended hears only that it failed
+            if not self.disk.dead:  # a task that waited for the crashed flush sees only a failure
                 raise
 
     async def _slow_disk(self, seconds: float) -> None:
@@ -431,7 +431,7 @@ class StoreRig:
             self._cursor[queue] = offset
 
     async def _view(self) -> None:
-        """Ask for each message sent in this life at the place its answer named."""
+        """Read each message of this incarnation at the offset that its answer named."""
         assert self.service is not None
         store = self.service.store
         start = max((at for at, e in enumerate(self.events) if isinstance(e, StoreSnapshot)), default=0)
@@ -485,7 +485,7 @@ class StoreRig:
 def crash_points(
     seed: object, ops: Sequence[Op], *, sync_flush: bool, step: int = 1, first: int = 1, patient: bool = False
 ) -> Iterator[tuple[int, StoreRig]]:
-    """(n, a lab that has just died in its n-th disk call) for every `step`-th n of one life that plays `ops`."""
+    """Yield (n, a rig that has just crashed in its n-th disk call) for every `step`-th n of an incarnation that plays `ops`."""
     fuse = first
     while True:
         lab = StoreRig(seed, sync_flush=sync_flush, patient=patient)

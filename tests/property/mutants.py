@@ -118,7 +118,7 @@ def flush_timeout_forgotten(patch: Patch) -> None:
 
 @mutant("P-FLUSH-4", scenarios=("stalled_sync",))
 def late_answer_twice(patch: Patch) -> None:
-    """Who timed out is answered again when the sync is through."""
+    """A send that timed out is answered again when the sync ends."""
     timed_out: dict[AckBoard[Any], list[Any]] = {}
 
     def expire(original: Any, self: AckBoard[Any], now: float) -> list[Any]:
@@ -155,7 +155,7 @@ def no_blank(patch: Patch) -> None:
 
 @mutant("P-LOG-3", scenarios=("crash_while_writing", "crash_anywhere"))
 def rewrite_alters(patch: Patch) -> None:
-    """Recovery does not write back what it read."""
+    """Recovery writes back other bytes than it read."""
 
     def rewrite(original: Any, self: LogEnd, start: int, end: int) -> None:
         original(self, start, end)
@@ -209,7 +209,7 @@ def batch_split(patch: Patch) -> None:
 
 @mutant("P-LOG-7", scenarios=("quiet_days",))
 def answer_names_wrong_place(patch: Patch) -> None:
-    """The answer to a message that rolled the segment names the place it would have had in the old one."""
+    """The answer to a message that rolled the segment names the offset it would have had in the old one."""
 
     def append(original: Any, self: Store, *args: Any, **kwargs: Any) -> Any:
         would = self.log.next_phy
@@ -250,7 +250,7 @@ def abort_marker_stays(patch: Patch) -> None:
 
 @mutant("P-REC-2", "P-REC-6", scenarios=("crash_in_recovery", "crash_anywhere"))
 def recovery_cuts_too_much(patch: Patch) -> None:
-    """The last good record is taken for a torn one."""
+    """Recovery treats the last good record as torn."""
 
     def iterate(original: Any, self: Scan) -> Iterator[Scanned]:
         last = None
@@ -267,7 +267,7 @@ def recovery_cuts_too_much(patch: Patch) -> None:
 
 @mutant("P-REC-3", scenarios=("full_disk",))
 def no_sync_on_recover(patch: Patch) -> None:
-    """A start serves what it found without making it durable."""
+    """A start serves recovered records without making them durable."""
 
     async def settle(original: Any, recovered: Recovered, *args: Any) -> Any:
         recovered.files.clear()
@@ -279,7 +279,7 @@ def no_sync_on_recover(patch: Patch) -> None:
 
 @mutant("P-FLUSH-2", scenarios=("failing_sync",))
 def no_rewrite(patch: Patch) -> None:
-    """After a failed sync the page cache is believed (ref:store#S15)."""
+    """After a failed sync, recovery trusts the page cache (ref:store#S15)."""
     patch.setattr(LogEnd, "rewrite", lambda self, start, end: None)
 
 
@@ -322,7 +322,7 @@ def no_zero_after_cut(patch: Patch) -> None:
 
 @mutant("P-LOG-5", "P-REC-5", scenarios=("full_disk",))
 def zeros_believed(patch: Patch) -> None:
-    """What reads as zero behind the log's end is taken for zero on the platter, too."""
+    """Recovery assumes that zeros beyond the log's end in the page cache are also zeros on the disk."""
 
     def drop_behind(self: LogEnd, end: int) -> None:
         last = self.log.segments[-1]
@@ -347,7 +347,7 @@ def flush_can_be_cancelled(patch: Patch) -> None:
 
 @mutant("P-REC-1", scenarios=("first_messages_lost",))
 def old_index_entries_stay(patch: Patch) -> None:
-    """The key index of a store whose first segment was lost still speaks of its messages."""
+    """The key index of a store whose first segment was lost still lists its messages."""
     wrap(patch, KeyIndex, "truncate", lambda original, self, phy: original(self, phy) if phy else None)
 
 
@@ -391,7 +391,7 @@ def wrong_tags(patch: Patch) -> None:
 
 @mutant("P-CQ-2", "P-CQ-3", scenarios=("crash_while_writing", "crash_anywhere"))
 def dispatch_twice(patch: Patch) -> None:
-    """A queue takes whatever it is given, also what it has."""
+    """A queue appends units that it already has."""
     patch.setattr(QueueIndex, "truncate", lambda self, phy, followed=False: None)
     patch.setattr(QueueIndex, "resume", lambda self, end, min_phy, below: False)
 
@@ -435,7 +435,7 @@ def rebuild_differs(patch: Patch) -> None:
 
 @mutant("P-CQ-7", scenarios=("quiet_days",))
 def max_offset_back(patch: Patch) -> None:
-    """Consumers are told the end of what the files hold."""
+    """Consumers get the end of the queue's files as its max offset."""
 
     def pull(original: Any, self: StoreReader, *args: Any, **kwargs: Any) -> Any:
         found = original(self, *args, **kwargs)

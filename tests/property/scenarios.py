@@ -1,4 +1,4 @@
-"""Short stories with one fault each, as histories to be judged. Every clause has witnesses in them; seeded bugs must show in them."""
+"""Short scenarios with one fault each. Their histories must exercise every clause and expose every seeded bug."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def labs(seed: str, patient: bool) -> Iterator[StoreRig]:
 
 @scenario
 def quiet_days(seed: str, patient: bool) -> Iterator[History]:
-    """Work, close, look again; nothing fails. Then the same after losing power while switched off."""
+    """Work, close and restart without a fault. Then repeat with a power cut while the store is closed."""
     for lab in labs(seed, patient):
         lab.live(WORKLOAD)
         lab.live(AFTER)
@@ -102,7 +102,7 @@ def failing_sync(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def full_disk(seed: str, patient: bool) -> Iterator[History]:
-    """A group is refused for want of space after a part of it was written; then a kill, or one more message and power cuts."""
+    """A group is refused for lack of space after a part of it was written; then a kill, or one more message and power cuts."""
     for die in range(16):
         lab = StoreRig(f"{seed}/{die}", sync_flush=True, patient=patient)
         lab.live((("send", 3), ("send", 1 + die % 8), ("no_space", 4), *([("send", 1)] if die % 2 else [])), end="leave")
@@ -118,7 +118,7 @@ def full_disk(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def old_checksums(seed: str, patient: bool) -> Iterator[History]:
-    """A refused group's checksums were cut off; a power cut must not bring them back against the message that took its place."""
+    """A refused group's checksums are truncated. A power cut must not restore them, or they would reject the next message."""
     for die in range(6):
         lab = StoreRig(f"{seed}/{die}", sync_flush=True, patient=patient)
         lab.live((("send", 2 + die), ("no_space", 2), ("send", 1)), end="leave")
@@ -162,7 +162,7 @@ def close_while_flushing(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def first_messages_lost(seed: str, patient: bool) -> Iterator[History]:
-    """A power cut takes the whole first segment but not the key index; the store begins anew."""
+    """A power cut removes the whole first segment but not the key index; the store starts empty."""
     for die in range(16):
         lab = StoreRig(f"{seed}/{die}", sync_flush=False, patient=patient)
         lab.live((("send", 4), ("checkpoint",), ("send", 2)), end="leave")
@@ -181,7 +181,7 @@ def queues_deleted(seed: str, patient: bool) -> Iterator[History]:
             lab.live(end=end)
             if end == "leave":
                 lab.crash("kill")
-            lab.disk.on_call = None  # what follows is not our process
+            lab.disk.on_call = None  # the next calls do not come from the store's process
             for path in lab.disk.paths():
                 if path.startswith(("consumequeue/", "index/")):
                     lab.disk.remove(path)
@@ -218,7 +218,7 @@ def two_processes(seed: str, patient: bool) -> Iterator[History]:
 
 
 def damaged(lab: StoreRig, at: int, how: str, bit: int) -> StoreRig:
-    """Behind the store's back byte `at` of the log changes: a flipped bit, or everything from there on is zeroed or cut off."""
+    """Damage byte `at` of the log on the disk: a flipped bit, or everything from there on is zeroed or cut off."""
     size = lab.config.segment_size
     path = segments(lab.disk)[at // size * size]
     hit = next(e for e in lab.events if isinstance(e, PutAccepted) and e.phy_offset <= at < e.end)
@@ -235,7 +235,7 @@ def damaged(lab: StoreRig, at: int, how: str, bit: int) -> StoreRig:
 
 
 def damage(seed: str, patient: bool, ways: tuple[str, ...], step: int = 1) -> Iterator[History]:
-    """Every `step`-th byte of the last two records, unproven: earlier records are kept, it goes (P-REC-4)."""
+    """Damage every `step`-th byte of the last two, unproven records. The damaged record is dropped; earlier ones stay (P-REC-4)."""
     base = StoreRig(seed, sync_flush=False, patient=patient)
     base.live((("send", 2), ("send", 2)), end="leave")
     base.crash("kill")
@@ -258,7 +258,7 @@ def damaged_tail(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def damaged_proven(seed: str, patient: bool) -> Iterator[History]:
-    """The same below the durable mark: corruption, not a torn tail; the start is refused and nothing is cut away (ref:store#S21)."""
+    """Damage below the durable mark is corruption, not a torn tail; the start is refused and nothing is truncated (ref:store#S21)."""
     base = StoreRig(seed, sync_flush=True, patient=patient)
     base.live((("send", 2), ("send", 2), ("send", 2)), end="leave")
     base.crash("kill")
@@ -290,7 +290,7 @@ def stale_tail(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def index_runs_ahead(seed: str, patient: bool) -> Iterator[History]:
-    """The dirty-start hole: the mark moved, then the power went, over and over (ref:store#S19)."""
+    """The mark advances and then the power fails, many times. No unclean start may leave a hole in a queue (ref:store#S19)."""
     for die in range(8):
         for lab in labs(f"{seed}/{die}", patient):
             lab.live((("send", 5), ("sleep", 6), ("send", 4), ("checkpoint",), ("send", 2)), end="leave")

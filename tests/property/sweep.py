@@ -1,4 +1,4 @@
-"""A crash in every disk call of a workload, survived in several ways, and what follows: more messages, more crashes."""
+"""A crash in every disk call of a workload, each with several outcomes, followed by more messages and more crashes."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ KEPT: tuple[Kept | None, ...] = (None, "none", None, "prefix", "random", None, "
 
 
 def survivors(lab: StoreRig, fuse: int, variants: int) -> Iterator[tuple[str, StoreRig]]:
-    """The dead lab's disk after a kill, and after `variants` power cuts of different luck."""
+    """Copies of the crashed rig: one after a kill, and `variants` after power cuts with different random losses."""
     yield "kill", lab.fork().crash("kill")
     for die in range(variants):
         kept = KEPT[(fuse + die) % len(KEPT)]
@@ -57,7 +57,7 @@ def survivors(lab: StoreRig, fuse: int, variants: int) -> Iterator[tuple[str, St
 
 
 def afterwards(lab: StoreRig, fuse: int) -> None:
-    """What happens to a survivor: the next life works on and is crashed again, the one after that closes, the last one looks."""
+    """Run three more incarnations: the first works and crashes, the second closes cleanly, and the third only reads."""
     rng = random.Random(f"after/{lab.seed}/{fuse}")
     how: Crash = "kill" if rng.random() < 0.5 else "power"
     if rng.random() < 0.5:
@@ -71,7 +71,7 @@ def afterwards(lab: StoreRig, fuse: int) -> None:
 def sweep(
     seed: object, ops: Sequence[Op], *, sync_flush: bool, variants: int = 2, step: int = 1, first: int = 1, patient: bool = False
 ) -> Iterator[History]:
-    """The histories of every `step`-th crash point of a life that plays `ops`."""
+    """The histories of every `step`-th crash point of an incarnation that plays `ops`."""
     for fuse, dead in crash_points(seed, ops, sync_flush=sync_flush, step=step, first=first, patient=patient):
         for way, lab in survivors(dead, fuse, variants):
             afterwards(lab, fuse)
@@ -81,8 +81,8 @@ def sweep(
 def crashes_in_recovery(
     seed: object, ops: Sequence[Op], fuse: int, *, sync_flush: bool, patient: bool = False, step: int = 1
 ) -> Iterator[History]:
-    """One crash point, and then a crash at every `step`-th disk call of the recovery, again survived in every way. First an
-    undisturbed trial start on a copy of the disk tells what recovery gives."""
+    """One crash point, and then a crash at every `step`-th disk call of the recovery, again with every outcome. First an
+    undisturbed trial start on a copy of the disk gives the expected result."""
     dead = StoreRig(seed, sync_flush=sync_flush, patient=patient)
     dead.disk.fuse = fuse
     dead.live(ops)

@@ -1,6 +1,6 @@
-"""A crash inside every single disk call of a workload: killed or out of power, in both flush modes, and what follows is judged.
+"""A crash inside every single disk call of a workload: killed or out of power, in both flush modes, and the result is checked.
 
-The log, its queues and the answers are compared with what the producers sent and heard: see `specs/`.
+The log, its queues and the answers are compared with the producers' history: see `specs/`.
 """
 
 from __future__ import annotations

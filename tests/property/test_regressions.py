@@ -1,4 +1,4 @@
-"""Stories that once went wrong, found by crash sweeps and random runs and then made short. Each was a bug in the store."""
+"""Scenarios that once went wrong, found by crash sweeps and random runs and then made short. Each was a bug in the store."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ STORIES: dict[str, tuple[str, bool, list[Incarnation]]] = {
 @checks(*REGISTRY)
 @pytest.mark.parametrize("name", STORIES)
 def test_story(name: str) -> None:
-    """With eight seeds each, for the number of disk calls changes with the store."""
+    """Run a scenario with eight seeds, because the number of disk calls changes with the store."""
     seed, sync_flush, incarnations = STORIES[name]
     for salt in range(8):
         lab = StoreRig(f"{seed}/{salt}" if salt else seed, sync_flush=sync_flush)

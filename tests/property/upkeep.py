@@ -1,4 +1,4 @@
-"""Stories of a store that grows old: retention by age and by a full disk, queries by key and by time. Registered among the scenarios."""
+"""Scenarios of an ageing store: retention by age and by disk usage, queries by key and by time."""
 
 from __future__ import annotations
 
@@ -24,20 +24,20 @@ CODES = {
     PullStatus.MESSAGE_WAS_REMOVING: "MOVED",
 }
 TOPICS = ("Aa", "BB", "C")
-"""The first two have one hash, with whatever key behind them."""
+"""The first two topics have the same hash, with any key appended."""
 KEYS = ("Aa", "BB", "AaAa", "AaBB", "BBAa", "k")
 MANY = 70
 KEEPING = attrs.evolve(SMALL, index_entries=40)
 
 
 class Keeper(StoreRig):
-    """A lab that also ages, fills its disk, and asks for messages by key and time; it notes each round of retention."""
+    """A store rig that also ages, fills its disk, and asks for messages by key and time; it records each round of retention."""
 
     def _note_marks(self, broker: StoreService) -> None:
         super()._note_marks(broker)
         clean, config = broker.cleaner.clean, self.config
 
-        one_by_one = trio.Lock()  # what a round finds and leaves is its own
+        one_by_one = trio.Lock()  # rounds must not overlap, so that each is recorded alone
 
         async def noted(now_ms: int, *, at_once: bool = False, due: bool | None = None) -> int:
             async with one_by_one:
@@ -76,12 +76,12 @@ class Keeper(StoreRig):
         await trio.lowlevel.checkpoint()
 
     async def _fill(self, ratio: float) -> None:
-        """The disk is in use to this part from now on."""
+        """Set the used fraction of the disk."""
         self.disk.usage = lambda folder: ratio  # type: ignore[method-assign]
         await trio.lowlevel.checkpoint()
 
     async def _round(self) -> None:
-        """Retention looks, at whatever hour it is."""
+        """Run one retention round at the current hour."""
         assert self.service is not None
         await self.service.flush()
         await self.service.clean_expired(self.now_ms)
@@ -97,7 +97,7 @@ class Keeper(StoreRig):
             self.now_ms += self.number * 397 % 2500
 
     async def _poll(self) -> None:
-        """Ask every queue from its beginning of old, from where it begins now, and from behind its end."""
+        """Pull every queue at its original start, at its current start, and beyond its end."""
         assert self.service is not None
         store = self.service.store
         for queue in store.queues():
@@ -122,7 +122,7 @@ class Keeper(StoreRig):
         await trio.lowlevel.checkpoint()
 
     async def _query_all(self) -> None:
-        """By every topic and key that there is, for various times and counts."""
+        """Query every topic and key, with various times and counts."""
         assert self.service is not None
         rng, first = random.Random(f"query/{self.seed}/{self.number}"), min((m for m in self._times()), default=self.now_ms)
         some = rng.sample(sorted(self.sent), min(6, len(self.sent)))
@@ -145,7 +145,7 @@ class Keeper(StoreRig):
         self.events.append(KeyQueried(topic, key, begin_ms, end_ms, most, found))
 
     async def _search_all(self) -> None:
-        """The places of times at which something was stored, of the moments around them, and of long ago and far ahead."""
+        """Search offsets by time: at each store time, just around it, and in the far past and future."""
         assert self.service is not None
         store = self.service.store
         times = sorted(set(self._times()))
@@ -167,7 +167,7 @@ def keepers(seed: str, patient: bool, **changes: Any) -> Iterator[Keeper]:
 
 @scenario
 def days_go_by(seed: str, patient: bool) -> Iterator[History]:
-    """Some messages a day, and a look at the log every hour: segments go after three days, at one hour of the day."""
+    """A few messages a day and a retention round every hour. Segments are deleted after three days, at a fixed hour."""
     day: tuple[Op, ...] = (("send", 4), ("poll",), *(("age", 1), ("round",)) * 25)
     for lab in keepers(seed, patient):
         lab.live((*day * 6, ("poll",), ("send", 2), ("poll",)))
@@ -179,7 +179,7 @@ def days_go_by(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def disk_fills_up(seed: str, patient: bool) -> Iterator[History]:
-    """Fuller and fuller: what has expired goes at any hour, then the oldest; then puts are refused until there is space."""
+    """As the disk fills, retention deletes expired segments at any hour, then the oldest. Then puts are refused until there is space."""
     for lab in keepers(seed, patient, delete_when=()):
         grow: tuple[Op, ...] = (("send", 5), ("age", 20), ("send", 5), ("age", 20), ("send", 5), ("poll",))
         lab.live(
@@ -216,7 +216,7 @@ def disk_fills_up(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def full_but_patient(seed: str, patient: bool) -> Iterator[History]:
-    """With cleanFileForciblyEnable off, no pressure makes anything go before its time."""
+    """With cleanFileForciblyEnable off, even a full disk deletes no segment before it expires."""
     for lab in keepers(seed, patient, delete_when=(), clean_forcibly=False):
         lab.live(
             (
@@ -237,7 +237,7 @@ def full_but_patient(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def asked_by_key(seed: str, patient: bool) -> Iterator[History]:
-    """Topics and keys with one hash, many messages with one key; asked in the life that stored them, and after each kind of stop."""
+    """Colliding hashes, and many messages with one key. The queries run before a restart, and after each kind of stop."""
     for lab in keepers(seed, patient):
         some: list[Op] = [("keyed", topic, keys) for keys in ("Aa k", "BB", "AaAa BBAa", "AaBB", "BB k") for topic in TOPICS]
         lab.live((*some, ("query_all",), ("keyed", "C", "k", MANY if lab.config.sync_flush else 3), ("query_all",), ("search_all",)))

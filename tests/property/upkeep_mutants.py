@@ -1,4 +1,4 @@
-"""Seeded bugs of retention, the key index and the search by time. Registered among the store's."""
+"""Seeded bugs of retention, the key index and the search by time. They join the registry in `mutants.py`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from trmq.log.retention import Found, Pressure
 
 @mutant("P-CLEAN-1", scenarios=("days_go_by",))
 def deletes_the_last_segment(patch: Patch) -> None:
-    """When all have expired, none is kept; the log begins again at the next boundary."""
+    """When all segments have expired, none is kept; the log begins again at the next boundary."""
 
     async def clean(original: Any, self: Cleaner, *args: Any) -> int:
         gone: int = await original(self, *args)
@@ -41,7 +41,7 @@ def deletes_the_last_segment(patch: Patch) -> None:
 
 @mutant("P-CLEAN-1", scenarios=("days_go_by",))
 def newest_go_first(patch: Patch) -> None:
-    """The second segment goes instead of the first."""
+    """The second segment is deleted instead of the first."""
 
     def drop_first(original: Any, self: CommitLog) -> None:
         if len(self.segments) > 2:
@@ -53,13 +53,13 @@ def newest_go_first(patch: Patch) -> None:
 
 @mutant("P-CLEAN-1", scenarios=("days_go_by", "disk_fills_up"))
 def min_not_moved(patch: Patch) -> None:
-    """Queues go on to begin at messages that are gone."""
+    """A queue's min offset still points to deleted messages."""
     patch.setattr(QueueIndex, "correct_min", lambda self, min_phy: None)
 
 
 @mutant("P-CLEAN-1", scenarios=("days_go_by",))
 def below_the_beginning_is_empty(patch: Patch) -> None:
-    """Whoever asks for what is gone is told to come again."""
+    """A pull of deleted messages is told to try again."""
 
     def pull(original: Any, self: StoreReader, topic: str, queue_id: int, offset: int, *args: Any) -> Pull:
         found: Pull = original(self, topic, queue_id, offset, *args)
@@ -75,7 +75,7 @@ def full_disk_ignored(patch: Patch) -> None:
 
 @mutant("P-CLEAN-2", scenarios=("disk_fills_up",))
 def full_for_good(patch: Patch) -> None:
-    """What was refused once is refused until a restart."""
+    """After the disk was full once, puts are refused until a restart."""
     said: list[str] = []
 
     def pressure(original: Any, config: StoreConfig, usage: float, total: int) -> Found:
@@ -120,7 +120,7 @@ def nothing_expires(patch: Patch) -> None:
 
 @mutant("P-CLEAN-4", scenarios=("disk_fills_up",))
 def waits_for_the_hour(patch: Patch) -> None:
-    """A disk that fills up is no reason to look before the hour."""
+    """Retention waits for the deletion hour although the disk fills up."""
     wrap(patch, cleaner, "pressure", lambda original, *args: attrs.evolve(original(*args), level=Pressure.NONE))
 
 
@@ -137,19 +137,19 @@ def any_hour_will_do(patch: Patch) -> None:
 
 @mutant("P-IDX-1", scenarios=("asked_by_key",))
 def index_wrong_topic(patch: Patch) -> None:
-    """A message of another topic is given if topic and key together have the hash of what was asked for."""
+    """A query returns a message of another topic if topic and key together have the same hash."""
     wrap(patch, reader, "_has_key", lambda original, record, topic, key: any(original(record, name, key) for name in ("Aa", "BB", "C")))
 
 
 @mutant("P-IDX-1", "P-IDX-3", scenarios=("asked_by_key",))
 def collision_is_shown(patch: Patch) -> None:
-    """What the index names is given without a look at the record (ref:store#S10)."""
+    """A query returns the index's candidates without checking their records (ref:store#S10)."""
     patch.setattr(reader, "_has_key", lambda record, topic, key: True)
 
 
 @mutant("P-IDX-3", scenarios=("asked_by_key",))
 def collision_hides(patch: Patch) -> None:
-    """As many candidates as were asked for are taken, and only then compared (ref:store#S10)."""
+    """A query applies its count limit before it compares the candidates (ref:store#S10)."""
 
     def query(original: Any, self: StoreReader, topic: str, key: str, most: int, begin_ms: int, end_ms: int) -> Any:
         assert self.index is not None
@@ -180,7 +180,7 @@ def oldest_come_first(patch: Patch) -> None:
 
 @mutant("P-IDX-2", scenarios=("asked_by_key",))
 def index_is_not_rebuilt(patch: Patch) -> None:
-    """After an unclean stop the files that may be incomplete are thrown away, and that is all (ref:store#S11)."""
+    """After an unclean stop the files that may be incomplete are deleted but not rebuilt (ref:store#S11)."""
 
     def load(original: Any, self: KeyIndex, *, clean: bool, trusted_ms: int | None = None) -> None:
         original(self, clean=clean, trusted_ms=trusted_ms)
@@ -194,7 +194,7 @@ def index_is_not_rebuilt(patch: Patch) -> None:
 
 @mutant("P-IDX-2", scenarios=("asked_by_key",))
 def one_file_is_asked(patch: Patch) -> None:
-    """Only the newest of several files."""
+    """A query searches only the newest index file."""
 
     def candidates(original: Any, self: KeyIndex, *args: Any) -> Iterator[int]:
         files, self._files = self._files, self._files[-1:]
@@ -220,7 +220,7 @@ def last_key_is_left_out(patch: Patch) -> None:
 
 @mutant("P-TIME-1", scenarios=("asked_by_key",))
 def time_search_off_by_one(patch: Patch) -> None:
-    """The first message stored *after* a time is taken for the first stored then or later."""
+    """A search by time skips the messages that were stored exactly at that time."""
 
     def offset_by_time(original: Any, self: StoreReader, topic: str, queue_id: int, ms: int, boundary: Any = "LOWER") -> int:
         return int(original(self, topic, queue_id, ms + (boundary == "LOWER"), boundary))
