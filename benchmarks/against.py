@@ -5,7 +5,7 @@
 
 Two runs of `compare.py` differ by tens of percent on a shared machine. Here both brokers run at the same time, and one Java client loads
 them in short turns, so both meet the same machine and the same client. Each figure is the change from the other checkout to this one:
-the geometric mean over all pairs of turns, and twice its standard error. A broker's CPU time includes what it does between its turns.
+the geometric mean over all pairs of turns, and twice its standard error. A broker's CPU time includes its work between its turns.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def turns(scenario: Scenario, other: Path, pairs: int, millis: int) -> list[tupl
 
 
 def figures(pair: tuple[Window, Window], side: int) -> list[float]:
-    """Messages a second, CPU time a message, p50 and p99 of one side; 0 for what was not measured."""
+    """Messages a second, CPU time a message, p50 and p99 of one side; 0 if not measured."""
     own = pair[side]
     cpu = sum(window[f"cpu_s_{SIDES[side]}"] for window in pair) / max(1, own["msgs"])
     return [own.get("per_s_since_first", own["per_s"]), cpu, own.get("p50_us", 0), own.get("p99_us", 0)]

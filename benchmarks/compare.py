@@ -37,7 +37,7 @@ from interop.cluster import Cluster, ServerProcess, call  # noqa: E402
 
 @dataclass(frozen=True)
 class Scenario:
-    """What the load generator is asked for, and what trmq is asked to reach as (figure, comparison, bound) of the ratio trmq/Apache."""
+    """The load generator's arguments, and trmq's targets as (figure, comparison, bound) of the ratio trmq/Apache."""
 
     name: str
     text: str
@@ -91,7 +91,7 @@ def running(kind: str, settings: dict[str, Any]) -> Iterator[Cluster]:
 
 @contextmanager
 def running_pair(kind: str, settings: dict[str, Any]) -> Iterator[Pair]:
-    """Ends with the proof that both did the same work: the slave's log is as long as the master's."""
+    """A running master and slave. At the end, checks that the slave's log is as long as the master's."""
     with pair(kind, **settings) as started:
         yield started.start()
         started.wait_for_copy()
@@ -173,7 +173,7 @@ def measure(kind: str, scenario: Scenario, secs: int, warm: int, runs: int) -> l
 def start_and_memory(kind: str) -> dict[str, float]:
     """Seconds from the start of the first process to the first acknowledged send on a fresh store, and resident MB idle 3 s later.
 
-    "apache" and "trmq, two processes" are a name server and a broker, started one after the other; "trmq" is what its README starts:
+    "apache" and "trmq, two processes" are a name server and a broker, started one after the other; "trmq" is the README's command:
     `trmq serve`, both in one process.
     """
     with tempfile.TemporaryDirectory(prefix="bench-") as folder:
@@ -244,7 +244,7 @@ def resident(pid: int, key: str) -> float:
 
 
 def table(results: dict[str, dict[str, list[dict[str, float]]]], starts: dict[str, list[dict[str, float]]]) -> list[str]:
-    """Markdown rows: medians of all windows, ratio trmq/Apache, what was asked, met or missed."""
+    """Markdown rows: medians of all windows, ratio trmq/Apache, target, met or missed."""
     rows = ["| scenario | figure | trmq | Apache | ratio | asked | |", "| --- | --- | ---: | ---: | ---: | ---: | --- |"]
     units = {
         "per_s": "msg/s",

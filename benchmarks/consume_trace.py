@@ -2,7 +2,7 @@
 
     python benchmarks/consume_trace.py NAME_SERVER TOPIC
 
-Settings are the defaults but for small caches, so that what arrives was pulled a moment ago; 1 ms of work per message. Ends with stdin.
+Settings are the defaults except for small caches, so each message was pulled recently. Each takes 1 ms. Ends when stdin closes.
 """
 
 from __future__ import annotations

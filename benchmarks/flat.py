@@ -1,8 +1,8 @@
-"""Cost must not grow with what is stored or waiting: 1 against 5,000 queues, few against many messages, 0 against 1,000 held pulls.
+"""Cost must not grow with the broker's state: 1 against 5,000 queues, few against many messages, 0 against 1,000 held pulls.
 
     python benchmarks/flat.py [--messages 2000000] [--markdown FILE]
 
-The load is a raw pipelined sender of this file's own (no Java needed): 256 requests in flight on one connection, 1 KiB bodies.
+The load is a raw pipelined sender in this file (no Java needed): 256 requests in flight on one connection, 1 KiB bodies.
 Prints broker CPU per message in each state and its ratio to the plain state.
 """
 
@@ -63,7 +63,7 @@ class Pipe:
         self.opaque = 0
 
     def answers(self) -> int:
-        """Block until at least one answer is complete; how many are."""
+        """Block until at least one answer is complete. Returns the number of complete answers."""
         count = 0
         while count == 0:
             chunk = self.socket.recv(1 << 18)
@@ -101,7 +101,7 @@ def cpu(pid: int) -> float:
 
 
 def cost(cluster: Cluster, pipe: Pipe, topic: str, queues: int, count: int = 40_000) -> float:
-    """Median broker CPU in µs per message over three stretches of `count` sends."""
+    """Median broker CPU in µs per message over three runs of `count` sends."""
     assert cluster.broker.process is not None
     pid, found = cluster.broker.process.pid, []
     for _ in range(3):

@@ -1,10 +1,10 @@
-"""What a hostile peer costs the others: 64 clients send small messages while it sends the largest and strangest of everything.
+"""The effect of a hostile peer: 64 clients send small messages while it sends huge and malformed requests.
 
     python benchmarks/hostile.py [--seconds 8] [--only NAME ...] [--markdown FILE]
 
-Starts a broker and a name server (in one process, as `trmq serve` does) for itself. For each attack it prints how long the sends of the
-others took, and the most memory that the server had. Asked for: p99.9 below 100 ms, and memory within `bufferBytesMax` beyond that
-at rest. The first row is without an attack: on a busy machine the others cannot be better than that.
+Starts a broker and a name server (in one process, as `trmq serve` does). For each attack it prints the clients' send latency and the
+server's peak memory. Targets: p99.9 below 100 ms, and at most `bufferBytesMax` more memory than when idle. The first row has no attack; it
+is the baseline on a busy machine.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ HEART_BEAT, PULL, REGISTER, ROUTE, REGISTER_TOPIC = 34, 11, 103, 105, 217
 
 
 class Ports(NamedTuple):
-    """Where the server listens: for clients, for clients without pulls, and the name server."""
+    """The server's ports: main port, VIP port and name server."""
 
     broker: int
     fast: int
@@ -51,7 +51,7 @@ def repeated(part: bytes, size: int, start: bytes = b"[", end: bytes = b"]") -> 
 
 @contextmanager
 def peer(port: int) -> Iterator[socket.socket]:
-    """A connection whose end is of no interest."""
+    """A connection that the server may close at any time."""
     with suppress(OSError), socket.create_connection(("127.0.0.1", port), timeout=10) as found:
         yield found
 
@@ -96,7 +96,7 @@ def whole_frames(ports: Ports) -> None:
 
 
 def deaf(ports: Ports) -> None:
-    """Asks for everything and reads nothing."""
+    """Sends requests and never reads the answers."""
     open_peers = []
     for _ in range(50):
         with suppress(OSError):
@@ -121,7 +121,7 @@ def tiny(ports: Ports) -> None:
 
 
 def names(ports: Ports) -> None:
-    """Pulls for groups that nobody has."""
+    """Pulls for unknown groups."""
     fields = {
         "topic": "large",
         "queueId": "0",
@@ -158,7 +158,7 @@ def keys(ports: Ports) -> None:
 
 
 def registrations(ports: Ports) -> None:
-    """A broker with as many topics as a frame holds; then it is gone."""
+    """A broker registers as many topics as a frame holds, and disconnects."""
     topics = b",".join(b'"t%06d":{"topicName":"t%06d"}' % (n, n) for n in range(400_000))
     body = b'{"topicConfigSerializeWrapper":{"topicConfigTable":{' + topics + b'},"dataVersion":{"counter":1}}}'
     fields = {"brokerName": "hostile", "brokerAddr": "1.2.3.4:5", "clusterName": "hostile", "haServerAddr": "1.2.3.4:6", "brokerId": "0"}
@@ -192,7 +192,7 @@ def crowd(ports: Ports) -> None:
 
 
 def texts(ports: Ports) -> None:
-    """What a registration says of itself: little when it is deflated, and slow to read."""
+    """Registrations with texts that compress well and are slow to parse."""
     fields = {
         "brokerName": "hostile",
         "brokerAddr": "1.2.3.4:5",
@@ -206,7 +206,7 @@ def texts(ports: Ports) -> None:
 
 
 def filters(ports: Ports) -> None:
-    """Pulls that wait, with long filters and bodies of no use."""
+    """Held pulls with long filters and useless bodies."""
     fields = {
         "topic": "large",
         "queueId": "0",
@@ -224,7 +224,7 @@ def filters(ports: Ports) -> None:
 
 
 def fractions(ports: Ports) -> None:
-    """Numbers that are slow to read where integers belong: in a body, and in a field that a header has again and again."""
+    """Floats that are slow to parse, in place of integers: in a body, and in a repeated header field."""
     slow = b"2.4703282292062327208828e-324"
     begin = b'{"clientID":"x","consumerDataSet":[{"groupName":"g","subscriptionDataSet":[{"topic":"large","codeSet":['
     frames = [request(HEART_BEAT, {}, 1, repeated(number, MIB - 100, begin, b"]}]}]}")) for number in (slow, b'"%b"' % slow)]
@@ -243,7 +243,7 @@ def tiny_fields(ports: Ports) -> None:
 
 
 def false_brokers(ports: Ports) -> None:
-    """Ten thousand with long names, the route of their topic, and the cluster info."""
+    """Register 10,000 brokers with long names, then request their topic's route and the cluster info."""
     body = b'{"topicConfigSerializeWrapper":{"topicConfigTable":{"T":{"topicName":"T"},"U":{"topicName":"U"}}}}'
     fields = {"clusterName": "c" * 150, "haServerAddr": "1.2.3.4:6", "brokerId": "0"}
     frames = [request(REGISTER, fields | {"brokerName": f"{n:0990}", "brokerAddr": f"127.0.0.9:{n}"}, n, body) for n in range(10_000)]
@@ -313,7 +313,7 @@ def senders(port: int, seconds: float) -> list[float]:
 
 
 def memory_mib(pid: int) -> int:
-    """The most that the process had since the last call."""
+    """The peak memory of the process since the last call."""
     status = Path(f"/proc/{pid}/status").read_text()
     Path(f"/proc/{pid}/clear_refs").write_text("5")
     return int(status.partition("VmHWM:")[2].split()[0]) // 1024

@@ -1,7 +1,7 @@
-"""A name server, a master and its slave, of trmq or of Apache RocketMQ 5.4.0, as processes with the same face; and raw requests to them.
+"""A name server, a master and its slave, of trmq or of Apache RocketMQ 5.4.0, as processes with one interface; and raw requests to them.
 
-What is common to the benchmarks of replication. Settings are the defaults of either system but for ports, addresses, file sizes,
-`inSyncReplicas=2` (under which Apache's SYNC_MASTER waits for its slave, as trmq's does by default) and what a caller adds.
+The replication benchmarks share this module. Settings are the defaults of either system except for ports, addresses, file sizes,
+`inSyncReplicas=2` (under which Apache's SYNC_MASTER waits for its slave, as trmq's does by default) and the caller's settings.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ FOUND = OK = 0
 
 
 class Pair:
-    """Start the parts one by one or all with `start`; everything lies in `folder`. `profile` names a file for the profile of one role."""
+    """Start the parts one by one or all with `start`; all files are in `folder`. `profile` names a file for the profile of one role."""
 
     def __init__(
         self,
@@ -73,13 +73,13 @@ class Pair:
         return self.ns, self.master, self.slave
 
     def pids(self) -> str:
-        """The two brokers as the load generator takes them."""
+        """The process ids of both brokers, in the load generator's format."""
         assert self.master.process is not None
         assert self.slave.process is not None
         return f"master={self.master.process.pid},slave={self.slave.process.pid}"
 
     def start(self) -> Pair:
-        """All three, one after the other; returns when a send was acknowledged by both brokers."""
+        """Start the three processes in turn; returns when a send was acknowledged by both brokers."""
         self.start_master()
         self.slave.start()
         self.wait_for_ack()
@@ -97,7 +97,7 @@ class Pair:
             return f":{self.port}".encode() in connection.call(CLUSTER_INFO)[2]
 
     def wait_for_ack(self, seconds: float = 90) -> None:
-        """Until the master answers a send with SEND_OK, which it does only when a slave has it."""
+        """Wait until the master answers a send with SEND_OK, which it does only when a slave has it."""
         end = time.monotonic() + seconds
         while time.monotonic() < end:
             try:
@@ -114,12 +114,12 @@ class Pair:
         raise RuntimeError(f"{self.kind}: no send was acknowledged with a slave in {seconds} s: {self.master.output()[-1000:]}")
 
     def wait_for_copy(self, seconds: float = 60) -> None:
-        """Until the slave's log ends where the master's does."""
+        """Wait until the slave's log ends where the master's does."""
         with Connection(self.port) as master, Connection(self.slave_port) as slave:
             wait_until(lambda: log_end(slave) == log_end(master), f"{self.kind}: the slave holds what the master holds", seconds, 0.01)
 
     def empty_slave(self) -> None:
-        """Kill the slave and delete what it stored."""
+        """Kill the slave and delete its store."""
         self.slave.kill()
         shutil.rmtree(self.folder / "slave", ignore_errors=True)
         self.slave.folder.mkdir(parents=True, exist_ok=True)
@@ -203,7 +203,7 @@ class Connection:
 
 
 def listens(port: int) -> bool:
-    """Seen by connecting: a trial bind could take the port from the server that is about to."""
+    """Check by connecting, because a trial bind could take the port from a starting server."""
     with socket.socket() as s:
         return s.connect_ex(("127.0.0.1", port)) == 0
 
@@ -287,7 +287,7 @@ def reported(connection: Connection) -> int | None:
 
 
 def fill(port: int, topic: str, until: Callable[[int, int], bool], per_batch: int = 1000, body: bytes = b"x" * 1024) -> int:
-    """Send batches over one connection, nobody waiting for a slave, until `until(messages sent, log end)`; how many messages went."""
+    """Send batches over one connection, without waiting for a slave, until `until(messages sent, log end)`. Returns the count."""
     sent = 0
     with Connection(port) as connection:
         while not until(sent, log_end(connection)):

@@ -93,7 +93,7 @@ def profile_pair(folder: Path, stats: Path, role: str, messages: int) -> None:
 
 
 def profile_catch_up(folder: Path, stats: Path, role: str, size: int) -> None:
-    """An empty slave copies the log. The master is started anew for it, so that its profile holds nothing of how the log came to be."""
+    """An empty slave copies the log. The master restarts first, so that its profile does not include filling the log."""
     nodes = Pair("trmq", folder, profile=(role, stats), master={"brokerRole": "ASYNC_MASTER"}, mappedFileSizeCommitLog=1 << 30)
     try:
         nodes.start_master()
@@ -122,7 +122,7 @@ def copied(port: int, end: int) -> bool:
 
 
 def stop(nodes: Pair) -> None:
-    """By SIGTERM, upon which a profile is written."""
+    """Stop with SIGTERM, which makes the process write its profile."""
     for node in reversed(nodes.nodes):
         node.stop(60)
 

@@ -1,10 +1,10 @@
-"""What replication does besides sends: copying a whole log, starting, going on after the master's death, new topics on the slave.
+"""Replication benchmarks other than sends: copying a whole log, start time, consumer failover, new topics on the slave.
 
     python benchmarks/replication.py [--only catchup,start,takeover,topic] [--kinds trmq,apache] [--runs 3] [--markdown FILE] [--json FILE]
 
 trmq and Apache RocketMQ 5.4.0 in turn, each in processes of its own (name server, master, slave), on this machine.
 
-catchup   A master with `--mib` MiB of 1 KiB messages gets an empty slave. MB/s of what the slave reports to the master, from the first
+catchup   A master with `--mib` MiB of 1 KiB messages gets an empty slave. MB/s by the slave's reports to the master, from the first
           report seen above 0 to the end of the log; the same bytes through a loopback socket into a file; and the time until the
           slave's queues are as long as the master's, that is until all can be read. One segment holds it all, because Apache's empty
           slave copies only the last one.
@@ -13,7 +13,7 @@ start     From the start of the first process to the first SEND_OK with a slave.
           server in it.
 takeover  `kill -9` of the master under a consumer with a backlog, `--kills` times, each on a fresh pair and later after the consumer's
           start than the one before. From the kill until messages flow again, in the first queue and in all four. Apache with
-          slaveReadEnable=true (by its defaults a consumer never goes on); everything else by default but for small client caches.
+          slaveReadEnable=true (by its defaults a consumer never resumes); everything else by default but for small client caches.
 topic     From the request that creates a topic (or from its first send) until a pull at the slave finds its first message.
 
 "MB" are 10^6 bytes. Needs a JDK and Maven for Apache and for the Java consumer.
@@ -45,7 +45,7 @@ from interop.cluster import ServerProcess
 KINDS = ("trmq", "apache")
 Figures = dict[str, float]
 Rounds = dict[str, list[Figures]]
-"""Figures of each run by what ran: "trmq", "apache", "copy", "trmq, two processes", "trmq/java" (broker/consumer), ..."""
+"""Figures of each run by system: "trmq", "apache", "copy", "trmq, two processes", "trmq/java" (broker/consumer), ..."""
 
 
 def show(part: str, what: str, figures: Figures) -> Figures:
@@ -76,7 +76,7 @@ def catch_up(kinds: list[str], runs: int, mib: int) -> Rounds:
 
 
 def catch_up_once(nodes: Pair, master: Connection) -> Figures:
-    """One empty slave, from the start of its process."""
+    """Measure one empty slave from the start of its process."""
     end, wanted = log_end(master), messages_in(master, "stored")
     begin = time.perf_counter()
     nodes.slave.start()
@@ -109,12 +109,12 @@ def catch_up_once(nodes: Pair, master: Connection) -> Figures:
 
 
 def wait_until_unknown(master: Connection) -> None:
-    """The master has noticed that its slave is gone."""
+    """Wait until the master has noticed that its slave is gone."""
     wait_until(lambda: not reported(master), "the master forgets its slave", 60, 0.05)
 
 
 def plain_copy(store: Path, size: int) -> Figures:
-    """The log's bytes by `sendfile` over loopback into a file that another process writes, 1 MiB at a time."""
+    """Copy the log's bytes by `sendfile` over loopback into a file that another process writes, 1 MiB at a time."""
     files = sorted((store / "commitlog").glob("[0-9]*"))
     with socket.create_server(("127.0.0.1", 0)) as server, TemporaryDirectory(prefix="bench-") as folder:
         child = os.fork()
@@ -363,7 +363,7 @@ def main() -> None:
 
 
 def save(markdown: Path | None, as_json: Path | None, results: dict[str, Rounds]) -> None:
-    """After each part, so that a long run that fails late keeps what it found."""
+    """Called after each part, so that a late failure does not lose the earlier results."""
     machine = f"{os.cpu_count()} cores, {platform.system()} {platform.machine()}, Python {platform.python_version()}"
     if as_json:
         saved: dict[str, Any] = {"machine": machine, "results": results}

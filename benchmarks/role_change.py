@@ -106,7 +106,7 @@ async def until(condition: Callable[[], bool]) -> None:
 
 @contextmanager
 def other_member(folder: Path) -> Iterator[tuple[str, str]]:
-    """Its address, and that of its name server."""
+    """Run the other broker. Gives its address and that of its name server."""
     words = f"serve --broker-name a --listen-port 0 --namesrv-port 0 --set haListenPort=0 --set mappedFileSizeCommitLog={SEGMENT_BYTES}"
     command = [sys.executable, "-m", "trmq", *words.split(), "--store", str(folder)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:

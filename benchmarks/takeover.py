@@ -30,7 +30,7 @@ def takeover(kind: str, consumer: str, number: int) -> dict[str, float]:
     with pair(kind, **settings) as nodes:
         nodes.start_master()
         with Connection(nodes.port) as master:
-            create_topic(master, "backlog", QUEUES)  # before the slave starts: Apache's copies the topics once a minute
+            create_topic(master, "backlog", QUEUES)  # before the slave starts: Apache's slave copies the topics once a minute
         fill(nodes.port, "backlog", lambda sent, _: sent >= BACKLOG)
         nodes.slave.start()
         nodes.wait_for_ack()
@@ -50,7 +50,7 @@ def takeover(kind: str, consumer: str, number: int) -> dict[str, float]:
 
 
 class Trace:
-    """A consumer in a process of its own and the (ms, queue, offset) of all it got."""
+    """A consumer process, and (ms, queue, offset) of each message that it received."""
 
     def __init__(self, nodes: Pair, consumer: str) -> None:
         here = Path(__file__).parent
@@ -96,7 +96,7 @@ class Trace:
         wait_until(check, f"{what} ({len(self.seen)} messages so far)", seconds, 0.05)
 
     def flowing(self, killed: float) -> bool:
-        """Every queue brought more after the kill than was in caches and answers under way."""
+        """True if every queue has delivered more since the kill than caches and answers in flight could hold."""
         after = [queue for at, queue, _ in self.seen if at > killed]
         return all(after.count(queue) >= 100 for queue in range(QUEUES))
 

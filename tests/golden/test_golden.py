@@ -96,7 +96,7 @@ def our_type(java: str) -> type[headers.Header]:
 
 @pytest.mark.parametrize("key", [key for key in HEADERS if key.split("Request")[0] not in NO_FIELDS])
 def test_every_header_reads_and_writes_the_fields_of_its_java_class(key: str) -> None:
-    """Java filled each member with a value of its own: all of them arrive, and only they are sent."""
+    """Java gave each field a distinct value. We must read all of these fields, and write no others."""
     command = decode(HEADERS[key])
     kind = our_type(key.split("/")[0])
     fields = fields_of(command.header(kind))
@@ -239,7 +239,7 @@ def test_records_with_either_kind_of_host(key: str) -> None:
 
 
 def test_unique_keys_have_the_java_layout() -> None:
-    """Java's month begins at local midnight and the recorded time is whole seconds: a zone's worth of hours may lie between."""
+    """Java's month begins at local midnight and the recorded time is whole seconds: they may differ by a time zone offset."""
     text = MESSAGES["unique_key/text"].decode()
     made = int(MESSAGES["unique_key/time_ms"])
     ip = MESSAGES["unique_key/ip"]

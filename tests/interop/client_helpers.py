@@ -13,7 +13,7 @@ import trmq
 from .cluster import Cluster
 
 PATIENCE = 60.0
-"""Seconds until a scenario is given up; none takes nearly as long when all is well."""
+"""The timeout of a scenario in seconds. A healthy run is much faster."""
 
 
 def connect(cluster: Cluster, folder: Path | None = None) -> AbstractAsyncContextManager[trmq.Client]:
@@ -33,7 +33,7 @@ async def take(consumer: trmq.Consumer, count: int) -> list[trmq.Delivery]:
 
 
 async def until(true: Callable[[], bool]) -> None:
-    """Real processes cannot be asked to tell us; look often, give up late."""
+    """Poll with a long timeout, because real processes do not notify the test."""
     with trio.fail_after(PATIENCE):
         while not true():
             await trio.sleep(0.02)

@@ -1,4 +1,4 @@
-"""Real processes under test: name servers and brokers of Apache RocketMQ or of trmq, with the same face, each to be killed by itself."""
+"""Real processes under test: name servers and brokers of Apache RocketMQ or of trmq, with one interface. Each can be killed separately."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ SMALL: dict[str, Any] = {
 """Small files and short delay levels, so that segments roll and retries come soon. Java retries start at level 3. However full the
 machine's disk is, sends are taken and files are kept."""
 APACHE_USED_MAX = 0.9
-"""Apache's broker refuses sends on a disk that is fuller, whatever diskSpaceWarningLevelRatio says: it takes 90 for more than 90."""
+"""Apache's broker refuses sends on a fuller disk, because it caps diskSpaceWarningLevelRatio at 90."""
 
 _QUICK = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
 JVM_SMALL = {"namesrv": ["-Xms64m", "-Xmx128m", *_QUICK], "broker": ["-Xms256m", "-Xmx512m", "-XX:MaxDirectMemorySize=256m", *_QUICK]}
 
 
 def skip_on_a_full_disk(folder: Path) -> None:
-    """Before anything is started."""
+    """Call this before any process is started."""
     import pytest
 
     disk = shutil.disk_usage(folder)
@@ -55,7 +55,7 @@ def skip_on_a_full_disk(folder: Path) -> None:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that are free now and that no outgoing connection will be given: below the range that the system takes those from."""
+    """Free ports below the ephemeral range, so that no outgoing connection takes them."""
     found: list[int] = []
     while len(found) < count:
         port = random.randrange(10_000, 30_000)
@@ -82,7 +82,7 @@ def is_free(port: int) -> bool:
 
 
 def call(port: int, code: int, fields: dict[str, str] | None = None, body: bytes = b"") -> tuple[int, dict[str, Any], bytes]:
-    """One request over a fresh connection, spoken by hand so that nothing of trmq is needed to see whether a server answers."""
+    """One request over a fresh connection, encoded by hand so that nothing of trmq is needed to see whether a server answers."""
     import json
 
     header = json.dumps(
@@ -178,7 +178,7 @@ class ServerProcess:
 
 
 class Broker(ServerProcess):
-    """A broker of `kind` "apache" or "trmq" with a store of its own. What is changed in `settings` holds from the next start on."""
+    """A broker of `kind` "apache" or "trmq" with a store of its own. Changes of `settings` apply at the next start."""
 
     def __init__(self, kind: str, folder: Path, settings: dict[str, Any], store: Path | None = None, java: list[str] | None = None) -> None:
         self.kind, self.settings, self.store = kind, settings, store or folder / "store"
@@ -217,7 +217,7 @@ class Broker(ServerProcess):
 
 
 class Group:
-    """Name servers (usually one) and any number of brokers. `settings` are those of all brokers, `add` has those of each."""
+    """Name servers (usually one) and any number of brokers. `settings` apply to all brokers; `add` takes those of one."""
 
     def __init__(
         self, folder: Path, kind: str = "trmq", name_servers: int = 1, jvm_options: dict[str, list[str]] = JVM_SMALL, **settings: Any
@@ -245,7 +245,7 @@ class Group:
         return ";".join(f"127.0.0.1:{port}" for port in self.ns_ports)
 
     def start(self, *brokers: Broker) -> None:
-        """Start everything, or of the brokers only these, in the order in which they were added, each when the one before answers."""
+        """Start the name servers and the given brokers (default: all) in the order of `add`. Each starts when the previous one answers."""
         for attempt in range(3):
             self.choose_ports()
             try:
@@ -305,7 +305,7 @@ class Cluster(Group):
         return self
 
     def start_quickly(self, ready: Callable[[], bool]) -> None:
-        """Start both processes, the broker as soon as the name server listens, and return when `ready` first holds (looks every 2 ms)."""
+        """Start both processes, the broker as soon as the name server listens, and return when `ready` first holds (polls every 2 ms)."""
         self.choose_ports()
         self.ns.folder.with_suffix(".conf").write_text(f"listenPort={self.ns_port}\n")
         self.ns.start()

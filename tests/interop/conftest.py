@@ -1,4 +1,4 @@
-"""Fixtures for tests against real processes and the official Java client; all of them say loudly when they skip."""
+"""Fixtures for tests against real processes and the official Java client; they warn when they skip."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from .cluster import Cluster
 
 
 def needs_java(item: pytest.Item) -> bool:
-    """All do, except trmq's own client against trmq."""
+    """All tests here need Java, except those of trmq's client against trmq."""
     if item.module.__name__.rpartition(".")[2] != "test_trmq_client":  # type: ignore[attr-defined]  # every item here is a function
         return True
     return "apache" in item.name

@@ -1,4 +1,4 @@
-"""A master and its slave under a load of synchronous sends, and everything that was answered, to be checked against what each holds."""
+"""A master and its slave under synchronous sends. All answers are recorded and checked against both logs."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def wait_for(true: Callable[[], object], what: str, seconds: float = 60) -> None
 class Pair:
     """`group` with `master` running and its one `slave`, which is started here, and the official client that sends to `topic`.
 
-    `alone` holds the stretches of time (ms) in which the slave was surely dead or stopped: what is sent and answered inside one of them
+    `alone` holds the intervals (ms) in which the slave was surely dead or stopped: a message sent and answered inside one of them
     has one copy, so it cannot be SEND_OK. Both clocks are this machine's.
     """
 
@@ -72,7 +72,7 @@ class Pair:
     def statuses(self) -> Counter[str]:
         return Counter(a["status"] for a in self.answers)
 
-    # --- what happens
+    # --- actions
     def load(self, prefix: str, threads: int = 8, **more: Any) -> None:
         self.java(do="load", topic=self.topic, prefix=prefix, producer="loader", threads=threads, timeout=4000, **more)
 
@@ -86,7 +86,7 @@ class Pair:
         wait_for(lambda: slaves_at(self.master.port, lag), "the slave is connected to its master", seconds)
 
     def wait_acked_again(self, seconds: float = 60) -> None:
-        """A message is answered SEND_OK that was sent after this call."""
+        """Wait until a message that is sent after this call gets SEND_OK."""
         begin = now_ms()
 
         def again() -> bool:
@@ -96,16 +96,16 @@ class Pair:
         wait_for(again, "messages are answered SEND_OK again", seconds)
 
     def without_slave(self, lose: Callable[[], None], seconds: float, regain: Callable[[], None]) -> None:
-        """The time between the two is certainly without a second copy."""
+        """Record an interval in which the slave is certainly down."""
         lose()
         begin = now_ms()
         time.sleep(seconds)
         self.alone.append((begin, now_ms()))
         regain()
 
-    # --- what must be so
+    # --- checks
     def check_copy(self, survivor: Broker) -> None:
-        """Each message that was answered SEND_OK so far lies at its place in the survivor's log. Reads on where it stopped before."""
+        """Check that each acknowledged message is at its offset in the survivor's log. Continues after the last check."""
         end, found = self._seen.get(survivor.store, (None, {}))
         log = Log(survivor.store, end)
         found |= log.by_offset()
@@ -122,12 +122,12 @@ class Pair:
         assert not missing, f"{len(missing)} of {len(self.acked)} acknowledged messages are not in the log of {role}, first {missing[0]}"
 
     def check_readable(self, survivor: Broker, broker_id: int) -> None:
-        """The official client reads each of them from the survivor, by queue and offset."""
+        """The official client reads each acknowledged message from the survivor, by queue and offset."""
         wanted: dict[Place, str] = {(a["queue"], a["offset"]): a["id"] for a in self.acked}
         for queue in range(QUEUES):
             got = self._pulled.setdefault((broker_id, queue), {})
             offsets = [offset for q, offset in wanted if q == queue]
-            first, last = min(offsets, default=0), max(offsets, default=-1)  # a slave says nothing of where an old queue begins
+            first, last = min(offsets, default=0), max(offsets, default=-1)  # a slave does not report where an old queue begins
 
             def read(queue: int = queue, got: dict[int, str] = got, first: int = first, last: int = last) -> bool:
                 more = self.java(
@@ -147,14 +147,14 @@ class Pair:
         assert not missing, f"{len(missing)} of {len(wanted)} cannot be read from {survivor.folder.name}, first {missing[:3]}"
 
     def check_alone(self) -> None:
-        """Nothing was answered SEND_OK that was sent and answered while the slave was dead or stopped."""
+        """Check that no message got SEND_OK if it was sent and answered while the slave was dead or stopped."""
         wrong = [a for a in self.acked if any(begin <= a["began"] and a["ended"] <= end for begin, end in self.alone)]
         assert not wrong, f"{len(wrong)} were answered SEND_OK while no slave could have them, first {wrong[0]} in {self.alone}"
 
     def check_end(self) -> tuple[int, int]:
         """Both caught up and stopped: every byte is the same, and everything is on both. Returns the range that was compared."""
         wait_for(lambda: commit_log_end(self.master.port) == commit_log_end(self.slave.port), "the slave has caught up")
-        # a clean stop of Apache's broker takes longer than anybody waits, and what is compared is in the page cache either way
+        # a clean stop of Apache's broker is very slow, and the compared bytes are in the page cache either way
         self.slave.kill() if self.slave.kind == "apache" else self.slave.stop()
         self.master.kill() if self.master.kind == "apache" else self.master.stop()
         low, high = check_equal(self.master.store, self.slave.store)
@@ -222,7 +222,7 @@ class Rounds:
         self._master_survived()
 
     def kill_slave_then_master(self) -> None:
-        """The master has a tail that nobody else has when it dies; nothing in it was acknowledged."""
+        """The master dies with an unreplicated tail, of which no message was acknowledged."""
         self.pair.without_slave(self.pair.slave.kill, self._pause(), self.pair.master.kill)
         self._slave_survived(readable=False)
         self.pair.slave.start()
@@ -238,7 +238,7 @@ class Rounds:
         return self.dice.uniform(0.3, 1.0) * self.seconds
 
     def _slave_survived(self, readable: bool = True) -> None:
-        time.sleep(0.2)  # answers under way
+        time.sleep(0.2)  # answers in flight
         self.pair.collect()
         self.pair.check_copy(self.pair.slave)
         if readable:

@@ -1,4 +1,4 @@
-"""The commit log of a store read from its files, without any broker: what it holds, and whether two hold the same."""
+"""Reads a store's commit log from its files, without a broker, and compares two logs."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ class Record(NamedTuple):
 
 
 class Log:
-    """The log as it was when this was made: `records` from `start` (default: its first byte) to `end`, where the last good one ends.
-    `reason` says what follows there, None: zeros. The broker may run; then what it wrote meanwhile may be in or not."""
+    """A snapshot of the log: `records` from `start` (default: its first byte) to `end`, where the last valid record ends.
+    `reason` describes the bytes after `end` (None: zeros). If the broker is running, its latest writes may be missing."""
 
     def __init__(self, store: Path, start: int | None = None) -> None:
         folder = store / "commitlog"

@@ -23,8 +23,8 @@ DIRECTIONS = {"apache slave": ("trmq", "apache"), "apache master": ("apache", "t
 def test_logs_are_equal_whoever_joins_and_is_killed(
     tmp_path: Path, java_home: Path, direction: str, aged: bool, seed: int, profile: str
 ) -> None:
-    """An empty slave joins an old master and gets all that this one has, not the last segment only. Then either is killed under load
-    (10 rounds with `--profile long`, else 1), and what was acknowledged is read from both. Apache waits for its slave only with
+    """An empty slave joins an old master and gets its whole log, not the last segment only. Then either is killed under load
+    (10 rounds with `--profile long`, else 1), and the acknowledged messages are read from both. Apache waits for its slave only with
     inSyncReplicas=2."""
     print(f"seed {seed}")
     above, below = DIRECTIONS[direction]

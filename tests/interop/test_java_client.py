@@ -1,4 +1,4 @@
-"""The official Java client 5.4.0, unmodified, against trmq: what a user of RocketMQ would try first."""
+"""The official Java client 5.4.0, unmodified, against trmq: the basic features."""
 
 from __future__ import annotations
 
@@ -223,7 +223,7 @@ def test_delay_levels_hold_a_message_back(java: Driver, topic: str, group: str) 
     got = java(do="received", member="m", count=2, seconds=30)
     java(do="stop", member="m")
     late = next(message for message in got if message["keys"] == "d2")
-    assert sorted(keys(got)) == ["d0", "d2"]  # in which order they come, a consumer that is late itself cannot tell
+    assert sorted(keys(got)) == ["d0", "d2"]  # a slow consumer may get them in any order
     assert late["stored"] - late["born"] >= 1990  # level 2 is 2 s here; never early by the broker's clock
 
 

@@ -27,7 +27,7 @@ def test_no_acknowledged_message_is_lost(tmp_path: Path, java_home: Path, flush:
         java(do="subscribe", topic="k", group="g", member="m", keys_only=True)
         for number in range(rounds):
             java(do="load", topic="k", prefix=f"r{number}", producer="loader", inflight=64)
-            time.sleep(0.3 + pauses.random())  # the load is real, so is the time it runs
+            time.sleep(0.3 + pauses.random())  # real processes need real time under load
             cluster.kill_broker()
             cluster.start_broker()
             time.sleep(0.3)
@@ -61,7 +61,7 @@ def read_all(java: Driver, queues: set[tuple[str, int]]) -> dict[tuple[str, int,
 
 def test_a_large_log_restarts_at_once_after_a_kill(tmp_path: Path, java_home: Path, profile: str) -> None:
     """The time from start to first answer must not depend on how much is stored: 128 MiB here, 4 GiB with `--profile long`, in eight
-    segments or more. The time is printed, not asserted; that the broker registers and answers at all is."""
+    segments or more. The time is printed, not asserted. The test asserts that the broker registers and answers."""
     cluster = Cluster("trmq", tmp_path / "c", mappedFileSizeCommitLog=(64 if profile == "long" else 16) << 20).start()
     java = Driver(cluster.name_server, tmp_path / "driver")
     try:

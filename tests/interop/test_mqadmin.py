@@ -24,7 +24,7 @@ from .cluster import Cluster
 
 _names = count(1)
 NOISE = " |-"
-"""What the logging library says about itself."""
+"""Marks the logging library's own status lines."""
 
 
 class Mqadmin:
@@ -111,7 +111,7 @@ def group() -> str:
 
 
 def until(seen: Callable[[], object], seconds: float = 30) -> None:
-    """Ask again until it is so: routes and statistics follow a change within their own time."""
+    """Poll until the condition holds, because routes and statistics follow a change with a delay."""
     end = time.monotonic() + seconds
     while not seen():
         assert time.monotonic() < end, "not seen in time"
@@ -191,7 +191,7 @@ def test_consumption(mqadmin: Mqadmin, java: jvm.Driver, topic: str, group: str,
     java(do="received", member="m", count=12, seconds=30)
 
     assert "CLUSTERING" in mqadmin("consumerConnection", "-g", group)
-    inner = "CLIENT_INNER_PRODUCER"  # every Java client has it, and a consumer's heartbeat tells of it at once
+    inner = "CLIENT_INNER_PRODUCER"  # every Java client has it, and a consumer's heartbeat registers it at once
     assert "JAVA" in mqadmin("producerConnection", "-g", inner, "-t", topic)
     assert inner in mqadmin("producer", "-b", broker)
     until(lambda: topic in (told := mqadmin("consumerProgress", "-g", group)) and "Consume Diff Total: 0" in told)
@@ -230,7 +230,7 @@ def test_a_reset_group_gets_everything_again(mqadmin: Mqadmin, java: jvm.Driver,
         java(do="subscribe", topic=topic, group=group, member="m")
     got = java(do="received", member="m", count=16 if online else 8, seconds=40)
     java(do="stop", member="m")
-    # at least once: what the members held when the offsets moved may come once more
+    # at least once: messages that the members held when the offsets moved may come once more
     times = Counter(m["id"] for m in got)
     assert len(times) == 8
     assert min(times.values()) >= (2 if online else 1)

@@ -29,7 +29,7 @@ def test_same_messages_offsets_and_keys(tmp_path: Path, java_home: Path, writer:
         java(do="subscribe", topic="moved", group="g", member="m")
         assert len(java(do="received", member="m", count=500, seconds=40)) == 500
         java(do="stop", member="m")
-        # a clean stop of Apache's broker takes longer than anybody waits: it gets the time
+        # a clean stop of Apache's broker is very slow, so allow extra time
         if how == "clean stop":
             first.broker.stop(90)
         else:

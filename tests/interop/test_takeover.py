@@ -1,4 +1,4 @@
-"""Consumers whose broker's master dies: they go on from the slave by themselves and go back when the master is there again."""
+"""When a master dies, consumers switch to the slave by themselves, and switch back when the master returns."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ COMMIT_MS = 5_000
 
 
 class Arrivals:
-    """What one consumer received, in order: (key, ms)."""
+    """The messages that one consumer received, in order: (key, ms)."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -102,7 +102,7 @@ Members = list[JavaConsumer | OwnConsumer]
 
 
 class Committed:
-    """The groups' committed offsets as either broker tells them, looked at all the time: (ms, broker, group, sum over the queues)."""
+    """The groups' committed offsets at both brokers, polled continuously: (ms, broker, group, sum over the queues)."""
 
     def __init__(self, brokers: dict[str, Broker], groups: list[str]) -> None:
         self.brokers, self.groups = brokers, groups
@@ -127,11 +127,11 @@ class Committed:
         return int(answer["offset"]) if code == 0 else 0
 
     def at(self, broker: str, group: str, moment: int) -> int:
-        """What it said last before `moment`."""
+        """The last sample before `moment`."""
         return next((total for at, b, g, total in reversed(self.seen) if b == broker and g == group and at <= moment), 0)
 
     def first(self, broker: str, group: str, moment: int) -> int:
-        """What it said first at or after `moment`; waits for it."""
+        """Wait for the first sample at or after `moment`."""
 
         def said() -> list[int]:
             return [total for at, b, g, total in self.seen if b == broker and g == group and at >= moment]
@@ -179,7 +179,7 @@ def test_consumers_go_on_from_the_slave_and_return_to_the_master(tmp_path: Path,
                 f"{has} on the slave"
             )
             assert has >= had > 0, "a committed offset went back by more than the interval"
-        time.sleep(COMMIT_MS / 1000 + 1)  # what was read from the slave is committed to it
+        time.sleep(COMMIT_MS / 1000 + 1)  # the consumers commit their progress at the slave
 
         master.start_and_wait()
         back = now_ms()
@@ -201,7 +201,7 @@ def test_consumers_go_on_from_the_slave_and_return_to_the_master(tmp_path: Path,
             assert now_ms() - back < 60_000, f"trmq's consumer did not return to the master: {own.served_by}"
             time.sleep(0.2)
         print(f"trmq's consumer: reads from the master again {(now_ms() - back) / 1000:.1f} s after it was back")
-        # the Java client has looked at the route since
+        # the Java client has refreshed its route by now
         time.sleep(max(0, back + poll_ms + 1_000 - now_ms()) / 1000)
 
         slave.kill()
@@ -225,7 +225,7 @@ def test_consumers_go_on_from_the_slave_and_return_to_the_master(tmp_path: Path,
 
 
 def send(java: Driver, name: str, number: int) -> Counter[str]:
-    """Keys name-0, name-1 ...; the statuses."""
+    """Send messages with the keys name-0, name-1, ... Returns the statuses."""
     messages = [{"size": 100, "keys": f"{name}-{i}"} for i in range(number)]
     return Counter(r["status"] for r in java(do="async", topic="t", inflight=64, messages=messages))
 

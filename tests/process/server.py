@@ -21,15 +21,15 @@ from trmq.record import decode_records
 SEND, PULL, BROKER_RUNTIME = 310, 11, 28
 START_SECONDS_MAX = 30
 NOBODY = {name: value for name, value in os.environ.items() if not name.startswith(("TRMQ_", "NAMESRV_ADDR"))}
-"""The environment without what would configure trmq."""
+"""The environment without the variables that configure trmq."""
 SMALL_STORE = {"mappedFileSizeCommitLog": 16 << 20, "mappedFileSizeConsumeQueue": 120_000, "maxHashSlotNum": 50_000, "maxIndexNum": 200_000}
-"""Files that are small: a broker reserves them ahead of time, 1 GiB each by default, and the machine may not have that to give."""
+"""Small files, because a broker preallocates 1 GiB each by default, and the machine may lack the space."""
 ANY_DISK = {"diskSpaceWarningLevelRatio": 100, "diskMaxUsedSpaceRatio": 100, "cleanFileForciblyEnable": "false"}
 """Sends are taken, and files are kept, however full the machine's disk is."""
 ANY_DISK_ENV = {f"TRMQ_{key}": str(value) for key, value in ANY_DISK.items()}
 MODEST = NOBODY | ANY_DISK_ENV | {f"TRMQ_{key}": str(value) for key, value in SMALL_STORE.items()}
 """The environment for brokers under test whose subject is neither the size of files nor the disk. Command lines and admin commands
-go over it, the conf file does not."""
+override it; the conf file does not."""
 
 
 class Answer(NamedTuple):
@@ -46,7 +46,7 @@ class Finished(NamedTuple):
 
     @property
     def sentence(self) -> str:
-        """The one line of standard error. A traceback, or a second line, is what nobody wants to see."""
+        """The only line of standard error. A traceback or a second line fails the test."""
         assert "Traceback" not in self.err, self.err
         lines = [line for line in self.err.splitlines() if line]
         assert len(lines) == 1, self.err
@@ -55,7 +55,7 @@ class Finished(NamedTuple):
 
 
 def trmq(*arguments: object, stdin: bytes = b"", seconds: float = 60, env: Mapping[str, str] | None = None) -> Finished:
-    """Run a verb to its end."""
+    """Run a command to its end."""
     command = [sys.executable, "-m", "trmq", *map(str, arguments)]
     done = subprocess.run(command, input=stdin, capture_output=True, timeout=seconds, env=NOBODY | dict(env or {}))
     return Finished(done.returncode, done.stdout.decode(), done.stderr.decode())
@@ -262,7 +262,7 @@ class Server:
             return peer.ask(code, fields, body)
 
     def put(self, body: bytes, queue_id: int = 0, properties: str = "", peer: Peer | None = None) -> Answer:
-        """Send to `topic`; what is answered SEND_OK is remembered and expected back by `check`."""
+        """Send to `topic`, and remember each acknowledged message for `check`."""
         ask = self.ask if peer is None else peer.ask
         answer = ask(SEND, send_fields(self.topic, queue_id, properties), body)
         if answer.code == 0:
@@ -276,7 +276,7 @@ class Server:
             offset = 0
             while True:
                 answer = peer.ask(PULL, pull_fields(self.topic, queue_id, offset))
-                if answer.code == 21 and int(answer.ext["nextBeginOffset"]) > offset:  # what was before is gone
+                if answer.code == 21 and int(answer.ext["nextBeginOffset"]) > offset:  # earlier messages have expired
                     offset = int(answer.ext["nextBeginOffset"])
                     continue
                 if answer.code not in (0, 20):
@@ -286,7 +286,7 @@ class Server:
         return found
 
     def check(self) -> None:
-        """The promise behind every kind of bad input: it lives, it answers, no traceback, and what was acked is there."""
+        """Check that the server runs, answers, printed no traceback, and has all acknowledged messages."""
         assert self.running, self.errors()[-2000:]
         assert "Traceback" not in self.errors(), self.errors()[-4000:]
         with self.peer() as peer:
@@ -305,7 +305,7 @@ class Server:
 
 
 def wait_until(done: Callable[[], Any], what: str, seconds: float = 20) -> Any:
-    """What `done` gives as soon as it is true; looks often."""
+    """Poll `done` and return its first true result."""
     end = time.monotonic() + seconds
     while True:
         found = done()

@@ -129,7 +129,7 @@ def test_a_truncated_message_is_not_stored(server: Server) -> None:
 
 
 def test_slow_drips_hold_up_nobody(server: Server) -> None:
-    """That a frame must be complete in a minute is tested in simulated time; here twenty drip while others are served."""
+    """Twenty peers send very slowly while others are served. The one-minute frame timeout is tested in simulated time."""
     peers = [server.peer() for _ in range(20)]
     for at in range(len(GOOD)):
         for peer in peers:

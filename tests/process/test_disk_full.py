@@ -24,7 +24,7 @@ KEEP = {
     "maxHashSlotNum": 1_000,
     "maxIndexNum": 20_000,
 }
-"""Small files, and no file deleted to make room: the test owns what is there."""
+"""Small files, and retention deletes none of them, so the test controls the free space."""
 
 
 @pytest.fixture
@@ -82,9 +82,9 @@ def test_full_and_free_again(disk: Path, flush: str, warning: int, refusal: str)
 
 @pytest.mark.parametrize("stop", [signal.SIGKILL, signal.SIGTERM])
 def test_a_start_on_a_full_disk(disk: Path, tmp_path: Path, stop: int) -> None:
-    """It serves what is there and refuses sends, or says in one line what is missing; with room everything is back."""
+    """The broker serves its messages and refuses sends, or prints a one-line error. With free space it works fully again."""
     server = Server(disk / "b", **KEEP)
-    server.folder = tmp_path  # what it says has room
+    server.folder = tmp_path  # keep its output off the full disk
     server.start()
     for n in range(20):
         assert server.put(b"%d" % n).code == 0

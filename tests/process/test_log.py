@@ -9,7 +9,7 @@ from process.server import BROKER_RUNTIME, Server
 
 
 def test_a_log_that_nobody_reads_stops_nobody(tmp_path: Path) -> None:
-    """Standard error is a pipe that is full already: one line more blocks whoever writes it."""
+    """Standard error is a pipe that is full already: one line more blocks the writer."""
     reader, writer = os.pipe()
     os.set_blocking(writer, False)
     try:

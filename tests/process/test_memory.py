@@ -1,4 +1,4 @@
-"""What peers can make a real process hold: thousands that do nothing, and some that ask for much and never read it."""
+"""Memory use of a real process with thousands of idle peers, and with peers that never read their large answers."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_five_thousand_idle_connections(server: Server) -> None:
     try:
         for _ in range(IDLE):
             idle.append(socket.create_connection(("127.0.0.1", server.port), timeout=20))
-        server.check()  # accepted in order: all those before this one are being served
+        server.check()  # connections are accepted in order, so all earlier ones are served now
         held = server.resident_bytes() - before
         print(f"{held / IDLE:,.0f} bytes per idle connection")
         assert held < IDLE * IDLE_BYTES_MAX

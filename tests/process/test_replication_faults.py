@@ -1,4 +1,4 @@
-"""A master and its slave as real processes and what goes wrong around them: every refusal is a sentence, no answer promises too much."""
+"""Faults of a real master and slave: every refusal has a clear message, and no answer promises too much."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ QUICK = {"mappedFileSizeCommitLog": MIB, "slaveTimeout": 500}
 
 @contextmanager
 def pair(folder: Path, name_servers: int = 1, start_slave: bool = True, **settings: object) -> Iterator[tuple[Group, Broker, Broker]]:
-    """A SYNC_MASTER and one slave that is connected. At the end nobody may have left a traceback."""
+    """A SYNC_MASTER and one slave that is connected. At the end no process may have printed a traceback."""
     group = Group(folder / "group", name_servers=name_servers, **QUICK | settings)
     master = group.add("master", brokerRole="SYNC_MASTER")
     slave = group.add("slave", brokerRole="SLAVE", brokerId=1)
@@ -41,7 +41,7 @@ def pair(folder: Path, name_servers: int = 1, start_slave: bool = True, **settin
 
 
 def connected(master: Broker, slaves: int = 1) -> None:
-    """The master knows of so many; none: it has noticed that its slave is gone."""
+    """The master has this many connected slaves. Zero means that it has noticed that its slave is gone."""
 
     def so() -> bool:
         try:
@@ -69,7 +69,7 @@ def bodies(broker: Broker) -> list[bytes]:
 
 
 def refused(broker: Broker, *words: str) -> str:
-    """It ends by itself with one line that holds `words`; the line."""
+    """Expect the broker to exit with one line that contains `words`. Returns the line."""
     assert broker.process is not None
     assert broker.process.wait(30) in (1, 2), broker.output()
     line = broker.output().splitlines()[-1]
@@ -78,7 +78,7 @@ def refused(broker: Broker, *words: str) -> str:
 
 
 def says(broker: Broker, *words: str) -> str:
-    """It goes on and has said a line with `words`; the line."""
+    """Expect the broker to keep running and to log a line with `words`. Returns the line."""
 
     def said() -> str | None:
         return next((line for line in broker.output().splitlines() if all(word in line for word in words)), None)
@@ -125,7 +125,7 @@ def test_a_slave_with_another_segment_size_gets_nothing(tmp_path: Path) -> None:
 
 
 def nothing_for(slave: Broker, master: Broker) -> None:
-    """It runs, but is no holder, and its log is empty."""
+    """The slave runs, but does not count as a replica, and its log is empty."""
     time.sleep(0.5)
     assert slave.running
     assert slaves_at(master.port) == 0
@@ -134,7 +134,7 @@ def nothing_for(slave: Broker, master: Broker) -> None:
 
 
 def test_a_slave_that_is_longer_than_its_master_is_never_served(tmp_path: Path) -> None:
-    """The master lost its disk. Both say the two offsets; `trmq store resync` is the way out."""
+    """The master lost its disk. Both brokers log the two offsets, and `trmq store resync` repairs the slave."""
     with pair(tmp_path) as (_, master, slave):
         assert [send(master, b"%d" % n).code for n in range(20)] == [OK] * 20
         slave.stop()
@@ -166,7 +166,7 @@ def test_a_slave_that_is_longer_than_its_master_is_never_served(tmp_path: Path) 
 
 
 def test_a_full_disk_on_the_slave(disk: Path, tmp_path: Path) -> None:  # noqa: F811
-    """The master stores what it gets and says that no slave has it; with room again the slave catches up by itself."""
+    """The master stores messages and answers that no slave has them. With free space the slave catches up by itself."""
     with pair(tmp_path, start_slave=False, **KEEP) as (_, master, slave):
         ballast = disk / "ballast"
         ballast.write_bytes(bytes(16 * MIB))
@@ -196,7 +196,7 @@ def test_a_full_disk_on_the_slave(disk: Path, tmp_path: Path) -> None:  # noqa: 
 
 
 def test_a_full_disk_on_the_master(disk: Path, tmp_path: Path) -> None:  # noqa: F811
-    """Sends are refused; what is there is served and on the slave; with room again both go on."""
+    """Sends are refused, but stored messages are served and replicated. With free space both brokers continue."""
     with pair(tmp_path, start_slave=False, **KEEP) as (_, master, slave):
         master.stop()
         ballast = disk / "ballast"
@@ -224,7 +224,7 @@ def test_a_full_disk_on_the_master(disk: Path, tmp_path: Path) -> None:  # noqa:
 
 
 def test_name_servers_go_one_by_one(tmp_path: Path) -> None:
-    """With one left a slave can join; with none left who is connected goes on, and a slave comes back to the master it knows."""
+    """With one name server a slave can join. With none, connected peers continue, and a slave reconnects to its known master."""
     with pair(tmp_path, name_servers=2) as (group, master, slave):
         with Peer(master.port) as producer, Peer(slave.port) as consumer:
             assert send(master, b"0", peer=producer).code == OK
@@ -251,7 +251,7 @@ def test_name_servers_go_one_by_one(tmp_path: Path) -> None:
 
 
 def test_a_paused_slave(tmp_path: Path) -> None:
-    """SIGSTOP while messages flow: nothing is acknowledged, nobody else waits, the master's memory does not grow, then it catches up."""
+    """During SIGSTOP no send is acknowledged, other requests are served, and the master's memory stays flat. Then it catches up."""
     with pair(tmp_path, mappedFileSizeCommitLog=64 * MIB, slaveTimeout=5_000) as (_, master, slave):
         assert [send(master, b"%d" % n).code for n in range(100)] == [OK] * 100
         slave.pause()
@@ -277,7 +277,7 @@ def test_a_paused_slave(tmp_path: Path) -> None:
 
 
 def test_a_slow_slave(tmp_path: Path) -> None:
-    """It is stopped again and again: acknowledgements come late, but each is true."""
+    """The slave is paused again and again: acknowledgements come late, but each is true."""
     with pair(tmp_path, slaveTimeout=30_000) as (_, master, slave):
         codes: Counter[int] = Counter()
         with sending(master, codes, 4, b"m" * 1_000), Peer(master.port) as other:
@@ -286,7 +286,7 @@ def test_a_slow_slave(tmp_path: Path) -> None:
                 acked = codes[OK]
                 for _ in range(20):  # the master works on meanwhile
                     assert send(master, b"w", "WAIT\1false", peer=other).code == OK
-                # what was under way when it stopped, at most one for each sender
+                # sends in flight when it stopped, at most one per sender
                 assert codes[OK] <= acked + 4, "acknowledged while the slave stood still"
                 slave.resume()
                 wait_until(lambda acked=acked: codes[OK] > acked + 8, "messages are acknowledged again")  # type: ignore[misc]
@@ -298,7 +298,7 @@ def test_a_slow_slave(tmp_path: Path) -> None:
 
 
 def test_a_manual_switch_keeps_the_old_masters_surplus_in_a_file(tmp_path: Path) -> None:
-    """The slave becomes master; the old master comes back as its slave, sets aside what only it had, and follows."""
+    """The slave becomes master; the old master comes back as its slave, saves its diverged tail, and follows."""
     with pair(tmp_path) as (_, old, new):
         assert [send(old, b"both %d" % n).code for n in range(10)] == [OK] * 10
         new.kill()
@@ -336,7 +336,7 @@ def private_bytes(broker: Broker) -> int:
 
 @contextmanager
 def sending(broker: Broker, codes: Counter[int], senders: int, body: bytes) -> Iterator[None]:
-    """So many clients send one message after the other; `codes` counts the answers."""
+    """Several clients each send one message after the other; `codes` counts the answers."""
     stopping = threading.Event()
 
     def run() -> None:

@@ -108,7 +108,7 @@ def test_a_store_where_no_folder_can_be(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(not Path("/proc/self").exists(), reason="needs /proc, where nobody can make a folder")
 def test_a_folder_that_cannot_be_written() -> None:
-    """Root may write nearly everywhere; here not even root may."""
+    """Uses a folder in which not even root can write."""
     done = serve(Path("/proc/trmq"))
     assert done.code == USAGE
     assert "/proc/trmq" in done.sentence
@@ -161,7 +161,7 @@ def make(folder: Path, **changes: object) -> Server:
 
 @pytest.fixture
 def copy(written: dict[str, Server], tmp_path: Path) -> Iterator[Callable[..., Server]]:
-    """A store of its own to harm; ended afterwards."""
+    """A server on a copy of the store, which the test may damage. It is stopped afterwards."""
     made: list[Server] = []
 
     def take(how: str, **changes: object) -> Server:
@@ -242,7 +242,7 @@ def test_a_flipped_bit_below_what_was_durable(copy: Callable[..., Server], numbe
     assert "restore from a replica or a backup" in done.sentence
     check = trmq("store", "check", server.store)
     assert check.code == DAMAGED
-    flip(path, at)  # the backup
+    flip(path, at)  # restore the bit, as a backup would
     server.start().check()
     assert server.end() == 0, server.errors()
 

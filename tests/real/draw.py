@@ -1,7 +1,7 @@
-"""What the run of a cluster consists of, drawn from its seed: a deployment, and the faults of its rounds, one after the other.
+"""Generates a run from its seed: a deployment, and one fault for each round.
 
-The eight deployments (mode and flush) take turns, seed by seed. Each has a deck of faults that is shuffled anew when it is empty, so that
-fifty runs meet every fault in every deployment several times, and one seed says all there is to know about one run.
+The eight deployments (mode and flush) take turns, seed by seed. Each has a deck of faults that is shuffled again when it is empty, so that
+fifty runs meet every fault in every deployment several times, and one seed fully determines one run.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ PROXIED = frozenset({"cut", "link"})
 
 @attrs.frozen
 class Plan:
-    """`faults`: (fault, node it strikes) of each round."""
+    """`faults`: (fault, target node) of each round."""
 
     seed: int
     mode: Mode

@@ -16,7 +16,7 @@ TOPIC, GROUP = "T", "g"
 QUEUES = 4
 SEND_SECONDS = 3.0
 HANG_SECONDS = SEND_SECONDS + 2
-"""No send may take longer: its timeout, and some patience with a busy machine."""
+"""No send may take longer: its timeout, plus a margin for a busy machine."""
 STATUS = {"SEND_OK": "OK"}
 
 
@@ -34,7 +34,7 @@ class Ack:
 
 
 class Load:
-    """`wrong` collects what must never happen, as sentences. Nobody is asked to be quick, only to come to an end."""
+    """`wrong` collects descriptions of violations. Operations may be slow, but they must finish."""
 
     def __init__(self, client: trmq.Client, rng: random.Random) -> None:
         self.client, self.rng = client, rng

@@ -1,6 +1,6 @@
-"""One run: a cluster of real processes under load, a fault in every round, and what must be so afterwards.
+"""One run: a cluster of real processes under load, a fault in every round, and checks afterwards.
 
-After each fault that ends a process: what was answered SEND_OK before lies at its place in the log of whoever must have it. At the end,
+After each fault that ends a process, each acknowledged message must be at its offset in every log that must hold it. At the end,
 with everything healed: every slave's log is its master's, the group was given everything, and the client's history obeys the ten rules of
 the checker.
 """
@@ -52,7 +52,7 @@ QUICK: dict[str, Any] = {
 
 
 class Violation(Exception):
-    """What must never happen, as a sentence."""
+    """A broken promise, with its description."""
 
 
 @attrs.define
@@ -60,7 +60,7 @@ class Round:
     fault: str
     node: str
     hit: bool = False
-    """A send was on its way when the fault struck."""
+    """A send was in flight at the time of the fault."""
     acks: int = 0
     longest_gap_s: float = 0.0
     seconds: float = 0.0
@@ -68,14 +68,14 @@ class Round:
 
 @attrs.define
 class RunResult:
-    """How a run went. `wrong` is empty, or something is."""
+    """The result of a run. `wrong` is empty if the run passed."""
 
     plan: Plan
     rounds: list[Round] = attrs.field(factory=list)
     wrong: list[str] = attrs.field(factory=list)
     statuses: dict[str, int] = attrs.field(factory=dict)
     java_statuses: Counter[str] = attrs.field(factory=Counter)
-    """Of the official client, in runs in which it sent as well."""
+    """The send statuses of the official client, if it took part."""
     witnesses: dict[str, int] = attrs.field(factory=dict)
     events: int = 0
     acks: int = 0
@@ -104,12 +104,12 @@ class ProcessRun:
         self.links: dict[str, dict[str, Link]] = {}
         self.ballast: dict[str, Path] = {}
         self.alone: list[tuple[float, float]] = []
-        """Stretches in which no slave was alive: what was sent and answered inside one cannot be SEND_OK of a synchronous pair."""
+        """Intervals without a live slave. A synchronous pair must not give SEND_OK to a message sent and answered inside one."""
         self.java_acks: list[Ack] = []
         self.mounted = ExitStack()
         self._served: list[Event] = []
 
-    # --- from birth to death
+    # --- start and stop
 
     async def play(self) -> RunResult:
         begin = trio.current_time()
@@ -233,10 +233,10 @@ class ProcessRun:
     def groups(self) -> set[str]:
         return {f"broker-{name[0]}" for name in self.nodes}
 
-    # --- waiting, and looking
+    # --- waiting and checking
 
     async def _until(self, so: Callable[[], Any], what: str) -> None:
-        """`so` may ask a process, in a thread."""
+        """Wait until `so` is true. It runs in a thread, so it may query a process."""
         error: Exception | None = None
         with trio.move_on_after(PATIENCE):
             while True:
@@ -249,7 +249,7 @@ class ProcessRun:
         raise Violation(f"a hang: not within {PATIENCE:g} s: {what}{f'; {error}' if error else ''}")
 
     async def _acked_again(self, when: str) -> None:
-        """Of every group a message is answered SEND_OK that was sent after this."""
+        """Wait until every broker group has acknowledged a message that was sent after this call."""
         begin, groups = trio.current_time(), self.groups
         with trio.move_on_after(PATIENCE) as scope:
             while groups - {ack.broker for ack in self.load.acks[-2000:] if ack.began >= begin}:
@@ -258,7 +258,7 @@ class ProcessRun:
             raise Violation(f"a hang: no send is answered SEND_OK within {PATIENCE:g} s {when}; so far {dict(self.load.statuses)}")
 
     async def _holds(self, name: str, acks: list[Ack]) -> None:
-        """Each of these lies at its place in the log of this node."""
+        """Check that each of these messages is at its offset in this node's log."""
         found = (await in_thread(lambda: Log(self.nodes[name].store))).by_offset()
         for ack in acks:
             record = found.get(ack.place)
@@ -293,7 +293,7 @@ class ProcessRun:
             self._served.append(event)
 
     async def _stopped(self, name: str, how: str) -> None:
-        """It is dead. What it and (of a synchronous pair) its slave must have is looked at, then it returns."""
+        """Check the log of a dead node and, in a synchronous pair, that of its slave. Then restart the node."""
         begin = trio.current_time()
         self._note(NodeStopped(name, how, begin))
         if self.official is not None:
@@ -373,7 +373,7 @@ class ProcessRun:
             case "die":
                 link.die_after(self.rng.choice((0, 1, 7, 8, 100, 5_000)))
                 await trio.sleep(0.3)
-                link.die_after(0)  # one that had nothing to say
+                link.die_after(0)  # also end the idle connections
             case _:
                 link.trickle = True
                 await trio.sleep(0.8)
@@ -399,7 +399,7 @@ class ProcessRun:
     # --- the end
 
     async def _settle(self) -> None:
-        """The slave has its master's log; the group was given everything that was acknowledged."""
+        """Wait until the slave has its master's log and the group has received every acknowledged message."""
         load = self.load
         if self.paired:
             await self._until(
@@ -407,7 +407,7 @@ class ProcessRun:
             )
         wanted = {ack.id for ack in load.acks}
         await self._until(lambda: wanted <= load.given, "the group is given every message that was answered SEND_OK")
-        await trio.sleep(0.3)  # and what was stored without an answer
+        await trio.sleep(0.3)  # also wait for messages that were stored without an answer
 
     def _account(self) -> None:
         load, result = self.load, self.result

@@ -1,6 +1,6 @@
-"""A link between whoever dials a broker and the broker: what passes can be held, cut in the middle, trickle, or be lost on one side only.
+"""A TCP proxy in front of a broker. It can hold traffic, cut it mid-stream, slow it down, or leave a connection half-open.
 
-The broker listens on 127.0.0.2 and tells everybody that it is at 127.0.0.1, where this listens on the same port.
+The broker listens on 127.0.0.2 and advertises 127.0.0.1, where the proxy listens on the same port.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ class Pipe:
     def __init__(self, near: trio.SocketStream, far: trio.SocketStream) -> None:
         self.near, self.far = near, far
         self.left: int | None = None  # bytes until it dies
-        self.deaf = False  # the broker's side is gone, and nobody tells the other
+        self.deaf = False  # half-open: the broker's side is closed, and the peer does not know
         self.scope = trio.CancelScope()
 
 
 class Link:
-    """`passed` counts connections. `hold` and `trickle` are knobs; `reset`, `die_after` and `go_deaf` strike what is connected now."""
+    """`passed` counts connections. `hold` and `trickle` are settings; `reset`, `die_after` and `go_deaf` affect the open connections."""
 
     def __init__(self, port: int, rng: random.Random) -> None:
         self.port, self.rng = port, rng
@@ -56,7 +56,7 @@ class Link:
                         nursery.start_soon(self._pump, pipe, near, far)
                         nursery.start_soon(self._pump, pipe, far, near)
                 self.pipes.discard(pipe)
-                if pipe.scope.cancelled_caught:  # an end that nobody could mistake for an orderly one
+                if pipe.scope.cancelled_caught:  # reset, so that it cannot look like a clean close
                     for stream in (near, far):
                         with suppress(OSError):
                             stream.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
@@ -79,7 +79,7 @@ class Link:
 
     @asynccontextmanager
     async def held(self) -> AsyncIterator[None]:
-        """Nothing passes meanwhile; it waits in the sockets."""
+        """Hold all traffic. The bytes wait in the socket buffers."""
         self._open = trio.Event()
         try:
             yield

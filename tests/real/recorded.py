@@ -1,7 +1,7 @@
 """`python -m real.recorded FILE BUG serve ...`: the installed program on its real disk, with every call that changes the disk written down.
 
 FILE gets one pickled `Call` after the other, in the order in which the broker's loop made them; a sync appears twice, when it was asked for
-and when it was known to be done. Syncs take `SYNC_SECONDS` longer than they would: what is answered without waiting for them then stands
+and when it was known to be done. Syncs take `SYNC_SECONDS` longer than they would: an answer that does not wait for its sync then falls
 between the two. BUG names a seeded bug of tests/property or tests/chaos, or is
 "-".
 """
@@ -35,7 +35,7 @@ class Call(NamedTuple):
 
 
 class RecordedDisk:
-    """Implements `host.Disk`: everything is done by a `RealDisk`, and noted."""
+    """Implements `host.Disk`: everything is done by a `RealDisk`, and recorded."""
 
     def __init__(self, real: RealDisk, file: BinaryIO) -> None:
         self.real, self.file = real, file
@@ -48,7 +48,7 @@ class RecordedDisk:
         self.number += 1
         return self.number
 
-    def __getattr__(self, name: str) -> Any:  # what changes nothing: names, exists, size_of, is_folder, usage, space, unlock
+    def __getattr__(self, name: str) -> Any:  # calls that change nothing: names, exists, size_of, is_folder, usage, space, unlock
         return getattr(self.real, name)
 
     def write(self, writes: Sequence[Write]) -> None:
@@ -144,7 +144,7 @@ def read(path: Path) -> list[Call]:
 
 
 class RecordedHost(RealHost):
-    """The broker's host; the name server in the same process has one of its own, which nobody records."""
+    """The broker's host; the name server in the same process has one of its own, which is not recorded."""
 
     recording: BinaryIO
 

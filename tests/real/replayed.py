@@ -1,8 +1,8 @@
 """Recorded calls of a real broker replayed into a simulated disk, which then loses power: crash states of the real program.
 
-Between two calls of the recording the power goes, with any luck: of what was not synced none, all, a prefix, or sectors at random is
-left. The real recovery starts on that disk and must serve every message whose sender had heard SEND_OK by then.
-(Pillai and others, "All File Systems Are Not Created Equal": the ALICE method.)
+The power fails between two recorded calls. Of the unsynced data, nothing, everything, a prefix or random sectors survive. The real recovery
+starts on that disk and must serve every message whose sender had received SEND_OK by then. (Pillai and others, "All File Systems Are Not
+Created Equal": the ALICE method.)
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from trmq_specs.history import Event, History, LogDurable, PutAccepted, PutAnswe
 
 @attrs.frozen
 class Heard:
-    """A SEND_OK as its sender heard it, by the machine's monotonic clock."""
+    """A SEND_OK, with the time of its arrival on the machine's monotonic clock."""
 
     id: str
     queue: tuple[str, int]
@@ -36,7 +36,7 @@ class Heard:
 
 @attrs.frozen
 class Crash:
-    """The power went before call number `before` of the recording."""
+    """The power failed before call number `before` of the recording."""
 
     before: int
     kept: str
@@ -102,7 +102,7 @@ def crashes(
     rng: random.Random,
     lucks: Sequence[str] = KEPT,
 ) -> Iterator[Crash]:
-    """`puts`: what the log holds in the end, in its order. At each of `points` the power goes once for each of `lucks`."""
+    """`puts`: the final content of the log, in order. At each of `points` the power fails once for each outcome in `lucks`."""
     replay = Replay(segment_size)
     waiting, written = sorted(heard, key=lambda each: each.at, reverse=True), 0
     known: list[Heard] = []
@@ -123,7 +123,7 @@ def crashes(
 
 
 class Host:
-    """What a store uses of a host."""
+    """The parts of a host that a store uses."""
 
     name, process_id = "replayed", 1
 
@@ -138,7 +138,7 @@ class Host:
 
 
 def recover(crash: Crash, config: StoreConfig, sent: dict[str, Sent], now_ms: int) -> StoreSnapshot | str:
-    """The real recovery on what the power left: the whole store as it then is, or the sentence with which it refused to start."""
+    """Run the real recovery after the power cut. Returns the store's content, or the error text if it refuses to start."""
 
     async def start() -> StoreSnapshot | str:
         marker = crash.disk.exists("abort")
@@ -152,7 +152,7 @@ def recover(crash: Crash, config: StoreConfig, sent: dict[str, Sent], now_ms: in
 
 
 def lost(crash: Crash, image: StoreSnapshot) -> list[Heard]:
-    """What had been answered SEND_OK and is not at its place."""
+    """The acknowledged messages that are not at their offsets."""
     there = {record.position: record for record in image.records}
     missing = []
     for each in crash.heard:

@@ -24,9 +24,9 @@ from trmq_lab.scenario import PAIRS
 from trmq_specs.checker import CLAUSES
 
 JAVA_TURN = 3
-"""In each deployment every third run has the official client in it, where Java is."""
+"""In each deployment every third run has the official client in it, if Java is installed."""
 RUN_SECONDS_MAX = 300
-"""The watchdog over everything: longer is a hang."""
+"""A run that takes longer counts as a hang."""
 
 
 def play(plan: Plan, folder: Path, *, java: bool = False) -> RunResult:
@@ -41,7 +41,7 @@ def play(plan: Plan, folder: Path, *, java: bool = False) -> RunResult:
 
 
 def play_in_temp_folder(plan: Plan) -> RunResult:
-    """In a folder that is kept if something went wrong."""
+    """Play in a folder that is kept if something went wrong."""
     folder = Path(tempfile.mkdtemp(prefix="trmq-real-"))
     java = plan.seed // len(DEPLOYMENTS) % JAVA_TURN == 1 and jvm.available()
     result = play(plan, folder / "run", java=java)
@@ -53,7 +53,7 @@ def play_in_temp_folder(plan: Plan) -> RunResult:
 
 
 def run(rounds: int, first: int, jobs: int, say: Callable[[str], None]) -> tuple[list[RunResult], float]:
-    """`rounds` rounds in runs from seed `first` on; the second is how many seconds that took."""
+    """`rounds` rounds in runs from seed `first` on; also returns the elapsed seconds."""
     mounts = may_mount()
     if jvm.available():
         jvm.classes()  # once, before runs wait for it
@@ -130,7 +130,7 @@ def _unmounted(cells: dict[str, Any]) -> dict[str, str]:
 
 
 def _sometimes(runs: Sequence[RunResult]) -> dict[str, int]:
-    """What must have happened in some run of many, or they show little."""
+    """Coverage goals: situations that at least one of many runs must reach."""
     rounds = [each for result in runs for each in result.rounds]
     return {
         "a fault struck while a send was on its way": sum(each.hit for each in rounds),

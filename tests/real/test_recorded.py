@@ -1,4 +1,4 @@
-"""Every call on the disk of a real broker is recorded, and the power goes between them: what was acknowledged is served all the same."""
+"""Records each disk call of a real broker and simulates power cuts between them. Acknowledged messages must survive."""
 
 from __future__ import annotations
 
@@ -51,8 +51,8 @@ class Recording:
 
 
 def record(folder: Path, bug: str, seed: int, count: int, *, slave: bool = False) -> Recording:
-    """A broker takes `count` messages of each sender and is stopped in order. Recorded is that broker or, if `slave`, the slave of a
-    SYNC_MASTER; it has `bug` ("-": none)."""
+    """A broker stores `count` messages per sender and stops cleanly. The recording is of that broker or, with `slave`, of the slave of a
+    SYNC_MASTER. The recorded process has the seeded `bug` ("-": none)."""
     root = Path(__file__).parents[2]
     group = Group(folder / "g")
     master = group.add("master", **SETTINGS, brokerRole="SYNC_MASTER" if slave else "ASYNC_MASTER")
@@ -96,7 +96,7 @@ async def load(name_server: str, rng: random.Random, count: int) -> list[Heard]:
 
 
 def stored(store: Path) -> tuple[list[PutAccepted], dict[str, Sent]]:
-    """What the log of a store that was closed holds, in its order."""
+    """The messages in the log of a closed store, in order."""
     puts, sent = [], {}
     for path in sorted((store / "commitlog").iterdir()):
         data, at = path.read_bytes(), 0
@@ -110,7 +110,7 @@ def stored(store: Path) -> tuple[list[PutAccepted], dict[str, Sent]]:
 
 
 def judge(recording: Recording, points: set[int], seed: int, verdict: Verdict, kept: tuple[str, ...]) -> tuple[int, list[str]]:
-    """How many crash states there were, and what was wrong with them."""
+    """Returns the number of crash states and the violations in them."""
     states, wrong = 0, list[str]()
     for crash in crash_states(recording, points, seed, kept):
         states += 1
@@ -132,8 +132,8 @@ def crash_states(recording: Recording, points: set[int], seed: int, kept: tuple[
 
 @pytest.mark.parametrize("who", ["master", "slave"])
 def test_the_power_goes_between_any_two_calls(tmp_path: Path, who: str, seed: int, profile: str) -> None:
-    """40 moments with four kinds of luck here, every moment with `--profile long`. A slave under SYNC_FLUSH speaks of durable bytes only,
-    so that what a SYNC_MASTER acknowledges is on both platters."""
+    """40 crash points with four outcomes each; every point with `--profile long`. A slave with SYNC_FLUSH reports only durable bytes, so a
+    message that a SYNC_MASTER acknowledges is on both disks."""
     recording = record(tmp_path, "-", seed, 50 if profile == "long" else 20, slave=who == "slave")
     total = len(recording.calls)
     points = set(range(total)) if profile == "long" else set(random.Random(seed).sample(range(total), min(40, total)))

@@ -1,4 +1,4 @@
-"""Rounds of faults against real processes: nothing acknowledged is lost, nobody hangs, no answer is wrong, the group gets everything.
+"""Rounds of faults against real processes: nothing acknowledged is lost, nothing hangs, no answer is wrong, the group gets everything.
 
 12 rounds here; 200 by `PYTHONPATH=tests python -m real --rounds 200 --jobs 2 --out reports/runs/l4.json`.
 """
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="signals, mounts
 
 @pytest.mark.parametrize("deployment", [(7, "sync-pair", "sync"), (4, "async-pair", "async"), (3, "masters", "sync")], ids=lambda d: d[1])
 def test_a_run(tmp_path: Path, seed: int, deployment: tuple[int, str, str]) -> None:
-    """Four rounds each; `seed` says which."""
+    """Four rounds each; `seed` chooses them."""
     number, mode, flush = deployment
     plan = draw(number + len(DEPLOYMENTS) * (seed % 1000), mounts=may_mount())
     assert (plan.mode, plan.flush) == (mode, flush)
@@ -40,7 +40,7 @@ def test_a_run(tmp_path: Path, seed: int, deployment: tuple[int, str, str]) -> N
 
 
 def test_a_seeded_bug_is_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A master that answers before its slave has it is caught when that slave stands still."""
+    """A master that answers before its slave has the message is caught when the slave is paused."""
     root = Path(__file__).parents[2]
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(str(root / folder) for folder in ("src", "specs", "lab", "tests")))
     start = Broker.start
@@ -55,7 +55,7 @@ def test_a_seeded_bug_is_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_what_is_missing_is_found(tmp_path: Path) -> None:
-    """The eye for lost messages: an acknowledgement whose message is nowhere, and one whose place another has."""
+    """The loss check finds an acknowledged message that is missing, and one whose offset holds another message."""
     run = ProcessRun(Plan(2, "single", "async", ()), tmp_path / "run")
     store = tmp_path / "a0" / "store"
     run.nodes["a0"] = Broker("trmq", tmp_path / "a0", {}, store)

@@ -64,7 +64,7 @@ def test_what_was_read_stays_and_what_is_not_in_memory_is_said(disk: RealDisk) -
 
 @pytest.mark.skipif(not hasattr(os, "RWF_NOWAIT"), reason="this Python lacks os.RWF_NOWAIT: reads of old messages hold up a broker")
 def test_a_read_that_would_wait_for_the_disk_is_left_to_a_thread(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also of the log's last segment: with few messages it holds those of days."""
+    """This includes the log's last segment, which holds days of messages if traffic is low."""
     file = disk.open("segment", 1 << 30)
     file.write_at(0, b"cold")
     real, cold = os.preadv, True
@@ -103,8 +103,8 @@ def test_bytes_that_the_disk_cannot_read_are_an_error_of_one_call(disk: RealDisk
 
 
 def test_who_waits_for_bytes_that_the_disk_cannot_read_is_told(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The system says that they are not in memory, however often they are loaded: a consumer that gave back such a message waited for
-    ever, and so did all that came behind it on its connection."""
+    """The kernel reports unreadable bytes as not cached, however often they are loaded. Regression: the send-back of such a message waited
+    for ever, and so did all later requests on its connection."""
     file = disk.open("segment")
     file.write_at(0, b"good")
 
@@ -127,7 +127,7 @@ def test_who_waits_for_bytes_that_the_disk_cannot_read_is_told(disk: RealDisk, m
 
 
 def test_without_a_descriptor_no_disk_has_failed(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A failed disk ends the broker; a lack of descriptors passes."""
+    """A failed disk stops the broker; a lack of descriptors is temporary."""
 
     def none_left(*arguments: object) -> int:
         raise OSError(errno.EMFILE, "Too many open files")
@@ -160,7 +160,7 @@ def test_a_new_file_is_sparse(disk: RealDisk) -> None:
 
 
 def test_the_holes_of_a_file_are_not_read(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a kill a start looks for what stands behind the log's end: in a gigabyte of which a few KiB were written."""
+    """After a kill, recovery scans beyond the log's end, in a gigabyte file of which only a few KiB were written."""
     sizes: list[int] = []
     read_at = RealFile.read_at
 
@@ -245,7 +245,7 @@ def test_a_folder_that_may_not_be_written_is_one_clear_sentence(disk: RealDisk, 
 
 
 def test_nobody_waits_for_bytes_that_were_cut_off(disk: RealDisk) -> None:
-    """By another program. No load brings them into memory, so who needed them tried for ever."""
+    """Another program truncated the file. Regression: the reader tried for ever to load the missing bytes."""
     file = disk.open("segment")
     file.write_at(0, b"whole")
     os.truncate(os.path.join(disk.root, "segment"), 2)

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_the_lock_is_one_threads(tmp_path: Path) -> None:
-    """Of two members that begin at once, each in a thread of its own. Without care both had it in every tenth round."""
+    """Two members start at once in separate threads. Regression: both got the lock in every tenth round."""
     for number in range(200):
         disks, together, had = [RealDisk(tmp_path / str(number)) for _ in range(2)], threading.Barrier(2), list[RealDisk]()
 
@@ -50,7 +50,7 @@ def test_the_lock_excludes_this_and_other_processes(disk: RealDisk) -> None:
     said = subprocess.run([sys.executable, "-c", child, disk.root], capture_output=True, text=True, check=True).stdout
     assert said.startswith("StoreLocked")
     assert str(os.getpid()) in said or not sys.platform.startswith("linux")
-    disk.remove("lock")  # somebody took it for a stale one
+    disk.remove("lock")  # an operator mistook it for a stale lock
     said = subprocess.run([sys.executable, "-c", child, disk.root], capture_output=True, text=True, check=True).stdout
     assert said.startswith("StoreLocked")
     disk.unlock("lock")

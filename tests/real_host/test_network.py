@@ -21,7 +21,7 @@ from trmq.real_host import listener as real_listener
 
 @pytest.mark.parametrize("name", ["10.0.0..5", "x" * 64 + ".example"])
 async def test_a_name_that_no_host_can_have_is_like_one_that_none_has(tmp_path: Path, name: str) -> None:
-    """Whoever connects expects an `OSError`, and an operator's typo must not stop the slaves of his broker."""
+    """Callers of `connect` expect an `OSError`. A typo in a master's address must not stop its slaves."""
     with pytest.raises(OSError, match="is not a valid host name"):
         await RealHost(tmp_path).connect((name, 10912))
 
@@ -112,7 +112,7 @@ def test_identity_clock_and_limits(tmp_path: Path) -> None:
 
 
 async def test_some_of_many_that_connect_are_taken_in_one_round(tmp_path: Path) -> None:
-    """Else a new client waits for as many rounds as there are others before it, and with busy ones each may take some milliseconds."""
+    """Otherwise a new client waits one round for each client before it, and a busy round takes milliseconds."""
     host = RealHost(tmp_path)
     (listener,) = await host.listen(("127.0.0.1", 0))
     peers = [socket.create_connection(host.bound(listener)) for _ in range(2 * real_listener.ACCEPTED_AT_ONCE)]

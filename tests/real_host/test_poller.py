@@ -19,7 +19,7 @@ from trmq.real_host.poller import current_poller
 
 @pytest.mark.skipif(not hasattr(select, "epoll"), reason="only Linux lets the host choose whom it wakes")
 async def test_many_peers_that_say_something_at_one_moment_go_on_a_few_at_a_time(tmp_path: Path) -> None:
-    """Whoever sends a message meanwhile gets a turn after each round."""
+    """A producer that sends meanwhile gets a turn after each round."""
     host = RealHost(tmp_path)
     listener = (await host.listen(("127.0.0.1", 0)))[0]
     peers = [socket.create_connection(host.bound(listener)) for _ in range(300)]
@@ -46,7 +46,7 @@ async def test_many_peers_that_say_something_at_one_moment_go_on_a_few_at_a_time
 
 
 class Rounds(trio.abc.Instrument):
-    """Counts the tasks that go on in one round of the event loop."""
+    """Counts the tasks that run in one round of the event loop."""
 
     def __init__(self) -> None:
         self.steps = self.most_steps = 0
@@ -63,7 +63,7 @@ class Rounds(trio.abc.Instrument):
 async def test_who_sends_much_at_once_takes_no_place_of_those_who_send_little(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, crowded: bool
 ) -> None:
-    """Only some are looked after first, and thirty that flood a server would be these."""
+    """Only a few connections get priority, and thirty flooding peers would take all of these slots."""
     monkeypatch.setattr(poller, "SMALL", 0 if crowded else 1)
     monkeypatch.setattr(real_stream, "BUSY_S", 1e9)
     host = RealHost(tmp_path)
@@ -80,8 +80,8 @@ async def test_who_sends_much_at_once_takes_no_place_of_those_who_send_little(
 
 @pytest.mark.slow
 async def test_a_busy_peer_takes_the_place_of_one_that_has_fallen_silent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else those who were busy once would keep the places, and each message of the others would cost some microseconds more. One that does
-    not read what it is sent keeps its place: its writer would take the connection for closed."""
+    """Otherwise formerly busy peers would keep the priority slots, and each message of the others would cost some microseconds more. A peer
+    that does not read keeps its slot, because its writer would treat the connection as closed."""
     monkeypatch.setattr(poller, "BUSY_MAX", 2)
     host = RealHost(tmp_path)
     (listener,) = await host.listen(("127.0.0.1", 0))

@@ -54,7 +54,7 @@ async def test_closing_waits_for_a_sync_under_way(disk: RealDisk, monkeypatch: p
 
 
 async def test_syncs_at_the_same_time_all_happen(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The kept thread takes one of them, others take the rest; each caller gets the outcome of its own."""
+    """The dedicated thread runs one sync and other threads run the rest. Each caller gets its own result."""
     files = [disk.open(f"log/{number}") for number in range(5)]
     synced: list[int] = []
     together = threading.Barrier(5)
@@ -82,7 +82,7 @@ async def test_syncs_at_the_same_time_all_happen(disk: RealDisk, monkeypatch: py
 
 
 async def test_a_cancelled_sync_ends_when_the_disk_is_done(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Cancelled in the middle, it must not leave its outcome to whoever syncs next."""
+    """The result of a cancelled sync must not go to the next caller."""
     file, next_file = disk.open("a"), disk.open("b")
     started, release = trio.Event(), threading.Event()
     token, ended = trio.lowlevel.current_trio_token(), []
@@ -110,7 +110,7 @@ async def test_a_cancelled_sync_ends_when_the_disk_is_done(disk: RealDisk, monke
 
 
 async def test_a_sync_that_waits_for_a_thread_is_not_cancelled_either(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever asked has noted the file as synced: a stop while the indexes are written back would look like a failed flush."""
+    """The caller has already marked the file as synced: a stop while the indexes are written back would look like a failed flush."""
     files = [disk.open(f"log/{number}") for number in range(3)]
     release, synced = threading.Event(), []
 
@@ -132,9 +132,9 @@ async def test_a_sync_that_waits_for_a_thread_is_not_cancelled_either(disk: Real
 async def test_where_no_more_threads_can_be_started_the_disk_is_used_all_the_same(
     disk: RealDisk, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """This user, or this container, may have so many and no more. A broker ended with that, for another program's threads."""
+    """A user or container has a thread limit. Regression: a broker crashed when another program had used it up."""
     files = [disk.open(f"log/{number}", 100) for number in range(3)]
-    await files[0].sync()  # the kept thread is there
+    await files[0].sync()  # starts the dedicated thread
     synced: list[int] = []
 
     async def refused(*work: object, **options: object) -> None:

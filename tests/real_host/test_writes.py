@@ -72,7 +72,7 @@ async def test_what_a_held_write_runs_into_is_told_later(tmp_path: Path, monkeyp
 
 
 async def test_a_busy_machine_is_no_slow_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The thread that writes has to wait for a processor: nothing is gained if the event loop goes on, or leaves the next writes to it."""
+    """The write is slow only because its thread waits for a CPU. Moving writes off the event loop would gain nothing."""
     disk = RealDisk(tmp_path)
     file, free, real, looks = disk.open("log"), threading.Event(), os.pwrite, []
 
@@ -209,7 +209,7 @@ async def test_a_write_that_a_sync_holds_up_keeps_nobody_waiting_even_in_a_strea
 
 
 async def test_the_end_of_a_held_write_is_seen_while_names_are_looked_up_in_vain() -> None:
-    """Lookups that hang take all of the threads that Trio shares out."""
+    """Hanging DNS lookups use up Trio's thread pool."""
     shared = trio.to_thread.current_default_thread_limiter()
     shared.total_tokens = 1
     disk_goes_on = threading.Event()

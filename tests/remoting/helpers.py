@@ -24,7 +24,7 @@ class Late(Deferred):
 
 
 class Echo:
-    """Answers each request with its body; `on` maps a request code to another handler. Writes down what it was asked."""
+    """Answers each request with its body; `on` maps a request code to another handler. Records the requests."""
 
     def __init__(self, **on: Callable[[Connection, Command], Answer]) -> None:
         self.on = {int(code.removeprefix("code")): handler for code, handler in on.items()}

@@ -1,4 +1,4 @@
-"""What all peers together may cost: memory, places, and turns of the event loop."""
+"""Limits for all peers together: memory, connection slots, and turns of the event loop."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_a_new_connection_gets_the_place_of_a_silent_one_or_none() -> None:
     assert budget.enter("late") == ["silent"]
     budget.spoke("late")
     assert budget.full
-    budget.leave("silent")  # its end comes later, and frees no second place
+    budget.leave("silent")  # its end comes later, and frees no second slot
     assert budget.full
     budget.leave("client")
     assert not budget.full
@@ -85,7 +85,7 @@ async def test_unfinished_frames_of_many_peers_are_bounded_together_and_a_client
 
 
 async def test_clients_that_send_more_together_than_memory_holds_are_all_served(autojump_clock: MockClock) -> None:
-    """The server does not read from those whose turn it is not, and closes nobody."""
+    """The server reads from the connections in turn, and closes none."""
     budget: Budget[Connection] = Budget(bytes_max=16 * MIB)
     most = 0
     short = Echo(code10=lambda conn, command: encode_response(command, 0, body=b"%d" % len(command.body)))
@@ -120,7 +120,7 @@ async def test_frames_that_are_never_complete_delay_a_large_one_by_a_moment(auto
 @pytest.mark.slow
 @given(st.integers(1, 40), st.integers())
 def test_all_large_frames_come_to_their_end_whatever_the_order(count: int, seed: int) -> None:
-    """Each round one that may read gets some bytes of its frame; nobody is closed, and the sum stays within the limit."""
+    """In each round, one connection that may read gets part of its frame. None is closed, and the total stays within the limit."""
     budget: Budget[int] = Budget(bytes_max=16 * MIB)
     dice, size, now = random.Random(seed), 2 * MIB, 0.0
     got = dict.fromkeys(range(count), 0)
@@ -158,7 +158,7 @@ async def test_answers_that_nobody_reads_are_bounded_together(autojump_clock: Mo
 
 
 async def test_a_connection_keeps_nothing_of_its_last_request(autojump_clock: MockClock) -> None:
-    """Thousands of connections would, each up to 16 MiB, and no budget knows of it."""
+    """Otherwise thousands of connections could each keep up to 16 MiB outside the budget."""
     echo = Echo(code11=lambda conn, command: encode_response(command, 0))
     async with serving(echo) as bench:
         client = await bench.dial("client")
@@ -182,7 +182,7 @@ async def test_a_request_counts_while_its_answer_waits_for_the_peer(autojump_clo
 
 
 async def test_a_connection_that_ends_when_a_large_answer_comes_gives_all_back(autojump_clock: MockClock) -> None:
-    """The writer of what the transport does not take begins a moment later. Each such end took from the memory of all others for good."""
+    """The writer task for unsent bytes starts a moment later. Regression: each such close leaked a part of the memory budget."""
     budget: Budget[Connection] = Budget(bytes_max=1 << 30)
     service = Echo()
     async with serving(service, budget=budget) as bench:
@@ -220,7 +220,7 @@ async def test_the_steps_of_a_long_request_leave_room_for_others() -> None:
         strangers, client = [await bench.dial() for _ in range(20)], await bench.dial()
         for stranger in strangers:
             await stranger.send(request(1, code=11), request(2, b"behind"))
-        while done.count("step") < len(strangers):  # the first one each is done at once
+        while done.count("step") < len(strangers):  # the first step of each runs at once
             await trio.lowlevel.checkpoint()
         done.clear()
         for n in range(10):
@@ -304,7 +304,7 @@ async def test_one_large_request_is_handled_in_a_round_of_the_event_loop() -> No
 async def test_thousands_of_small_requests_are_handled_some_in_each_long_round(
     monkeypatch: pytest.MonkeyPatch, late: bool, unfinished: int
 ) -> None:
-    """Unless too many others are at it already: what is unfinished takes memory."""
+    """The exception is when too many connections already do so, because unfinished requests use memory."""
     monkeypatch.setattr(LoopDelay, "so_far", lambda self: 0.1 * late)
     monkeypatch.setattr("trmq.remoting.hub.UNFINISHED_MAX", unfinished)
     handled_in_round: list[int] = [0]

@@ -1,4 +1,4 @@
-"""The pool of connections: one dial for all, definite and indefinite losses, requests from either side."""
+"""The pool of connections: one shared connect, definite and indefinite losses, requests from either side."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def silent(conn, command):
 
 
 async def test_a_program_that_was_busy_with_itself_does_not_blame_its_peer(autojump_clock: MockClock) -> None:
-    """A hundred thousand tasks begin at once, say: when the first of them looks again, its time is over, and nothing was sent yet."""
+    """For example, 100,000 tasks start at once. When the first runs again, its timeout has passed, but nothing was sent yet."""
     async with serving(Echo()) as bench, calling(bench) as client:
         await client.request(SERVER, 10)
         answers = []
@@ -221,7 +221,7 @@ async def test_oneway_waits_for_a_slow_network_instead_of_overflowing(autojump_c
 
 
 async def test_many_requests_at_once_never_overfill_the_outbox(autojump_clock: MockClock) -> None:
-    """All who waited for room used to post together, and the connection was closed with them on it."""
+    """Regression: all requests that waited for space were posted together, and the overflow closed the connection."""
     limits = Limits(outbox_bytes_high=100_000, outbox_bytes_max=300_000)
     async with serving(Echo()) as bench, calling(bench, limits=limits) as client:
         bench.world.net.delay = 0.01
@@ -234,7 +234,7 @@ async def test_many_requests_at_once_never_overfill_the_outbox(autojump_clock: M
         async with trio.open_nursery() as nursery:
             for n in range(100):
                 nursery.start_soon(ask, n)
-                nursery.start_soon(give_up, client, 0.05)  # in line, and nobody behind it waits for ever
+                nursery.start_soon(give_up, client, 0.05)  # gives up in the queue; later requests must not hang
         assert sorted(found, key=int) == [b"%d" % n for n in range(100)]
         assert len(bench.service.conns) == 1
 
@@ -264,7 +264,7 @@ async def test_a_request_that_never_got_its_turn_is_definite(autojump_clock: Moc
 
 
 async def test_nothing_of_a_connection_that_was_reset_arrives_later(autojump_clock: MockClock) -> None:
-    """An offset told before a partition used to arrive after it, and replaced the newer one that the next connection had brought."""
+    """Regression: a commit sent before a partition arrived after it, and replaced the newer offset from the next connection."""
     lost: list[object] = []
     async with serving(Echo()) as bench, calling(bench, on_closed=lost.append) as client:
         await client.request(SERVER, 10, {}, b"first")
@@ -300,7 +300,7 @@ async def test_who_waits_on_a_connection_that_is_reset_learns_it(autojump_clock:
 
 
 async def test_the_end_of_a_connection_is_told_before_it_is_dialled_again(autojump_clock: MockClock) -> None:
-    """Whoever asked in that moment took its place, and nobody learnt of the end: a reader waited three seconds for a dead master."""
+    """Regression: a new connection replaced the old one before its end was reported, so a reader waited 3 s for a dead master."""
     lost: list[object] = []
     async with serving(Echo()) as bench, calling(bench, on_closed=lost.append) as client:
         await client.request(SERVER, 10)

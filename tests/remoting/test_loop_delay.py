@@ -1,4 +1,4 @@
-"""The histogram of how long the event loop lets others wait."""
+"""The histogram of event loop delays."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ async def test_a_long_step_is_seen(mock_clock: MockClock) -> None:
     assert loop_delay() is delay
     for _ in range(1000):
         await trio.sleep(0)
-    assert delay.quantile_ms(0.5) <= 1.024  # the class of all that is short
-    mock_clock.jump(0.3)  # in the middle of a step: nobody else could run
+    assert delay.quantile_ms(0.5) <= 1.024  # the lowest bucket
+    mock_clock.jump(0.3)  # in the middle of a step: no other task could run
     await trio.sleep(0)
     assert delay.longest_s == 0.3
     assert delay.quantile_ms(0.99) <= 1.024

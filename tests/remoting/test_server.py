@@ -1,4 +1,4 @@
-"""What a server makes of good peers, slow peers, silent peers and hostile peers."""
+"""How a server handles good, slow, silent and hostile peers."""
 
 from __future__ import annotations
 
@@ -340,14 +340,14 @@ async def test_a_crashed_server_says_nothing_more(autojump_clock: MockClock) -> 
 
 
 async def test_no_last_words_follow_half_a_frame(autojump_clock: MockClock) -> None:
-    """The peer would take them for its rest."""
+    """The peer would read the final error as the rest of the frame."""
     async with serving(Echo()) as bench:
         raw = await bench.dial()
         await raw.send(request(1, b"a" * 70_000))
         await trio.sleep(1)
         [conn] = bench.service.conns
         conn.post(request(2, b"b" * 10_000))
-        raw.stream._in.window *= 2  # there is room, of which the writer has not heard yet
+        raw.stream._in.window *= 2  # the writer does not know of this space yet
         conn.close_soon("we are done")
         assert [set(answer.body) for answer in await raw.until_closed()] == []
 

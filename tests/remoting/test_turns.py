@@ -1,4 +1,4 @@
-"""Who waits for a turn, or keeps others waiting: what it holds is counted, and it cannot stand in their way for long."""
+"""Connections take turns. Their memory counts against the budget, and none can block the others for long."""
 
 from __future__ import annotations
 
@@ -165,7 +165,7 @@ async def test_a_frame_that_came_slowly_has_no_deadline_once_it_is_complete(auto
 
 
 async def test_the_first_reads_of_many_senders_do_not_fill_the_memory(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each read brings all that is asked for, as on a quick network."""
+    """Each read returns as many bytes as requested, as on a fast network."""
     frame, receive_some = request(1, bytes(400_000), oneway=True), SimStream.receive_some
     got: Counter[SimStream] = Counter()
 

@@ -1,4 +1,4 @@
-"""What a name server keeps: answers to who asks for a route, the same as if they were made anew, and all within limits."""
+"""A name server's cached route answers equal fresh ones, and its tables stay within limits."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def topics(*names: str) -> TopicConfigSerializeWrapper:
 
 
 def test_what_a_name_server_keeps_has_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """And what it knows is taken again, however full it is."""
+    """A full name server still accepts a registration that it already knows."""
     monkeypatch.setattr(capacity, "BROKERS_MAX", 2)
     monkeypatch.setattr(capacity, "TOPICS_MAX", 4)
     monkeypatch.setattr(capacity, "QUEUES_MAX", 6)
@@ -114,7 +114,7 @@ def test_key_values_count_as_they_are_written(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_names_have_a_size_together(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Three million of the longest would take 12 GB."""
+    """Three million of the longest names would take 12 GB."""
     monkeypatch.setattr(capacity, "NAMES_BYTES_MAX", 10_000, raising=False)
     registry, member = Registry(), BrokerMember("C", "a", 0, "a:1")
     one, two, three = (letter * 999 + "\U0001f600" for letter in "TUV")

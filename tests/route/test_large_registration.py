@@ -110,7 +110,7 @@ VERSION, TOPIC, MAPPING = 0, 1, 3
 
 @pytest.mark.parametrize("place", [VERSION, TOPIC, MAPPING])
 def test_a_text_that_is_much_longer_than_it_needs_to_be_is_refused(place: int) -> None:
-    """A mebibyte of the dialect takes a second, and 64 of them come in a body of 64 KiB."""
+    """Parsing 1 MiB of fastjson's dialect takes a second, and a compressed body of 64 KiB can hold 64 MiB."""
     parts, long = [b"{}", b"T 1 1 6 SINGLE_TAG {}", b"[]", b'{"topic":"T"}'], b"{a:[" + b"{0:0}," * 50_000 + b"{}]}"
     parts[place] = (b"T 1 1 6 SINGLE_TAG " if place == TOPIC else b"") + long
     version, topic, filters, mapping = (struct.pack(">i", len(part)) + part for part in parts)
@@ -144,7 +144,7 @@ def test_a_stream_that_inflates_to_nothing_is_read_in_steps() -> None:
 
 
 def kept_by_the_first(steps: Any) -> int:
-    """Bytes. A request waits for its turn after the first step, and thousands may."""
+    """The bytes that a request holds after its first step. Thousands of requests may wait in that state."""
     tracemalloc.start()
     try:
         next(steps)
@@ -185,7 +185,7 @@ def test_a_long_body_becomes_no_objects_before_it_has_its_turn() -> None:
 
 
 async def test_the_route_of_a_zone_is_a_step_of_its_own_and_reads_the_name_once() -> None:
-    """It looks at every broker, however short the answer is, and is not kept."""
+    """A zone's route visits every broker, however short the answer is, and is not cached."""
     server = NameServer(World(1).host("ns"))
     for number in range(5):
         server.registry.register(BrokerMember("C", f"b{number}", 0, f"b{number}:1"), topics(1, count=2), 0, zone=f"z{number}")
@@ -222,7 +222,7 @@ def deflated(attributes: bytes, count: int) -> bytes:
 
 
 def test_deflated_attributes_fill_neither_the_memory_nor_the_time() -> None:
-    """A body of 1 MB became 700 MB. In the dialect one of 100 KB kept other registrations waiting for half a minute."""
+    """Regression: a body of 1 MB expanded to 700 MB. One of 100 KB in fastjson's dialect blocked other registrations for 30 s."""
     with pytest.raises(RemoteProtocolError, match="at most 500000 attributes"):
         decode_registration(deflated(b"{%b}" % b",".join(b'"%d":""' % n for n in range(1000)), 501), compressed=True)
     with pytest.raises(RemoteProtocolError, match="is no topic"):

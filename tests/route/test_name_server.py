@@ -69,7 +69,7 @@ async def lab(config: NamesrvConfig | None = None, world: World | None = None) -
 
 
 async def test_how_a_static_topic_is_spread_is_kept_in_order(autojump_clock: trio.testing.MockClock) -> None:
-    """A map in another order, which is repeated with each route, costs the encoder quadratic time."""
+    """The map is encoded with each route, and an unsorted map costs the encoder quadratic time."""
     async with lab() as at:
         body = registration("T", "U")
         spread = {"z": 0} | {f"{number:03}": number for number in range(500)}
@@ -264,7 +264,7 @@ async def test_not_ready_for_a_while_after_the_start(autojump_clock: trio.testin
 
 
 class Told:
-    """A broker's ear: remembers the notices it gets."""
+    """A fake broker that records the notifications that it receives."""
 
     def __init__(self) -> None:
         self.commands: list[Command] = []
@@ -325,7 +325,7 @@ async def test_many_brokers_that_leave_at_once_leave_in_steps(
 
 
 async def test_a_disk_that_does_not_answer_is_not_touched(autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The call would hold up the event loop, and nobody would get a route."""
+    """The call would hold up the event loop, and no client would get a route."""
     async with lab() as at:
         disk = at.world.host("names").disk
         monkeypatch.setattr(disk, "ready", trio.sleep_forever)
@@ -335,7 +335,7 @@ async def test_a_disk_that_does_not_answer_is_not_touched(autojump_clock: trio.t
 
 
 async def test_the_numbers_of_a_topic_have_32_bits(autojump_clock: trio.testing.MockClock) -> None:
-    """One of 4,000 digits takes 2 KB, and a quarter of a millisecond whenever its route is encoded."""
+    """A number of 4,000 digits takes 2 KB, and a quarter of a millisecond whenever its route is encoded."""
     async with lab() as at:
         body = registration("T", "U")
         body.topic_config_serialize_wrapper.topic_config_table["T"].perm = 1 << 31

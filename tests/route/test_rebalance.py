@@ -69,7 +69,7 @@ def _modulo_room(member: str) -> str:
 )
 @given(queues=queue_lists, members=member_lists)
 def test_every_queue_has_exactly_one_owner(strategy: Strategy, queues: Sequence[MessageQueue], members: Sequence[str]) -> None:
-    """P-REB-1, and that a stranger owns nothing."""
+    """P-REB-1. Also, a client outside the group owns no queue."""
     owned = Counter(queue for me in members for queue in strategy(queues, members, me))
     assert owned == Counter(queues)
     assert strategy(queues, members, "stranger") == []

@@ -150,7 +150,7 @@ def test_removal_cleans_up_behind_itself() -> None:
 
 
 def test_a_member_that_leaves_takes_its_cluster_with_it() -> None:
-    """Whoever came as a member of a living group, each time in another cluster, filled the memory of a name server."""
+    """Regression: a peer filled the name server's memory by joining a live group with a new cluster name each time."""
     registry = Registry()
     registry.register(BrokerMember("C", "b", 0, "1:1"), topics("T", "U"), 0)
     for number in range(3):
@@ -163,7 +163,7 @@ def test_a_member_that_leaves_takes_its_cluster_with_it() -> None:
 
 @pytest.mark.parametrize("named", [[], "other"])
 def test_a_static_topic_leaves_with_the_broker_that_told_of_it(named: object) -> None:
-    """Whatever the mapping says; a broker that ended in the middle of its registration stayed for ever."""
+    """This holds for any mapping. Regression: a broker that stopped in the middle of its registration stayed for ever."""
     registry = Registry()
     body = topics("T", "U")
     body.topic_queue_mapping_info_map = {"T": {"bname": named}, "unknown": {"bname": "b"}}
@@ -174,7 +174,7 @@ def test_a_static_topic_leaves_with_the_broker_that_told_of_it(named: object) ->
 
 
 def test_thousands_in_one_group_or_each_in_a_cluster_leave_quickly(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A name server that looked at all clusters for each of them answered nobody for seconds."""
+    """Regression: the name server scanned all clusters for each broker, and was blocked for seconds."""
     registry = Registry()
     body = topics("T", "U")
     for number in range(capacity.MEMBERS_MAX + 1):
@@ -326,7 +326,7 @@ steps = st.lists(
 @pytest.mark.parametrize("config", [NamesrvConfig(), NamesrvConfig(support_acting_master=True, notify_min_broker_id_changed=True)])
 @given(steps=steps)
 def test_a_kept_answer_is_always_what_the_tables_say(config: NamesrvConfig, steps: Iterable[tuple[object, ...]]) -> None:
-    """After any history: the kept answers are fresh, nobody empty is left, and what goes in comes out again."""
+    """After any history, the cached answers are current, no empty entry is left, and everything registered can be removed."""
     kept = Registry(config)
     now = 0.0
     for step in steps:

@@ -48,7 +48,7 @@ def test_only_writable_queues_of_brokers_with_a_master_in_turn_and_not_the_faile
 
 @given(route=routes(), slow=st.dictionaries(st.sampled_from(NAMES), st.integers(0, 20_000)), turn=st.integers(0, 99))
 def test_faults_only_ever_choose_between_alternatives(route: TopicRouteData, slow: dict[str, int], turn: int) -> None:
-    """P-Q-2: an unavailable broker is avoided while another is available, and never to the point of choosing nobody."""
+    """P-Q-2: an unavailable broker is avoided while another is available, but some broker is always chosen."""
     queues = publish_info("T", route).queues
     faults = LatencyFaults()
     for name, latency in slow.items():
@@ -123,7 +123,7 @@ def test_a_pause_is_extended_and_never_cut_short() -> None:
 
 @pytest.mark.parametrize(("read", "write", "order"), [(300_000, 1, ""), (1, 300_000, ""), (1, 1, "300000"), (1, 1, "9" * 5000)], ids="rwol")
 def test_a_route_with_more_queues_than_anybody_has_is_not_believed(read: int, write: int, order: str) -> None:
-    """Two thousand million would fill the memory of each program that uses the topic."""
+    """Two billion queues would fill the memory of each program that uses the topic."""
     groups = [BrokerData(name, {0: f"{name}:1"}) for name in "ab"]
     queues = [QueueData("a", read, write, 6), QueueData("b", -read, -write, 6)]
     with pytest.raises(RemoteProtocolError, match="queues"):

@@ -1,4 +1,4 @@
-"""Time that jumps: the same times as Trio's own clock for tests, and a wakeup that wakes its sleeper once."""
+"""The simulated clock: the same times as Trio's own clock for tests, and a wakeup that wakes its sleeper once."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_a_sleeper_wakes_at_its_time_or_when_the_bell_rings(clock: trio.abc.Cloc
             bells[1].wake()
             await trio.sleep(3)
             bells[2].wake()
-            bells[0].wake()  # nobody sleeps there
+            bells[0].wake()  # no task sleeps there
             await trio.sleep(10)
             nursery.cancel_scope.cancel()
 
@@ -65,7 +65,7 @@ def test_a_sleeper_wakes_at_its_time_or_when_the_bell_rings(clock: trio.abc.Cloc
 
 @pytest.mark.parametrize("clock", both(), ids=["jump", "mock"])
 def test_an_alarm_is_for_one_sleep(clock: trio.abc.Clock) -> None:
-    """Who was rung or cancelled before its time, and sleeps again, is not woken at the time of before."""
+    """A task that was woken or cancelled early, and sleeps again, is not woken at its old deadline."""
 
     async def main() -> None:
         wakeup = Wakeup()

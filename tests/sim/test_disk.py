@@ -1,4 +1,4 @@
-"""The simulated disk forgets exactly what was not synced, and nothing else."""
+"""In a crash the simulated disk loses only unsynced data."""
 
 from __future__ import annotations
 
@@ -197,7 +197,7 @@ async def test_a_failed_sync_makes_pages_clean_but_not_durable() -> None:
     disk.fail("sync")
     with pytest.raises(DiskFailed, match="EIO"):
         await file.sync()
-    await file.sync()  # says ok, and lies about the bytes before
+    await file.sync()  # succeeds, although the earlier bytes are not durable
     assert disk.peek("f") == b"lost"
     file.write_at(4, b"kept")
     await file.sync()

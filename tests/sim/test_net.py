@@ -42,7 +42,7 @@ async def test_streams_are_real_streams(split: bool, seed: int) -> None:
 
 
 class Heard:
-    """A tap that keeps what it hears."""
+    """A network tap that records all traffic."""
 
     def __init__(self) -> None:
         self.told: list[tuple[str, tuple[str, str], bytes | str]] = []
@@ -165,7 +165,7 @@ async def test_resets_refusals_and_counted_bytes() -> None:
     with pytest.raises(OSError, match="not known"):
         await world.host("a").connect(("c", 1))
     await world.host("b").listen(("", 5))
-    await world.host("a").connect(("b", 5))  # connected without anybody accepting
+    await world.host("a").connect(("b", 5))  # connected before any accept
     world.net.refused.add(("b", 5))
     with pytest.raises(ConnectionRefusedError):
         await world.host("a").connect(("b", 5))

@@ -1,7 +1,7 @@
-"""`python broken.py BUG serve ...`: trmq with one seeded bug, which a client can notice. It strikes early in a queue, for a busy machine
-may send a queue no more than a few messages, and every so many messages again.
+"""`python broken.py BUG serve ...`: trmq with one seeded bug, which a client can notice. The bug acts early in a queue, because a busy
+machine may send only a few messages, and then repeats at a fixed interval.
 
-Each lists the clauses by which it must be found.
+Each bug lists the clauses by which it must be found.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def bug(*clauses: str) -> Callable[[Callable[[], None]], Callable[[], None]]:
 
 
 def on_append(change: Callable[[Any, Any, tuple[Any, ...]], Any]) -> None:
-    """Call `change(append, store, arguments)` instead of every so-manieth append of a message to a run's topic."""
+    """Call `change(append, store, arguments)` instead of every n-th append of a message to a run's topic."""
     original = Store.append
     count = 0
 
@@ -48,7 +48,7 @@ def on_append(change: Callable[[Any, Any, tuple[Any, ...]], Any]) -> None:
 
 @bug("P-LOSS-1")
 def loses() -> None:
-    """Acknowledged, and stored where nobody looks."""
+    """A message is acknowledged, but stored where no consumer reads it."""
     on_append(lambda append, store, args: append(store, "elsewhere", *args[1:]))
 
 
@@ -78,7 +78,7 @@ def alters_bodies() -> None:
 
 @bug("P-HIS-6")
 def skips_offsets() -> None:
-    """A pull gives one message, and of every third the next one instead."""
+    """Each pull returns one message, and every third message is replaced by the next one."""
     original = pull.read
 
     def read(broker: Any, header: Any, subscription: Any, offset: int) -> Any:

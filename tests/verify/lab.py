@@ -17,7 +17,7 @@ BROKEN = Path(__file__).parent / "broken.py"
 
 
 class Judged(NamedTuple):
-    """What one run of `trmq verify` left."""
+    """The output of one run of `trmq verify`."""
 
     code: int
     out: str
@@ -37,7 +37,7 @@ class Judged(NamedTuple):
 
 
 class ProcessRig(Group):
-    """A group of real processes. `commands(broker)` gives what strikes it and what mends it, for a shell."""
+    """A group of real processes. `commands(broker)` gives the shell commands that stop and restore a broker."""
 
     def pid_file(self, broker: Broker) -> Path:
         return broker.folder / "pid"
@@ -65,7 +65,7 @@ class ProcessRig(Group):
         return self.script(f"start-{broker.folder.name}", f"{env} nohup {command} >>{output} 2>&1 </dev/null &\necho $! >{pid}\n")
 
     def end(self) -> None:
-        """Kill whatever runs now: what was started here, and what the commands started."""
+        """Kill the processes that this rig or its shell commands started."""
         for broker in self.brokers:
             for pid in {broker.process.pid if broker.process else 0, int(self.pid_file(broker).read_text() or 0)} - {0}:
                 try:

@@ -1,4 +1,4 @@
-"""How a run of `trmq verify` may end otherwise: a cluster that dies, an interrupt, what is no cluster, a command that makes no sense."""
+"""Abnormal ends of `trmq verify`: a cluster that dies, an interrupt, a server that is not RocketMQ, an invalid command."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_an_interrupt_mends_what_was_struck_and_reports_what_was_seen(lab: Proce
 
 
 def listener(answer: bytes | None) -> tuple[int, Callable[[], None]]:
-    """A port where somebody listens that is no RocketMQ: it sends `answer` to everybody, or says nothing."""
+    """A server that is not RocketMQ. It sends `answer` to every client, or stays silent."""
     server = socket.create_server(("127.0.0.1", 0))
 
     def serve() -> None:

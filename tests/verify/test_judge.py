@@ -1,4 +1,4 @@
-"""What may be concluded from what was seen, and what not: a false accusation is worse than none."""
+"""Which conclusions the observations allow. A false violation is worse than a missed one."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ TOPIC, GROUP = "T", "g"
         (("down", 1.0, 30.0), 3.0, 4.0, "close", ""),  # asked to stop, it may still write
         (("down", 1.0, 30.0), 13.0, 14.0, "close", "down"),
         (("paused", 1.0, 9.0), 3.0, 4.0, "kill", "paused"),
-        (("silent", 1.0, 9.0), 3.0, 4.0, "kill", ""),  # slow, perhaps: nobody stopped it
+        (("silent", 1.0, 9.0), 3.0, 4.0, "kill", ""),  # perhaps only slow: the run did not stop it
     ],
 )
 def test_a_slave_counts_as_away_only_if_it_surely_was(
@@ -113,7 +113,7 @@ def test_bodies_show_every_alteration() -> None:
 
 
 def test_a_member_that_is_losing_a_queue_may_still_hand_on_what_it_has() -> None:
-    """c1 goes on from where it is, while c2 began again at what was committed; but c1 itself may not go back and forth."""
+    """c1 continues at its own position while c2 restarts at the committed offset. But c1 itself must not go backwards."""
     sent: list[Event] = [SendAttempted(f"m{n}", "p", "a", 0, topic=TOPIC) for n in range(12)]
     owners = [*(("c1", n) for n in range(10)), ("c3", 10), ("c2", 3), ("c2", 4)]
     fair = [*owners, ("c1", 10), ("c2", 5)]

@@ -58,7 +58,7 @@ def test_each_seeded_bug_is_found_by_the_clause_that_names_it(tmp_path: Path) ->
             started(labs[bug])
         reports = {bug: tmp_path / f"{bug}.json" for bug in BUGS}
         runs = {}
-        for bug, lab in labs.items():  # a group that is not given everything waits for it as long as patience lasts
+        for bug, lab in labs.items():  # a group that misses messages waits for the whole timeout
             patience = "8" if bug in ("withholds_from_groups", "skips_offsets") else "60"
             options = ("--duration", "4", "--rate", "100", "--patience", patience)
             runs[bug] = begin(lab.name_server, *options, report=reports[bug])
@@ -79,8 +79,8 @@ def test_each_seeded_bug_is_found_by_the_clause_that_names_it(tmp_path: Path) ->
 
 @checks("P-ACK-8", "P-ACK-9", "P-ACK-4")
 def test_a_sync_master_without_its_slave(tmp_path: Path) -> None:
-    """Two needed and the slave killed: nothing is SEND_OK meanwhile. One is enough, Apache's default, and the slave stands still: that
-    breaks the promise of the role."""
+    """With two replicas required and the slave killed, no send gets SEND_OK. With one required (Apache's default) and the slave paused, the
+    master breaks the promise of its role."""
     labs = {need: ProcessRig(tmp_path / f"need{need}", brokerRole="SYNC_MASTER", inSyncReplicas=need) for need in (1, 2)}
     runs = {}
     try:

@@ -1,4 +1,4 @@
-"""msgspec takes 12 µs to read `1e308`, so it is not asked to. That is seen by `1e999`, which it would refuse."""
+"""msgspec takes 12 µs to parse `1e308`, so such numbers must not reach it. The tests use `1e999`, which it would refuse."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Streams of frames: any split decodes alike, and whatever makes no sense ends the stream with one clear sentence."""
+"""Streams of frames: any split decodes alike, and invalid input ends the stream with one clear error."""
 
 from __future__ import annotations
 
@@ -123,7 +123,7 @@ def test_a_large_frame_that_drips_byte_by_byte_is_copied_once() -> None:
 
 
 def test_frames_that_grow_side_by_side_take_no_more_memory_than_their_bytes() -> None:
-    """Each piece has one size: what one frame leaves behind is what the next one needs."""
+    """All buffer pieces have the same size, so the next frame can reuse the memory of the last."""
     decoders = [FrameDecoder() for _ in range(3)]
     start = struct.pack(">II", 1 << 24, 100)
     for number, decoder in enumerate(decoders):

@@ -111,7 +111,7 @@ def test_no_text_makes_the_reader_raise_anything_else(text: str) -> None:
 
 @pytest.mark.slow
 def test_the_dialect_is_read_in_short_steps() -> None:
-    """Of whatever it is made: nesting, keys, texts, blanks, and what has no end."""
+    """This holds for any content: nesting, keys, strings, whitespace, and unterminated input."""
     for text in ("[" + "{0:0}," * 20_000 + "]", "{" + ",".join(f"{n}:{{}}" for n in range(20_000)) + "}", "{0:[" + "'a'," * 20_000 + "]}"):
         steps = 0
         for _ in read_in_steps(text):
@@ -120,13 +120,13 @@ def test_the_dialect_is_read_in_short_steps() -> None:
 
 
 def test_keys_that_would_share_one_hash_are_refused() -> None:
-    """A number's hash is its rest by 2^61 - 1: without a limit somebody could fill a table in quadratic time."""
+    """An integer's hash is its value modulo 2^61 - 1. Without a limit, a peer could make filling a table take quadratic time."""
     with pytest.raises(RemoteProtocolError, match="64 bits"):
         loads("{" + ",".join(f"{n * ((1 << 61) - 1)}:0" for n in range(20)) + "}")
 
 
 def test_enums_may_be_written_as_their_place() -> None:
-    """As the C++ client does."""
+    """The C++ client sends an enum as its ordinal."""
     data = b'{"clientID":"c","consumerDataSet":[{"groupName":"G","consumeType":1,"messageModel":1,"consumeFromWhere":0}]}'
     consumer = decode_body(data, HeartbeatData).consumer_data_set[0]
     assert (consumer.consume_type, consumer.message_model) == ("CONSUME_PASSIVELY", "CLUSTERING")
@@ -323,7 +323,7 @@ def test_names_of_the_protocol() -> None:
 
 
 def test_a_large_table_is_encoded_piece_by_piece() -> None:
-    """In one go the encoder sorted it in quadratic time, and 100,000 topics ended the process."""
+    """Regression: the encoder sorted the whole table in quadratic time, and 100,000 topics crashed the process."""
     names = ["orders", *(f"application-{number:05}" for number in range(1000))]
     topics = TopicConfigSerializeWrapper(topic_config_table={name: TopicConfig(name) for name in names})
     pieces = list(bodies.body_pieces(RegisterBrokerBody(topic_config_serialize_wrapper=topics)))
@@ -340,7 +340,7 @@ def test_a_large_map_within_a_map_is_encoded_piece_by_piece_too() -> None:
 
 
 def test_a_list_of_maps_is_encoded_item_by_item() -> None:
-    """What monitoring asks for of a thousand groups took more than a second in one go."""
+    """Regression: encoding the statistics of 1,000 groups in one step took more than a second."""
     queues = {MessageQueue("T", "b", number): report.OffsetWrapper(1, 1, 1, 0) for number in range(50)}
     groups = [{f"g{number}": [report.ConsumeStats(offset_table=queues)]} for number in range(30)]
     body = report.ConsumeStatsList(consume_stats_list=groups, broker_addr="b:1")
@@ -351,7 +351,7 @@ def test_a_list_of_maps_is_encoded_item_by_item() -> None:
 
 @pytest.mark.parametrize("text", ["{{{a:1}:1}:1}", "{{a:[{{b:1}:1}]}:1}", "{{a:[" + "{}," * 20 + "]}:1}"])
 def test_an_object_as_a_key_is_small_and_has_no_such_key(text: str) -> None:
-    """Each level of keys in keys would double the memory: a heartbeat of 200 bytes could take all there is."""
+    """Each level of keys in keys would double the memory: a heartbeat of 200 bytes could take all memory."""
     with pytest.raises(RemoteProtocolError, match="malformed"):
         loads(text)
 
