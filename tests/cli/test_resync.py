@@ -82,7 +82,7 @@ def test_a_part_has_its_new_name_for_good_before_the_next_one_moves(store: Path)
         async def sync_directory(self, folder: str) -> None:
             unsynced.discard(folder)
 
-    carry_out(Noting(), plan_resync(store, "commitlog", datetime(2026, 1, 1)))  # type: ignore[arg-type]  # what it uses of a disk
+    carry_out(Noting(), plan_resync(store, "commitlog", datetime(2026, 1, 1)))  # type: ignore[arg-type]  # a partial Disk
     assert not unsynced
 
 

@@ -42,7 +42,7 @@ class Machine:
 @asynccontextmanager
 async def serving(machine: Machine, config: StoreConfig = SMALL, *, close: bool = True) -> AsyncIterator[StoreService]:
     """A running store. By default it is closed cleanly at the end; otherwise its process just ends."""
-    service = await open_store(machine, config)  # type: ignore[arg-type]  # only what a store uses of a Host
+    service = await open_store(machine, config)  # type: ignore[arg-type]  # a partial Host
     async with trio.open_nursery() as nursery:
         await nursery.start(service.run)
         yield service

@@ -76,7 +76,7 @@ async def test_a_tail_may_have_more_queues_than_the_process_may_open_files(autoj
     sent = await fill(machine, [0])
     await fill(machine, list(range(80)), 1)
     machine.disk.handles = 64
-    await truncate_store(machine, SMALL, 492, aside=True)  # type: ignore[arg-type]  # only what a store uses of a Host
+    await truncate_store(machine, SMALL, 492, aside=True)  # type: ignore[arg-type]  # a partial Host
     await holds(machine, sent)
 
 

@@ -118,7 +118,7 @@ async def test_our_marks_stay_void_when_the_power_goes_while_the_store_is_taken_
             dying = Machine(machine.disk.clone())
             dying.disk.fuse = fuse
             with suppress(Dead):
-                await open_store(dying, SMALL)  # type: ignore[arg-type]  # only what a store uses of a Host
+                await open_store(dying, SMALL)  # type: ignore[arg-type]  # a partial Host
             other = Machine(dying.disk.crash("power", random.Random(f"{fuse}/{kept}"), kept=kept))  # type: ignore[arg-type]  # one of these
             async with serving(other, SMALL, close=False) as service:
                 assert everything(service) == {("A", 0): bodies(18)}, f"the power went in call {fuse} of the recovery, {kept} kept"

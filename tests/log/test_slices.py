@@ -66,7 +66,7 @@ async def test_a_start_can_be_given_up_anywhere(lost: tuple[str, ...], autojump_
                     scope.cancel()
 
                 nursery.start_soon(end)
-                service = await open_store(machine, SMALL)  # type: ignore[arg-type]  # only what a store uses of a Host
+                service = await open_store(machine, SMALL)  # type: ignore[arg-type]  # a partial Host
                 nursery.cancel_scope.cancel()
         if not scope.cancelled_caught:
             await service.close()

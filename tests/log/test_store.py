@@ -352,7 +352,7 @@ async def test_closing_has_time_while_it_gets_on(autojump_clock: object, monkeyp
         await trio.sleep(3)
         await sync_all(files, folders)
 
-    service = await open_store(machine, attrs.evolve(WIDE, open_files_max=2))  # type: ignore[arg-type]  # only what a store uses of a Host
+    service = await open_store(machine, attrs.evolve(WIDE, open_files_max=2))  # type: ignore[arg-type]  # a partial Host
     for number in range(20):
         put(service, f"T{number}", 0, b"x")
     service.store.commit()

@@ -182,7 +182,7 @@ class StoreRig:
 
     async def _incarnation(self, ops: Sequence[Op], end: str, final: bool) -> None:
         marker = self.disk.exists("abort")
-        self.service = broker = await opening.open_store(self, self.config)  # type: ignore[arg-type]  # what a store uses of a Host
+        self.service = broker = await opening.open_store(self, self.config)  # type: ignore[arg-type]  # a partial Host
         self.image = look(self.disk, broker, self.sent, marker, final=final)
         self.events.append(self.image)
         found = config_file.load_json_text(self.disk, CONFIG)

@@ -143,7 +143,7 @@ def recover(crash: Crash, config: StoreConfig, sent: dict[str, Sent], now_ms: in
     async def start() -> StoreSnapshot | str:
         marker = crash.disk.exists("abort")
         try:
-            service = await open_store(Host(crash.disk, now_ms), config)  # type: ignore[arg-type]  # what a store uses of it
+            service = await open_store(Host(crash.disk, now_ms), config)  # type: ignore[arg-type]  # a partial Host
         except (CorruptRecord, StoreMismatch) as error:
             return str(error)
         return look(crash.disk, service, sent, marker)

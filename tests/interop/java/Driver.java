@@ -229,7 +229,7 @@ public class Driver {
         synchronized (answersLock) { answers.add(o); }
     }
 
-    /** With `threads` that many senders, each one message at a time; else one that has `inflight` unanswered. */
+    /** Starts `threads` synchronous senders, or else one sender with `inflight` messages in flight. */
     static Object load(JSONObject c) throws Exception {
         DefaultMQProducer p = producer(c);
         p.setRetryTimesWhenSendAsyncFailed(0);
@@ -284,7 +284,7 @@ public class Driver {
         }
     }
 
-    /** All answers since the last question. */
+    /** All answers since the last call. */
     static Object answers() {
         synchronized (answersLock) { List<JSONObject> all = answers; answers = new ArrayList<>(); return all; }
     }
@@ -342,7 +342,7 @@ public class Driver {
         return true;
     }
 
-    /** What a member received since the last question; waits until `count` have come in all or `seconds` passed. */
+    /** The messages that a member received since the last call; waits until `count` have come in all or `seconds` passed. */
     static Object received(JSONObject c) throws Exception {
         Member m = members.get(c.getString("member"));
         int count = c.getIntValue("count", 1);
@@ -353,7 +353,7 @@ public class Driver {
         synchronized (all) { return new ArrayList<>(all); }
     }
 
-    /** Of a member with `keys_only`: [key, time, queue, offset] of everything since `from`, in the order of arrival. */
+    /** For a member with `keys_only`: [key, time, queue, offset] of everything since `from`, in the order of arrival. */
     static Object arrivals(JSONObject c) {
         List<Object> all = members.get(c.getString("member")).arrivals;
         synchronized (all) { return new ArrayList<>(all.subList(Math.min(c.getIntValue("from"), all.size()), all.size())); }
@@ -436,7 +436,7 @@ public class Driver {
     static final Map<String, DefaultMQPullConsumer> scanners = new HashMap<>();
 
     /** Every message of a queue, from its first offset to its last. With `at` it is read from the member with that broker id, by pulls
-     * alone, since questions for offsets go to the master. */
+     * alone, since offset queries go to the master. */
     @SuppressWarnings("deprecation")
     static Object scan(JSONObject c) throws Exception {
         String name = nameServer + c.getString("group") + c.get("at");
