@@ -12,7 +12,7 @@ import pytest
 from hatchling.builders.sdist import SdistBuilder
 from hatchling.builders.wheel import WheelBuilder
 
-from process.server import MODEST, Finished
+from process.server import SMALL_STORE_ENV, Finished
 from trmq.cli.commands import NOUNS, VERBS
 
 ROOT = Path(__file__).parent.parent
@@ -61,7 +61,7 @@ def python(site: Path, code: str, *words: str, missing: tuple[str, ...] = OPTION
 
 
 def run(command: list[str]) -> Finished:
-    done = subprocess.run(command, capture_output=True, text=True, env=MODEST, timeout=60)
+    done = subprocess.run(command, capture_output=True, text=True, env=SMALL_STORE_ENV, timeout=60)
     return Finished(done.returncode, done.stdout, done.stderr)
 
 
@@ -91,7 +91,7 @@ def test_the_product_uses_neither_the_lab_nor_private_names_of_trio(site: Path, 
 def test_servers_and_client_work_without_extras(site: Path, tmp_path: Path) -> None:
     def start(command: str, *words: str) -> subprocess.Popen[str]:
         line = python(site, MAIN, command, "--listen-port", "0", "--store", str(tmp_path / command), "--end-with", "stdin", *words)
-        return subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=MODEST)
+        return subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=SMALL_STORE_ENV)
 
     with start("namesrv") as name_server:
         address = name_server.stdout.readline().split()[-1]

@@ -182,7 +182,7 @@ async def test_a_client_that_keeps_its_own_offsets_is_served_in_the_end(autojump
 # ------------------------------------------------------------------------------------------------------------------ holding
 
 
-class Later:
+class BackgroundPull:
     """A pull that runs in the background."""
 
     def __init__(self, nursery: trio.Nursery, client: Client, **header: Any) -> None:
@@ -198,7 +198,7 @@ class Later:
 async def test_a_held_pull_gets_the_next_message_at_once(autojump_clock: MockClock) -> None:
     async with running() as lab, trio.open_nursery() as nursery:
         client = await filled(lab, 3)
-        later = Later(nursery, client, offset=3, sys_flag=SUSPEND)
+        later = BackgroundPull(nursery, client, offset=3, sys_flag=SUSPEND)
         await trio.sleep(5)
         assert later.answer is None
         other = await lab.client("other")
@@ -229,7 +229,7 @@ async def test_a_held_pull_ends_at_its_time_or_ours(autojump_clock: MockClock, a
 async def test_a_held_pull_on_a_new_topic_is_woken_by_its_first_message(autojump_clock: MockClock) -> None:
     async with running() as lab, trio.open_nursery() as nursery:
         client = await filled(lab, 3)
-        later = Later(nursery, client, queue_id=2, sys_flag=SUSPEND)
+        later = BackgroundPull(nursery, client, queue_id=2, sys_flag=SUSPEND)
         await trio.sleep(1)
         await client.send("T", b"first", queue_id=2)
         await trio.sleep(1)
@@ -240,7 +240,7 @@ async def test_a_held_pull_on_a_new_topic_is_woken_by_its_first_message(autojump
 async def test_messages_that_do_not_match_leave_a_pull_held_but_are_passed(autojump_clock: MockClock) -> None:
     async with running() as lab, trio.open_nursery() as nursery:
         client = await filled(lab, 3)
-        no = Later(nursery, client, offset=3, sys_flag=SUSPEND, subscription="A")
+        no = BackgroundPull(nursery, client, offset=3, sys_flag=SUSPEND, subscription="A")
         await trio.sleep(1)
         await filled(lab, 2000, tags="B")
         await trio.sleep(2)
@@ -249,7 +249,7 @@ async def test_messages_that_do_not_match_leave_a_pull_held_but_are_passed(autoj
         assert no.answer is not None
         assert no.answer.code == ResponseCode.PULL_NOT_FOUND
         assert numbers(no.answer)[1] == 2003
-        yes = Later(nursery, client, offset=2003, sys_flag=SUSPEND, subscription="A")
+        yes = BackgroundPull(nursery, client, offset=2003, sys_flag=SUSPEND, subscription="A")
         await trio.sleep(1)
         await filled(lab, 1500, tags="B")
         await filled(lab, 1, tags="A")
@@ -262,7 +262,7 @@ async def test_messages_that_do_not_match_leave_a_pull_held_but_are_passed(autoj
 async def test_held_pulls_are_bounded(autojump_clock: MockClock) -> None:
     async with running(holds_max=1) as lab, trio.open_nursery() as nursery:
         client = await filled(lab, 3)
-        Later(nursery, client, offset=3, sys_flag=SUSPEND)
+        BackgroundPull(nursery, client, offset=3, sys_flag=SUSPEND)
         await trio.sleep(1)
         start = trio.current_time()
         assert (await client.pull(offset=3, sys_flag=SUSPEND)).code == ResponseCode.PULL_NOT_FOUND
@@ -290,7 +290,7 @@ async def _lost(client: Client) -> None:
 async def test_a_group_that_is_forbidden_while_it_waits_is_told(autojump_clock: MockClock) -> None:
     async with running() as lab, trio.open_nursery() as nursery:
         client = await filled(lab, 3)
-        later = Later(nursery, client, offset=3, sys_flag=SUSPEND)
+        later = BackgroundPull(nursery, client, offset=3, sys_flag=SUSPEND)
         await trio.sleep(1)
         lab.broker.groups.update(SubscriptionGroupConfig(group_name="g", consume_enable=False))
         await client.send("T")

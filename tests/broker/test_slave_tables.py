@@ -183,7 +183,7 @@ async def test_offsets_wait_for_the_log(autojump_clock: MockClock) -> None:
         await client.heartbeat("g", {"T": "*"})
         await put(client)
         await trio.sleep(1)
-        two.lab.world.net.delay = lambda source, target, dice: 0.0
+        two.lab.world.net.delay = lambda source, target, rng: 0.0
         assert slave.replication.slave is not None
         slave_role_of(slave).follower.append = lambda offset, records: slave.store.max_phy  # type: ignore[method-assign]  # it hangs
         for _ in range(5):

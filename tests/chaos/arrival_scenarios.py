@@ -42,7 +42,7 @@ GOES = (
 )
 
 
-def latest_life(history: History) -> History:
+def latest_incarnation(history: History) -> History:
     """Drop the message events before the topic's deletion, except the sends. Most clauses assume one incarnation of a topic."""
     at = next(number for number, event in enumerate(history.events) if isinstance(event, TopicDeleted))
     before = [event for event in history.events[:at] if not isinstance(event, GOES)]
@@ -106,4 +106,4 @@ def a_topic_begins_again(seed: str, patient: bool) -> Iterator[History]:
             await join(lab, "c3", "h")
             await rest(lab, "g", "h")
 
-        yield latest_life(cluster({"a": 1}, story, f"{seed}/{switched}", patient))
+        yield latest_incarnation(cluster({"a": 1}, story, f"{seed}/{switched}", patient))

@@ -31,11 +31,11 @@ OVER_S = 400.0
 MASTERS = ("a0", "b0")
 
 
-class Spoilt(AssertionError):
+class Harmed(AssertionError):
     """The interruption harmed another task or client."""
 
 
-class Place:
+class FilledCluster:
     """The cluster and its messages. `silent`: the broker that does not answer, if there is one; `ids`: the others' messages."""
 
     def __init__(self, lab: Cluster, silent: str | None) -> None:
@@ -70,15 +70,15 @@ class Place:
 
 
 async def ends(what: str, operation: Callable[[], Awaitable[bool]], within_s: float) -> bool:
-    """Raises `Spoilt` if the block takes too long."""
+    """Raises `Harmed` if the block takes too long."""
     began = trio.current_time()
     over = await operation()
     if trio.current_time() - began > within_s:
-        raise Spoilt(f"{what} took {trio.current_time() - began:.1f} s")
+        raise Harmed(f"{what} took {trio.current_time() - began:.1f} s")
     return over
 
 
-async def sending(place: Place, at: int) -> bool:
+async def sending(place: FilledCluster, at: int) -> bool:
     """A client's first send is cancelled. A second send that waits for the same route must succeed."""
     place.fall_silent()
     async with place.client() as client, client.producer() as producer, trio.open_nursery() as nursery:
@@ -87,7 +87,7 @@ async def sending(place: Place, at: int) -> bool:
             try:
                 await producer.send(TOPIC, "n", queue=MessageQueue(TOPIC, place.answers, 0) if place.silent else None)
             except trmq.TrmqError as error:
-                raise Spoilt(f"a neighbour's send failed: {error}") from error
+                raise Harmed(f"a neighbour's send failed: {error}") from error
 
         async def send() -> None:
             with suppress(trmq.SendFailed):
@@ -97,7 +97,7 @@ async def sending(place: Place, at: int) -> bool:
         return await cut_off(send, at)
 
 
-async def reading(place: Place, at: int) -> bool:
+async def reading(place: FilledCluster, at: int) -> bool:
     """The first call is cancelled. The later calls must return every message exactly once."""
     found: list[str] = []
     async with place.client() as client, client.reader(TOPIC) as reader:
@@ -112,11 +112,11 @@ async def reading(place: Place, at: int) -> bool:
             await read()
         missing = place.ids - set(found)
         if missing or len(found) != len(set(found)):
-            raise Spoilt(f"the reader skipped {len(missing)} messages, and returned {len(found) - len(set(found))} again")
+            raise Harmed(f"the reader skipped {len(missing)} messages, and returned {len(found) - len(set(found))} again")
     return over
 
 
-async def _take(place: Place, client: trmq.Client, group: str, orderly: bool, done: set[str], enough: int) -> None:
+async def _take(place: FilledCluster, client: trmq.Client, group: str, orderly: bool, done: set[str], enough: int) -> None:
     async with place.consumer(client, group, orderly) as consumer:
         async for message in consumer:
             async with message:
@@ -127,7 +127,7 @@ async def _take(place: Place, client: trmq.Client, group: str, orderly: bool, do
                 return
 
 
-async def _rest_comes(place: Place, group: str, orderly: bool, done: set[str]) -> None:
+async def _rest_comes(place: FilledCluster, group: str, orderly: bool, done: set[str]) -> None:
     began = trio.current_time()
     with trio.move_on_after(SOON_S):
         async with place.client() as client, place.consumer(client, group, orderly) as consumer:
@@ -135,10 +135,10 @@ async def _rest_comes(place: Place, group: str, orderly: bool, done: set[str]) -
                 async with await anext(aiter(consumer)) as message:
                     done.add(message.message_id)
             return
-    raise Spoilt(f"{len(place.ids - done)} messages did not come to the next member within {trio.current_time() - began:.0f} s")
+    raise Harmed(f"{len(place.ids - done)} messages did not come to the next member within {trio.current_time() - began:.0f} s")
 
 
-async def consuming(place: Place, at: int, *, orderly: bool = False) -> bool:
+async def consuming(place: FilledCluster, at: int, *, orderly: bool = False) -> bool:
     """A member is cancelled while it joins, works or leaves. The next member gets the remaining messages."""
     group, done = f"g{place.count}", set[str]()
 
@@ -150,16 +150,16 @@ async def consuming(place: Place, at: int, *, orderly: bool = False) -> bool:
     began = trio.current_time()
     over = await ends("joining, four messages and leaving", lambda: cut_off(live, at), ENDS_S)
     if over and trio.current_time() - began > ONCE_S:
-        raise Spoilt(f"with nobody to cut it off it took {trio.current_time() - began:.1f} s")
+        raise Harmed(f"with nobody to cut it off it took {trio.current_time() - began:.1f} s")
     await _rest_comes(place, group, orderly, done)
     return over
 
 
-async def consuming_in_order(place: Place, at: int) -> bool:
+async def consuming_in_order(place: FilledCluster, at: int) -> bool:
     return await consuming(place, at, orderly=True)
 
 
-async def leaving(place: Place, at: int) -> bool:
+async def leaving(place: FilledCluster, at: int) -> bool:
     """A program leaves an orderly group and keeps its connections open. The broker goes silent at that moment."""
     group, done = f"g{place.count}", set[str]()
     async with place.client() as client:
@@ -169,7 +169,7 @@ async def leaving(place: Place, at: int) -> bool:
     return over
 
 
-async def generating(place: Place, at: int) -> bool:
+async def generating(place: FilledCluster, at: int) -> bool:
     """A generator that yields inside `async with message` is closed there: the message comes again."""
     group = f"g{place.count}"
     place.fall_silent()
@@ -191,22 +191,22 @@ async def generating(place: Place, at: int) -> bool:
                 async with await anext(aiter(consumer)) as message:
                     done.add(message.message_id)
             return over
-    raise Spoilt(f"{len(place.ids - done)} messages whose generator was closed did not come again")
+    raise Harmed(f"{len(place.ids - done)} messages whose generator was closed did not come again")
 
 
-DEEDS = {deed.__name__: deed for deed in (sending, reading, consuming, consuming_in_order, leaving, generating)}
+ACTIONS = {action.__name__: action for action in (sending, reading, consuming, consuming_in_order, leaving, generating)}
 
 
-def interrupt(deed: str, seed: object, silent: bool, at: int) -> bool:
+def interrupt(action: str, seed: object, silent: bool, at: int) -> bool:
     """Run the operation in a new world, where one of the two brokers is `silent`. Returns whether it finished before the cancellation.
-    Raises `Spoilt`."""
+    Raises `Harmed`."""
     found: list[bool] = []
 
     async def main() -> None:
         async with running(seed, {"a": 0, "b": 0}) as lab:
-            place = Place(lab, random.Random(f"which/{seed}").choice(MASTERS) if silent else None)
+            place = FilledCluster(lab, random.Random(f"which/{seed}").choice(MASTERS) if silent else None)
             await place.prepare()
-            found.append(await DEEDS[deed](place, at))
+            found.append(await ACTIONS[action](place, at))
 
     run_seeded(main, seed, OVER_S)
     return found[0]

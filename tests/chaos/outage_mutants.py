@@ -35,7 +35,7 @@ def offsets_of_a_former_life_stay_on_the_disk(patch: Patch) -> None:
 
 
 @attrs.frozen
-class Known:
+class PinnedBug:
     """`seed`: the run of `outages` in which `clause` notices the bug."""
 
     bug: Callable[[Patch], None]
@@ -44,12 +44,12 @@ class Known:
 
 
 KNOWN = (
-    Known(time_of_a_refused_record_stays, 9, "P-DLY-1"),
-    Known(offsets_of_a_former_life_stay_on_the_disk, 3067, "P-ALO-3"),
-    Known(segments_are_renamed_in, 83, KEY_NOT_FOUND),
-    Known(store_time_never_goes_back, 48, KEY_NOT_FOUND),
-    Known(a_copy_may_reach_as_far_as_an_empty_log, 2, BEHIND),
-    Known(deletions_reach_behind_the_log, 3482, "P-ALO-3"),
-    Known(nobody_compares_what_was_read, 489, "P-OFF-2"),
-    Known(tables_speak_of_what_is_cut_off, 258, "P-LOSS-1"),
+    PinnedBug(time_of_a_refused_record_stays, 9, "P-DLY-1"),
+    PinnedBug(offsets_of_a_former_life_stay_on_the_disk, 3067, "P-ALO-3"),
+    PinnedBug(segments_are_renamed_in, 83, KEY_NOT_FOUND),
+    PinnedBug(store_time_never_goes_back, 48, KEY_NOT_FOUND),
+    PinnedBug(a_copy_may_reach_as_far_as_an_empty_log, 2, BEHIND),
+    PinnedBug(deletions_reach_behind_the_log, 3482, "P-ALO-3"),
+    PinnedBug(nobody_compares_what_was_read, 489, "P-OFF-2"),
+    PinnedBug(tables_speak_of_what_is_cut_off, 258, "P-LOSS-1"),
 )

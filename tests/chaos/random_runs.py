@@ -272,8 +272,8 @@ def play(seed: object, steps: Sequence[Step], setting: int) -> History:
 
 
 def drawn(seed: object, length: int = 25) -> list[Step]:
-    dice = random.Random(f"steps/{seed}")
-    return [(dice.choice(VERBS), dice.randrange(6)) for _ in range(length)]
+    rng = random.Random(f"steps/{seed}")
+    return [(rng.choice(VERBS), rng.randrange(6)) for _ in range(length)]
 
 
 Verb = Callable[[int], Any]

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from chaos.interruptions import DEEDS, Spoilt, interrupt
+from chaos.interruptions import ACTIONS, Harmed, interrupt
 from client.test_seeded_bugs import ask_in_turn, queues_are_taken_in_turn
 from trmq.client import consumer
 
@@ -17,43 +17,45 @@ CI_TRIES, LONG_TRIES = 5, 400
 STEPS_MAX = 2000
 
 
-def steps_of(deed: str, silent: bool) -> int:
+def steps_of(action: str, silent: bool) -> int:
     """The approximate number of steps that the operation takes."""
     high = 64
-    while high < STEPS_MAX and not interrupt(deed, "steps", silent, high):
+    while high < STEPS_MAX and not interrupt(action, "steps", silent, high):
         high *= 2
-    assert high < STEPS_MAX, f"{deed} does not end"
+    assert high < STEPS_MAX, f"{action} does not end"
     return high
 
 
 @pytest.mark.parametrize("silent", [False, True], ids=["all answer", "one is silent"])
-@pytest.mark.parametrize("deed", DEEDS)
-def test_whoever_is_cut_off_spoils_nothing_for_others(deed: str, silent: bool, seed: int, profile: str) -> None:
-    dice, steps = random.Random(seed), steps_of(deed, silent)
+@pytest.mark.parametrize("action", ACTIONS)
+def test_whoever_is_cut_off_spoils_nothing_for_others(action: str, silent: bool, seed: int, profile: str) -> None:
+    rng, steps = random.Random(seed), steps_of(action, silent)
     for _ in range(LONG_TRIES if profile == "long" else CI_TRIES):
-        one, at = dice.randrange(1 << 20), dice.randrange(steps)
+        one, at = rng.randrange(1 << 20), rng.randrange(steps)
         try:
-            interrupt(deed, one, silent, at)
+            interrupt(action, one, silent, at)
         except BaseException as error:
-            error.add_note(f"chaos.interruptions.interrupt({deed!r}, {one}, {silent}, {at})")
+            error.add_note(f"chaos.interruptions.interrupt({action!r}, {one}, {silent}, {at})")
             raise
-    print(f"{deed}: over after some {steps} steps")
+    print(f"{action}: over after some {steps} steps")
 
 
 def brokers_are_left_in_turn(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(consumer, "ask_each", ask_in_turn)
 
 
-@pytest.mark.parametrize(("bug", "deed", "at"), [(queues_are_taken_in_turn, "consuming", 700), (brokers_are_left_in_turn, "leaving", 700)])
-def test_a_seeded_bug_is_found(bug: Callable[[pytest.MonkeyPatch], None], deed: str, at: int, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("bug", "action", "at"), [(queues_are_taken_in_turn, "consuming", 700), (brokers_are_left_in_turn, "leaving", 700)]
+)
+def test_a_seeded_bug_is_found(bug: Callable[[pytest.MonkeyPatch], None], action: str, at: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """With the bug, one silent broker blocks more than its own queues."""
-    interrupt(deed, 1, True, at)
+    interrupt(action, 1, True, at)
     bug(monkeypatch)
     with pytest.raises(BaseExceptionGroup) as found:
-        interrupt(deed, 1, True, at)
-    assert found.group_contains(Spoilt)
+        interrupt(action, 1, True, at)
+    assert found.group_contains(Harmed)
 
 
-@pytest.mark.parametrize("deed", DEEDS)
-def test_whoever_is_cancelled_before_it_begins_ends(deed: str) -> None:
-    interrupt(deed, 1, False, 0)
+@pytest.mark.parametrize("action", ACTIONS)
+def test_whoever_is_cancelled_before_it_begins_ends(action: str) -> None:
+    interrupt(action, 1, False, 0)

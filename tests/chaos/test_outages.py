@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.outage_mutants import KNOWN, Known
+from chaos.outage_mutants import KNOWN, PinnedBug
 from trmq_lab import coverage_goals
 from trmq_lab.outages import search as outages
 from trmq_specs import CLUSTER
@@ -48,7 +48,7 @@ def test_a_run_that_once_went_wrong(name: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("known", KNOWN, ids=lambda known: known.bug.__name__)
-def test_a_seeded_bug_is_found(known: Known, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_seeded_bug_is_found(known: PinnedBug, monkeypatch: pytest.MonkeyPatch) -> None:
     """The same run passes without the bug."""
     assert outages.search(known.seed).violations == []
     known.bug(monkeypatch)

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from interop.cluster import free_ports, is_free
-from process.server import MODEST, trmq, wait_until
+from process.server import SMALL_STORE_ENV, trmq, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -45,7 +45,13 @@ class Dev:
         self.pids: dict[str, int] = {}
         command = [sys.executable, "-m", "trmq", "dev", "--folder", str(folder), "--base-port", str(self.base), *map(str, options)]
         self.process = subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=MODEST, start_new_session=True
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            env=SMALL_STORE_ENV,
+            start_new_session=True,
         )
         self.all_pids: set[int] = set()
 

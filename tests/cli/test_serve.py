@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from interop.cluster import broker_ports, call, free_ports
-from process.server import MODEST, NOBODY, Server, trmq, wait_until
+from process.server import CLEAN_ENV, SMALL_STORE_ENV, Server, trmq, wait_until
 
 from .test_words import APACHE_BROKER
 
@@ -47,7 +47,7 @@ enableControllerMode=false
     )
     ns = run("namesrv", "-c", tmp_path / "namesrv.conf", "--store", tmp_path / "ns")
     assert line(ns) == f"The Name Server boot success. serializeType=JSON, address 127.0.0.1:{ns_port}"
-    broker = run("serve", "-c", tmp_path / "broker.conf", env=NOBODY)  # the environment must not override the file
+    broker = run("serve", "-c", tmp_path / "broker.conf", env=CLEAN_ENV)  # the environment must not override the file
     assert line(broker).startswith(
         f"The broker[broker-a, 127.0.0.1:{port}] boot success. serializeType=JSON and name server is 127.0.0.1:{ns_port}"
     )
@@ -120,7 +120,9 @@ def test_it_ends_with_the_program_that_started_it(tmp_path: Path) -> None:
         "--log-level",
         "warning",
     ]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=MODEST) as process:
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=SMALL_STORE_ENV
+    ) as process:
         line(process)
         assert line(process).endswith(", role ASYNC_MASTER, id 0")
         assert process.stdin is not None

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from process.server import MODEST
+from process.server import SMALL_STORE_ENV
 
 STUCK_DISK = """
 import os, time
@@ -28,7 +28,7 @@ main("serve --store s --listen-port 0 --namesrv-port 0 --end-with stdin".split()
 @pytest.fixture
 def broker(tmp_path: Path) -> Iterator[subprocess.Popen[str]]:
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-    with subprocess.Popen([sys.executable, "-c", STUCK_DISK], cwd=tmp_path, env=MODEST, text=True, **pipes) as process:
+    with subprocess.Popen([sys.executable, "-c", STUCK_DISK], cwd=tmp_path, env=SMALL_STORE_ENV, text=True, **pipes) as process:
         wait_for_line(process, "The broker[")
         (tmp_path / "stuck").touch()
         yield process

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from process.server import NOBODY, Finished, Server, trmq, wait_until
+from process.server import CLEAN_ENV, Finished, Server, trmq, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -174,7 +174,7 @@ def test_what_stands_before_a_line_that_is_no_message_is_sent_and_told(server: S
 def test_ctrl_c_ends_consume_cleanly(server: Server) -> None:
     assert cli(server, "produce", "forever", "--quiet", stdin=b"first").code == 0
     command = [sys.executable, "-m", "trmq", "consume", "forever", "--group", "ctrlc", "--from", "first", "-n", server.name_server]
-    process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=NOBODY, start_new_session=True)
+    process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=CLEAN_ENV, start_new_session=True)
     try:
         assert process.stdout is not None
         assert process.stdout.readline() == b"first\n"
@@ -193,7 +193,7 @@ def test_ctrl_c_ends_every_verb(server: Server, words: list[str]) -> None:
     """This includes a command that waits for standard input."""
     command = [sys.executable, "-m", "trmq", *words, "-n", server.name_server]
     pipe = subprocess.PIPE
-    process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, env=NOBODY, start_new_session=True)
+    process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, env=CLEAN_ENV, start_new_session=True)
     try:
         assert process.stdin is not None
         assert process.stdout is not None
@@ -213,13 +213,13 @@ def test_ctrl_c_ends_every_verb(server: Server, words: list[str]) -> None:
 def test_a_closed_pipe_is_no_error(server: Server) -> None:
     cli(server, "produce", "pipe", "--quiet", stdin=b"\n".join([b"y" * 1000] * 500))
     command = f"{sys.executable} -m trmq consume pipe --peek -n {server.name_server} | head -n 1"
-    done = subprocess.run(["bash", "-o", "pipefail", "-c", command], capture_output=True, env=NOBODY, timeout=60)
+    done = subprocess.run(["bash", "-o", "pipefail", "-c", command], capture_output=True, env=CLEAN_ENV, timeout=60)
     assert (done.stderr, done.returncode) == (b"", 0)
 
 
 def test_a_producer_whose_output_nobody_reads_fails_and_tells_what_was_sent(server: Server) -> None:
     command = f"seq 100000 | {sys.executable} -m trmq produce unread -n {server.name_server} | head -n 1"
-    done = subprocess.run(["bash", "-c", command + "; exit ${PIPESTATUS[1]}"], capture_output=True, text=True, env=NOBODY, timeout=60)
+    done = subprocess.run(["bash", "-c", command + "; exit ${PIPESTATUS[1]}"], capture_output=True, text=True, env=CLEAN_ENV, timeout=60)
     stored = sum(row["messages"] for row in rows(server, "topic", "show", "unread"))
     assert done.returncode == 1, f"only {stored} lines are stored"
     assert f"; {stored} lines were sent to unread; not sent: " in done.stderr
@@ -231,7 +231,7 @@ def test_a_consumer_whose_output_nobody_reads_takes_nothing_more(server: Server)
     cli(server, "produce", "headed", "--quiet", stdin=b"first\nsecond\n")
     consume = ["consume", "headed", "--group", "headed", "--from", "first"]
     command = f"{sys.executable} -m trmq {' '.join(consume)} -n {server.name_server} | head -n 2"
-    done = subprocess.run(["bash", "-o", "pipefail", "-c", command], capture_output=True, env=NOBODY, timeout=60)
+    done = subprocess.run(["bash", "-o", "pipefail", "-c", command], capture_output=True, env=CLEAN_ENV, timeout=60)
     assert (sorted(done.stdout.split()), done.stderr, done.returncode) == ([b"first", b"second"], b"", 0)
     cli(server, "produce", "headed", "--quiet", stdin=b"third\n")
     assert cli(server, *consume, "--count", 1, "--timeout", 30).out == "third\n"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from process.server import NOBODY, trmq
+from process.server import CLEAN_ENV, trmq
 
 pytestmark = pytest.mark.slow
 
@@ -84,7 +84,7 @@ def test_help_is_quick_because_it_loads_nothing() -> None:
     slow = {"trio", "msgspec", "trmq.broker", "trmq.client", "trmq.log", "trmq.wire", "trmq.cli.serve", "trmq.cli.topic"}
     for code in ("import trmq.cli", "import trmq.cli; trmq.cli.run(['--help'])"):
         code += "; import sys; print(*sys.modules, file=sys.stderr)"
-        done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, env=NOBODY, check=True)
+        done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, env=CLEAN_ENV, check=True)
         assert set(done.stderr.split()) & slow == set()
         if "--help" not in code:
             assert "rich" not in done.stderr.split()

@@ -44,7 +44,7 @@ class Record:
     incarnation: int = 0
 
 
-class Book:
+class Ledger:
     """The sent messages and their states."""
 
     def __init__(self, *, orderly: bool) -> None:
@@ -103,7 +103,7 @@ def name_of(message: trmq.Delivery) -> str:
 
 
 class ConsumerRun:
-    def __init__(self, lab: ClusterRig, rng: random.Random, book: Book, mq: trmq.Client, producer: trmq.Producer) -> None:
+    def __init__(self, lab: ClusterRig, rng: random.Random, book: Ledger, mq: trmq.Client, producer: trmq.Producer) -> None:
         self.lab, self.rng, self.book, self.mq, self.producer = lab, rng, book, mq, producer
         self.count = 0
         self.queues = rng.choice((1, 2, 4))
@@ -311,10 +311,10 @@ VERBS = ("send", "send", "send", "cancel", "cancel", "cancel", "wait", "wait", "
 ROUGH = (*VERBS, "broker", "broker")
 
 
-def consumer_run(seed: object, verbs: tuple[str, ...] = VERBS, *, orderly: bool | None = None) -> Book:
+def consumer_run(seed: object, verbs: tuple[str, ...] = VERBS, *, orderly: bool | None = None) -> Ledger:
     """Raises `Broken`."""
     rng = random.Random(f"consumer/{seed}")
-    book = Book(orderly=rng.random() < 0.3 if orderly is None else orderly)
+    book = Ledger(orderly=rng.random() < 0.3 if orderly is None else orderly)
 
     async def main() -> None:
         names = rng.choice((("a",), ("a", "b")))

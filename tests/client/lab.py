@@ -136,7 +136,7 @@ async def pair(*others: str, seed: int = 1, slave: Mapping[str, Any] | None = No
         nursery.cancel_scope.cancel()
 
 
-Word = tuple[int, int, int]
+PullAnswer = tuple[int, int, int]
 """A scripted broker's answer to a pull: (code, suggested broker id, next offset)."""
 
 
@@ -144,7 +144,7 @@ class Scripted:
     """A fake broker that answers each pull with `says(offset)` and records its requests. It has no messages. It answers "nothing new" (code
     19, same offset) after 15 s, and everything else at once."""
 
-    def __init__(self, lab: ClusterRig, name: str, broker_id: int, says: Callable[[int], Word]) -> None:
+    def __init__(self, lab: ClusterRig, name: str, broker_id: int, says: Callable[[int], PullAnswer]) -> None:
         self.host = lab.world.host(f"broker-{name}{broker_id}")
         self.address = f"{self.host.ip}:10911"
         self.says = says

@@ -18,7 +18,7 @@ from trmq.remoting import RemotingClient
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode, ResponseCode
 
-from .lab import ClusterRig, Scripted, Word, running
+from .lab import ClusterRig, PullAnswer, Scripted, running
 
 Clock = trio.testing.MockClock
 FOUND, NOTHING, AGAIN, MOVED = 0, 19, 20, 21
@@ -38,7 +38,7 @@ class Group:
 
 @asynccontextmanager
 async def scripted(
-    master: Callable[[int], Word], slave: Callable[[int], Word], *, filter: str = "*"
+    master: Callable[[int], PullAnswer], slave: Callable[[int], PullAnswer], *, filter: str = "*"
 ) -> AsyncIterator[tuple[Group, trmq.Consumer]]:
     """Two scripted brokers of group "s", and a consumer of their one queue."""
     async with running() as lab:
@@ -73,11 +73,11 @@ async def test_a_slave_that_refuses_is_left_to_its_master(code: int, autojump_cl
         assert len(group.pulls(group.slave, began)) <= 8, "asked again every 10 s"
 
 
-def slowly(member: Scripted) -> Callable[[int], Word]:
+def slowly(member: Scripted) -> Callable[[int], PullAnswer]:
     """Advance the offset in at most 20 answers a second, and answer "nothing new" in between."""
     last = [trio.current_time()]
 
-    def says(offset: int) -> Word:
+    def says(offset: int) -> PullAnswer:
         if trio.current_time() - last[0] < 0.05:
             return AGAIN, 1, offset
         last[0] = trio.current_time()
@@ -209,7 +209,7 @@ async def test_a_member_that_drops_each_connection_is_no_hot_loop(autojump_clock
     async with scripted(lambda offset: (NOTHING, 0, offset), lambda offset: (NOTHING, 0, offset)) as (group, _):
         net = group.lab.world.net
 
-        def drop(offset: int) -> Word:
+        def drop(offset: int) -> PullAnswer:
             net.reset("client", "broker-s0")
             return NOTHING, 0, offset
 
@@ -248,7 +248,7 @@ async def test_a_group_that_left_is_not_brought_back_by_a_heartbeat(autojump_clo
     async with running("a", "b") as lab, lab.connect() as mq, mq.producer(group="p"), trio.open_nursery() as nursery:
         await mq.admin.create_topic("T", queues=1)
         await mq._instance.route("T")  # the producer stays, so heartbeats continue
-        lab.world.net.delay = lambda source, target, dice: dice.uniform(0, 0.05)
+        lab.world.net.delay = lambda source, target, rng: rng.uniform(0, 0.05)
 
         async def beat() -> None:
             while True:

@@ -81,7 +81,7 @@ async def test_copies_that_are_confirmed_too_late_do_not_multiply(autojump_clock
                 assert (await mq.admin.progress("g", "T"))[0].consumer_offset == offset
 
 
-def between_brokers(delay: float, source: str, target: str, dice: object) -> float:
+def between_brokers(delay: float, source: str, target: str, rng: object) -> float:
     return delay if {source, target} == {"broker-a", "broker-a1"} else 0.0
 
 

@@ -140,7 +140,7 @@ async def test_a_topic_that_is_made_while_its_member_restarts_is_read_from_its_b
             assert [message.body for message in await take(back, 1)] == [b"first"]
 
 
-async def make_anew(mq: trmq.Client, count: int) -> None:
+async def recreate_topic(mq: trmq.Client, count: int) -> None:
     """Recreate topic T with only this many messages."""
     if "T" in await mq.admin.topics():
         await mq.admin.delete_topic("T")
@@ -150,7 +150,7 @@ async def make_anew(mq: trmq.Client, count: int) -> None:
     await trio.sleep(100)
 
 
-async def one_life(lab: ClusterRig) -> list[int]:
+async def run_member(lab: ClusterRig) -> list[int]:
     """The offsets that a member gets."""
     got = []
     async with lab.connect("one") as mq, mq.consumer("T", group="g", broadcasting=True, from_where="first") as member:
@@ -166,25 +166,25 @@ async def one_life(lab: ClusterRig) -> list[int]:
 @pytest.mark.parametrize("restart", [False, True])
 async def test_a_topic_that_was_made_anew_meanwhile_comes_whole_and_once(count: int, restart: bool, autojump_clock: Clock) -> None:
     async with running() as lab, lab.connect() as mq:
-        await make_anew(mq, 5)
-        assert [len(await one_life(lab)), len(await one_life(lab))] == [5, 0]
-        await make_anew(mq, count)
+        await recreate_topic(mq, 5)
+        assert [len(await run_member(lab)), len(await run_member(lab))] == [5, 0]
+        await recreate_topic(mq, count)
         if restart:
             lab.crash()
             await lab.start_broker()
-        assert [await one_life(lab), await one_life(lab)] == [list(range(count)), []]
+        assert [await run_member(lab), await run_member(lab)] == [list(range(count)), []]
 
 
 async def test_a_topic_made_anew_that_one_of_two_has_read_comes_to_the_other(autojump_clock: Clock) -> None:
     async with running() as lab, lab.connect("one") as mq:
-        await make_anew(mq, 5)
+        await recreate_topic(mq, 5)
         async with mq.consumer("T", group="g", broadcasting=True, from_where="first") as stays:
-            assert len(await take(stays, 5)) == len(await one_life(lab))
-            await make_anew(mq, 3)
+            assert len(await take(stays, 5)) == len(await run_member(lab))
+            await recreate_topic(mq, 3)
             await take(stays, 3)
         lab.crash()
         await lab.start_broker()
-        assert await one_life(lab) == [0, 1, 2]
+        assert await run_member(lab) == [0, 1, 2]
 
 
 async def test_a_clock_that_is_ahead_costs_nothing_of_a_topic_that_was_waited_for(autojump_clock: Clock) -> None:
@@ -192,7 +192,7 @@ async def test_a_clock_that_is_ahead_costs_nothing_of_a_topic_that_was_waited_fo
         lab.world.host("one").clock.skew_ms = 30_000
         async with mq.consumer("T", group="g", broadcasting=True):
             pass
-        await make_anew(mq, 1)
+        await recreate_topic(mq, 1)
         async with mq.consumer("T", group="g", broadcasting=True) as back:
             assert [message.offset for message in await take(back, 1)] == [0]
 
@@ -201,14 +201,14 @@ async def test_a_clock_that_is_ahead_costs_nothing_of_a_topic_that_was_waited_fo
 @pytest.mark.parametrize("count", [3, 5, 8])
 async def test_who_never_read_from_a_queue_gets_all_of_its_next_life(count: int, autojump_clock: Clock) -> None:
     async with running() as lab, lab.connect() as mq:
-        await make_anew(mq, 5)
+        await recreate_topic(mq, 5)
         async with lab.connect("one") as one, one.consumer("T", group="g", broadcasting=True):
             pass
-        assert await one_life(lab) == []
-        await make_anew(mq, count)
+        assert await run_member(lab) == []
+        await recreate_topic(mq, count)
         lab.crash()
         await lab.start_broker()
-        assert [await one_life(lab), await one_life(lab)] == [list(range(count)), []]
+        assert [await run_member(lab), await run_member(lab)] == [list(range(count)), []]
 
 
 @pytest.mark.parametrize("wanted", ["new", "*"])

@@ -17,7 +17,7 @@ from .lab import own, running, take
 ORDERLY: dict[str, Any] = {"group": "g", "orderly": True, "from_where": "first"}
 
 
-class InHand:
+class OverlapCheck:
     """Reads with several tasks, each message for `seconds`, and notes whether two messages of a queue are ever handled at once."""
 
     def __init__(self, seconds: float) -> None:
@@ -46,7 +46,7 @@ class InHand:
 
 async def test_a_lock_that_was_not_renewed_once_changes_nothing(autojump_clock: Clock) -> None:
     async with running() as lab, lab.connect() as mq:
-        hand = InHand(15)
+        hand = OverlapCheck(15)
         await fill(mq, 4)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(hand.member, mq)
@@ -62,7 +62,7 @@ async def test_a_lock_that_was_not_renewed_once_changes_nothing(autojump_clock: 
 
 async def test_a_queue_is_not_taken_again_beside_its_message_in_hand(autojump_clock: Clock) -> None:
     async with running() as lab, lab.connect() as mq:
-        hand = InHand(100)
+        hand = OverlapCheck(100)
         await fill(mq, 2)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(hand.member, mq)
@@ -79,7 +79,7 @@ async def test_a_queue_is_not_taken_again_beside_its_message_in_hand(autojump_cl
 @pytest.mark.slow
 async def test_a_queue_changes_hands_when_its_handler_is_done(autojump_clock: Clock) -> None:
     async with running() as lab, lab.connect("one") as one, lab.connect("two") as two, lab.connect("three") as three:
-        hand = InHand(100)
+        hand = OverlapCheck(100)
         await fill(one, 3, queues=4)
         async with trio.open_nursery() as nursery:
             for mq in (one, two, three):
@@ -117,7 +117,7 @@ async def test_a_queue_that_comes_back_outlives_the_end_of_its_former_turn(autoj
 async def test_silent_brokers_take_no_message_out_of_a_healthy_queue(autojump_clock: Clock) -> None:
     async with running(*"abcde") as lab, lab.connect() as mq:
         healthy, *_ = await fill(mq, 60)
-        hand = InHand(1)
+        hand = OverlapCheck(1)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(hand.member, mq)
             await trio.sleep(18)

@@ -20,7 +20,7 @@ Clock = trio.testing.MockClock
 
 
 @attrs.frozen
-class Two:
+class ReaderRig:
     """A reader of a topic with a queue on each of two brokers."""
 
     lab: ClusterRig
@@ -30,7 +30,7 @@ class Two:
 
 
 @asynccontextmanager
-async def two_brokers(at_a: int, at_b: int = 0) -> AsyncIterator[Two]:
+async def two_brokers(at_a: int, at_b: int = 0) -> AsyncIterator[ReaderRig]:
     async with running("a", "b") as lab, lab.connect() as mq, mq.producer(group="p") as producer:
         await mq.admin.create_topic("T", queues=1)
         a, b = sorted(await producer.queues("T"))
@@ -39,7 +39,7 @@ async def two_brokers(at_a: int, at_b: int = 0) -> AsyncIterator[Two]:
                 await producer.send("T", str(i), queue=queue)
         async with mq.reader("T") as reader:
             try:
-                yield Two(lab, reader, a, b)
+                yield ReaderRig(lab, reader, a, b)
             finally:
                 lab.world.host("broker-b").resume()  # a paused broker cannot stop
 
@@ -202,7 +202,7 @@ async def test_messages_that_take_the_places_of_those_read_are_not_passed_over(h
 
 async def test_a_backlog_at_a_near_broker_does_not_keep_a_far_one_from_its_turn(autojump_clock: Clock) -> None:
     async with two_brokers(at_a=60, at_b=60) as two:
-        two.lab.world.net.delay = lambda source, target, dice: 0.02 if source == "broker-b" else 0.001
+        two.lab.world.net.delay = lambda source, target, rng: 0.02 if source == "broker-b" else 0.001
         for _ in range(30):
             await two.reader.getmany(2)
         assert min(two.reader.position(two.a), two.reader.position(two.b)) >= 10
@@ -210,7 +210,7 @@ async def test_a_backlog_at_a_near_broker_does_not_keep_a_far_one_from_its_turn(
 
 async def test_a_backlog_is_not_read_at_the_pace_of_a_far_broker_that_has_nothing(autojump_clock: Clock) -> None:
     async with two_brokers(at_a=60) as two:
-        two.lab.world.net.delay = lambda source, target, dice: 0.5 if source == "broker-b" else 0.001
+        two.lab.world.net.delay = lambda source, target, rng: 0.5 if source == "broker-b" else 0.001
         with trio.fail_after(2):
             for _ in range(30):
                 assert len(await two.reader.getmany(2)) == 2
@@ -221,7 +221,7 @@ async def test_a_backlog_is_not_read_at_the_pace_of_a_far_broker_that_has_nothin
 async def test_a_broker_that_refuses_keeps_no_reader_from_the_others(timeout: int, autojump_clock: Clock) -> None:
     async with two_brokers(at_a=2, at_b=3) as two, two.lab.connect("other") as other:
         await other.admin.create_topic("T", queues=1, perm=2, broker=two.lab.address("a"))
-        two.lab.world.net.delay = lambda source, target, dice: 0.2 if source == "broker-b" else 0.001
+        two.lab.world.net.delay = lambda source, target, rng: 0.2 if source == "broker-b" else 0.001
         assert len(await two.reader.getmany(timeout=timeout)) == 3
         with trio.fail_after(10), pytest.raises(trmq.RemoteRefused, match="forbidden"):
             await two.reader.getmany(timeout=timeout)

@@ -14,13 +14,13 @@ import trmq
 from trmq.client.retry import is_definite, judge_send
 from trmq.wire.codes import ResponseCode
 
-from .lab import ClusterRig, Scripted, Word, running
+from .lab import ClusterRig, PullAnswer, Scripted, running
 
 Clock = trio.testing.MockClock
 NAMES = ("x", "y", "z")
 
 
-def never(offset: int) -> Word:
+def never(offset: int) -> PullAnswer:
     raise AssertionError("nobody pulls")
 
 

@@ -147,7 +147,7 @@ async def test_members_that_start_a_group_together_miss_nothing(
 
     async with running() as lab, lab.connect("quick") as quick, lab.connect("slow") as slow, quick.producer(group="p") as producer:
         _, last = await fill(quick, 1, queues=2)
-        lab.world.net.delay = lambda source, target, dice: 0.1 if "slow" in (source, target) else 0.001
+        lab.world.net.delay = lambda source, target, rng: 0.1 if "slow" in (source, target) else 0.001
         async with trio.open_nursery() as nursery:
             nursery.start_soon(read, slow)
             await trio.sleep(earlier)

@@ -15,7 +15,7 @@ Clock = trio.testing.MockClock
 
 @pytest.mark.slow
 async def test_bounds_hold_and_everybody_gets_a_turn_in_order(autojump_clock: Clock) -> None:
-    windows, dice = Windows(), random.Random(1)
+    windows, rng = Windows(), random.Random(1)
     window = windows["a"]
     begun: list[int] = []
     worst = [0, 0]
@@ -34,7 +34,7 @@ async def test_bounds_hold_and_everybody_gets_a_turn_in_order(autojump_clock: Cl
     async with trio.open_nursery() as nursery:
         for number in range(5000):
             large = number % 100 == 0
-            nursery.start_soon(one, number, BYTES_MAX // 2 if large else 1000, dice.uniform(0, 0.1) if number % 7 == 0 else 1e9)
+            nursery.start_soon(one, number, BYTES_MAX // 2 if large else 1000, rng.uniform(0, 0.1) if number % 7 == 0 else 1e9)
             await trio.testing.wait_all_tasks_blocked()
     place = {number: at for at, number in enumerate(sorted(begun))}
     assert all(abs(at - place[number]) < SENDS_MAX for at, number in enumerate(begun)), "Trio runs those that begin together in any order"

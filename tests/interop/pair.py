@@ -169,7 +169,7 @@ class Rounds:
     """Random faults of one pair, drawn from `seed`. Each leaves both running and connected, and has checked the copy that survived."""
 
     def __init__(self, pair: Pair, seed: int, seconds: float = 1.0, patience: float = 60.0, **load: Any) -> None:
-        self.pair, self.dice, self.seconds, self.patience, self.options = pair, random.Random(seed), seconds, patience, load
+        self.pair, self.rng, self.seconds, self.patience, self.options = pair, random.Random(seed), seconds, patience, load
         self.faults: list[Callable[[], None]] = [
             self.kill_master,
             self.kill_master,
@@ -186,12 +186,12 @@ class Rounds:
         bag: list[Callable[[], None]] = []
         for number in range(count):
             if not bag:
-                bag = self.dice.sample(self.faults, len(self.faults))
+                bag = self.rng.sample(self.faults, len(self.faults))
             fault = bag.pop()
             before = len(self.pair.acked)
             self.pair.load(f"r{number}", **self.options)
             self.pair.wait_acked_again(self.patience)
-            time.sleep(self.dice.uniform(0.3, 1.0) * self.seconds)
+            time.sleep(self.rng.uniform(0.3, 1.0) * self.seconds)
             fault()
             self.pair.wait_connected(seconds=self.patience)
             self.pair.wait_acked_again(self.patience)
@@ -235,7 +235,7 @@ class Rounds:
         self.pair.master.start_and_wait()
 
     def _pause(self) -> float:
-        return self.dice.uniform(0.3, 1.0) * self.seconds
+        return self.rng.uniform(0.3, 1.0) * self.seconds
 
     def _slave_survived(self, readable: bool = True) -> None:
         time.sleep(0.2)  # answers in flight

@@ -74,7 +74,7 @@ def test_the_twin_and_the_model_have_the_same_states() -> None:
     assert checked(config, False).distinct == Twin(Rules(need=2, faults_max=1, most=2)).states()
 
 
-def lived(seed: object, steps: int) -> History:
+def random_run(seed: object, steps: int) -> History:
     """A random run of the shipped cores."""
     rng = random.Random(f"trace/{seed}")
     need, minimum, gap, slaves, auto = SETTINGS[rng.randrange(len(SETTINGS))]
@@ -107,7 +107,7 @@ def allowed(histories: Iterable[History]) -> dict[str, object]:
 
 
 def test_histories_of_the_cores_are_what_the_model_allows(profile: str) -> None:
-    found = allowed(lived(seed, 60) for seed in range(2000 if profile == "long" else 100))
+    found = allowed(random_run(seed, 60) for seed in range(2000 if profile == "long" else 100))
     assert not {"store", "replicate", "say", "hear", "ack", "power", "connect", "refuse", "truncate"} - set(found["kinds"])  # type: ignore[call-overload]
     TRACES["cores"] = found
 
@@ -171,7 +171,7 @@ def corrupted(acts: list[Act], rules: Rules) -> list[Act]:
     raise AssertionError("no ack that waited for a report")
 
 
-LIVED = {"cores": lambda seed: lived(seed, 40), "heap": lambda seed: event_sim.play(scene(seed), masters_too=True).history}
+LIVED = {"cores": lambda seed: random_run(seed, 40), "heap": lambda seed: event_sim.play(scene(seed), masters_too=True).history}
 
 
 def waited(who: str = "cores") -> tuple[Rules, list[Act]]:

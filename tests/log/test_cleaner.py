@@ -19,7 +19,7 @@ from trmq.log.queue_table import REMOVED
 QUEUES = 5 * QUEUES_PER_SLICE
 
 
-class LongestRow(trio.abc.Instrument):
+class QueuesPerStep(trio.abc.Instrument):
     """The largest number of queues that one step of a task visited."""
 
     def __init__(self) -> None:
@@ -44,7 +44,7 @@ async def test_nobody_waits_while_old_segments_go(used: bool, autojump_clock: ob
     async with serving(machine) as service:
         for queue_id in range(QUEUES if used else 0):
             assert service.store.queue("A", queue_id) is not None
-        disk, rows, correct_min = machine.disk, LongestRow(), QueueIndex.correct_min
+        disk, rows, correct_min = machine.disk, QueuesPerStep(), QueueIndex.correct_min
         for path in disk.paths():
             if path.startswith(("commitlog", "consumequeue")):
                 disk.evict(path)

@@ -33,13 +33,13 @@ class Record(NamedTuple):
 def make_log(start: list[Record], count: int, salt: str) -> list[Record]:
     """A log that begins with `start`. Each salt gives other keys and queues."""
     log = list(start)
-    dice = random.Random(salt)
+    rng = random.Random(salt)
     for n in range(len(log), count):
-        topic, queue_id = dice.choice((("T", 0), ("T", 0), ("T", 1), ("U", 0)))
+        topic, queue_id = rng.choice((("T", 0), ("T", 0), ("T", 1), ("U", 0)))
         offset = sum((r.topic, r.queue_id) == (topic, queue_id) for r in log)
         phy = log[-1].phy + log[-1].size if log else 0
-        keys = [f"{salt}-{n}", f"k{dice.randrange(5)}"]
-        log.append(Record(topic, queue_id, offset, phy, dice.randrange(100, 400), keys, BEGIN + n * 300))
+        keys = [f"{salt}-{n}", f"k{rng.randrange(5)}"]
+        log.append(Record(topic, queue_id, offset, phy, rng.randrange(100, 400), keys, BEGIN + n * 300))
     return log
 
 
@@ -106,10 +106,10 @@ async def crashed(disk: SimDisk, how: str, fuse: int, log: list[Record], proven:
     return disk.crash(how, kept=kept), state.proven if state else proven, died
 
 
-def survivors(log: list[Record], proven: int, how: str, dice: random.Random) -> list[Record]:
+def survivors(log: list[Record], proven: int, how: str, rng: random.Random) -> list[Record]:
     """The records that survive: all after a kill, and at least the proven ones after a power cut."""
     sure = sum(r.phy < proven for r in log)
-    return log if how == "kill" else log[: dice.randrange(sure, len(log) + 1)]
+    return log if how == "kill" else log[: rng.randrange(sure, len(log) + 1)]
 
 
 @pytest.mark.parametrize(("how", "kept"), [("kill", None), *(("power", kept) for kept in ("none", "all", "prefix", "random"))])
@@ -119,9 +119,9 @@ async def test_a_crash_at_every_call(how, kept):
     died = True
     while died:
         fuse += 1
-        dice = random.Random(f"{how}/{kept}/{fuse}")
+        rng = random.Random(f"{how}/{kept}/{fuse}")
         disk, proven, died = await crashed(SimDisk(seed=fuse), how, fuse, log, 0, kept)
-        kept_log = survivors(log, proven, how, dice)
+        kept_log = survivors(log, proven, how, rng)
         state = Indexes(disk, proven, kept_log)
         state.check(kept_log)
         other = make_log(kept_log, ROUNDS[-1] + 10, "b")
@@ -134,13 +134,13 @@ async def test_a_crash_at_every_call(how, kept):
 
 @pytest.mark.parametrize("seed", range(150))
 async def test_crash_upon_crash(seed):
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     disk, proven, kept_log = SimDisk(seed=seed), 0, list[Record]()
     for round_ in range(4):
         log = make_log(kept_log, ROUNDS[-1], f"{seed}/{round_}")
-        how = dice.choice(("kill", "power", "power"))
-        disk, proven, _ = await crashed(disk, how, dice.randrange(1, 60), log, proven, None)
-        kept_log = survivors(log, proven, how, dice)
+        how = rng.choice(("kill", "power", "power"))
+        disk, proven, _ = await crashed(disk, how, rng.randrange(1, 60), log, proven, None)
+        kept_log = survivors(log, proven, how, rng)
         Indexes(disk.clone(), proven, kept_log).check(kept_log)
     log = make_log(kept_log, ROUNDS[-1], "end")
     state = Indexes(disk, proven, kept_log)

@@ -131,9 +131,9 @@ def test_hashes_of_unique_keys_are_those_of_any_text():
     """Compares the fast path for keys of UNIQ_KEY length with the definition of `String.hashCode`."""
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     for size in [*sorted(UNIQUE_KEY_SIZES) * 200, 31, 33, 55, 57]:
-        key = "".join(dice.choices("0123456789ABCDEF", k=size))
+        key = "".join(rng.choices("0123456789ABCDEF", k=size))
         for text in (key, *(key[:-2] + other + key[-1] for other in "/:NOa_ ~\xff\u3042")):
             code = 0
             for character in f"T#{text}":

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from log.store_world import BORN, SMALL, Machine, everything, put, serving
-from log.test_cleaner import LongestRow
+from log.test_cleaner import QueuesPerStep
 from trmq.host import Held
 from trmq.log import Store
 from trmq.log.check_checksums import ChecksumCheck
@@ -49,8 +49,8 @@ async def test_a_query_reads_large_records_one_at_a_time(autojump_clock: object)
         assert [(search.step(), len(search.found)) for _ in range(3)] == [(False, 1), (False, 2), (True, 3)]
 
 
-def calls_in_a_step(monkeypatch: pytest.MonkeyPatch, owner: type, name: str) -> LongestRow:
-    rows, original = LongestRow(), getattr(owner, name)
+def calls_in_a_step(monkeypatch: pytest.MonkeyPatch, owner: type, name: str) -> QueuesPerStep:
+    rows, original = QueuesPerStep(), getattr(owner, name)
     monkeypatch.setattr(owner, name, lambda *args, **named: (rows.look(), original(*args, **named))[1])
     trio.lowlevel.add_instrument(rows)
     return rows
@@ -98,7 +98,7 @@ async def test_a_long_queue_is_opened_in_steps(who: str, autojump_clock: object,
         put(service, "T", 0, b"")
         end = service.store.commit()
     async with serving(machine, config) as service:
-        store, rows, read_at = service.store, LongestRow(), SimFile.read_at
+        store, rows, read_at = service.store, QueuesPerStep(), SimFile.read_at
 
         def counted(file: SimFile, offset: int, size: int) -> memoryview:
             rows.row += size

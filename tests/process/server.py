@@ -20,14 +20,14 @@ from trmq.record import decode_records
 
 SEND, PULL, BROKER_RUNTIME = 310, 11, 28
 START_SECONDS_MAX = 30
-NOBODY = {name: value for name, value in os.environ.items() if not name.startswith(("TRMQ_", "NAMESRV_ADDR"))}
+CLEAN_ENV = {name: value for name, value in os.environ.items() if not name.startswith(("TRMQ_", "NAMESRV_ADDR"))}
 """The environment without the variables that configure trmq."""
 SMALL_STORE = {"mappedFileSizeCommitLog": 16 << 20, "mappedFileSizeConsumeQueue": 120_000, "maxHashSlotNum": 50_000, "maxIndexNum": 200_000}
 """Small files, because a broker preallocates 1 GiB each by default, and the machine may lack the space."""
 ANY_DISK = {"diskSpaceWarningLevelRatio": 100, "diskMaxUsedSpaceRatio": 100, "cleanFileForciblyEnable": "false"}
 """Sends are taken, and files are kept, however full the machine's disk is."""
 ANY_DISK_ENV = {f"TRMQ_{key}": str(value) for key, value in ANY_DISK.items()}
-MODEST = NOBODY | ANY_DISK_ENV | {f"TRMQ_{key}": str(value) for key, value in SMALL_STORE.items()}
+SMALL_STORE_ENV = CLEAN_ENV | ANY_DISK_ENV | {f"TRMQ_{key}": str(value) for key, value in SMALL_STORE.items()}
 """The environment for brokers under test whose subject is neither the size of files nor the disk. Command lines and admin commands
 override it; the conf file does not."""
 
@@ -57,7 +57,7 @@ class Finished(NamedTuple):
 def trmq(*arguments: object, stdin: bytes = b"", seconds: float = 60, env: Mapping[str, str] | None = None) -> Finished:
     """Run a command to its end."""
     command = [sys.executable, "-m", "trmq", *map(str, arguments)]
-    done = subprocess.run(command, input=stdin, capture_output=True, timeout=seconds, env=NOBODY | dict(env or {}))
+    done = subprocess.run(command, input=stdin, capture_output=True, timeout=seconds, env=CLEAN_ENV | dict(env or {}))
     return Finished(done.returncode, done.stdout.decode(), done.stderr.decode())
 
 
@@ -213,7 +213,7 @@ class Server:
                 stdout=subprocess.PIPE,
                 stderr=stderr or errors,
                 text=True,
-                env=MODEST,
+                env=SMALL_STORE_ENV,
                 start_new_session=True,
             )
         watchdog = threading.Timer(START_SECONDS_MAX, self.process.kill)

@@ -146,11 +146,11 @@ def test_slow_drips_hold_up_nobody(server: Server) -> None:
 def test_random_bytes(server: Server, seed: int) -> None:
     import random
 
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     for _ in range(100):
-        data = bytearray(request(SEND, send_fields(server.topic, 2), dice.randbytes(dice.randrange(200))))
-        for _ in range(dice.randrange(1, 6)):
-            data[dice.randrange(len(data))] = dice.randrange(256)
+        data = bytearray(request(SEND, send_fields(server.topic, 2), rng.randbytes(rng.randrange(200))))
+        for _ in range(rng.randrange(1, 6)):
+            data[rng.randrange(len(data))] = rng.randrange(256)
         with server.peer() as peer:
             peer.send(bytes(data))
             peer.socket.shutdown(1)

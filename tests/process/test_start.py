@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from process.server import MODEST, PULL, Finished, Server, pull_fields, trmq
+from process.server import PULL, SMALL_STORE_ENV, Finished, Server, pull_fields, trmq
 
 USAGE, FAILED, DAMAGED = 2, 1, 7
 SEGMENT = 65536
 
 
 def serve(store: Path, *options: object, **env: str) -> Finished:
-    return trmq("serve", "--store", store, "--listen-port", 0, "--namesrv-port", 0, *options, env=MODEST | env)
+    return trmq("serve", "--store", store, "--listen-port", 0, "--namesrv-port", 0, *options, env=SMALL_STORE_ENV | env)
 
 
 # ----------------------------------------------------------------------------------------------------------------- configuration
@@ -77,8 +77,19 @@ def test_a_port_in_use(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
         for done in (
-            trmq("serve", "--store", tmp_path / "s", "--listen-port", port, "--namesrv-port", 0, "--set", "haListenPort=0", env=MODEST),
-            trmq("serve", "--store", tmp_path / "s", "--listen-port", 0, "--namesrv-port", port, env=MODEST),
+            trmq(
+                "serve",
+                "--store",
+                tmp_path / "s",
+                "--listen-port",
+                port,
+                "--namesrv-port",
+                0,
+                "--set",
+                "haListenPort=0",
+                env=SMALL_STORE_ENV,
+            ),
+            trmq("serve", "--store", tmp_path / "s", "--listen-port", 0, "--namesrv-port", port, env=SMALL_STORE_ENV),
             trmq("namesrv", "--listen-port", port),
         ):
             assert done.code == USAGE

@@ -30,7 +30,7 @@ MANY = 70
 KEEPING = attrs.evolve(SMALL, index_entries=40)
 
 
-class Keeper(StoreRig):
+class RetentionRig(StoreRig):
     """A store rig that also ages, fills its disk, and asks for messages by key and time; it records each round of retention."""
 
     def _note_marks(self, broker: StoreService) -> None:
@@ -160,9 +160,9 @@ class Keeper(StoreRig):
         await trio.lowlevel.checkpoint()
 
 
-def keepers(seed: str, patient: bool, **changes: Any) -> Iterator[Keeper]:
+def keepers(seed: str, patient: bool, **changes: Any) -> Iterator[RetentionRig]:
     for sync_flush in (True, False):
-        yield Keeper(seed, sync_flush=sync_flush, config=attrs.evolve(KEEPING, **changes), patient=patient)
+        yield RetentionRig(seed, sync_flush=sync_flush, config=attrs.evolve(KEEPING, **changes), patient=patient)
 
 
 @scenario

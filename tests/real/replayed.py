@@ -24,7 +24,7 @@ from trmq_specs.history import Event, History, LogDurable, PutAccepted, PutAnswe
 
 
 @attrs.frozen
-class Heard:
+class TimedAck:
     """A SEND_OK, with the time of its arrival on the machine's monotonic clock."""
 
     id: str
@@ -41,7 +41,7 @@ class Crash:
     before: int
     kept: str
     disk: SimDisk
-    heard: tuple[Heard, ...]
+    heard: tuple[TimedAck, ...]
     events: tuple[Event, ...]
 
 
@@ -95,7 +95,7 @@ class Replay:
 
 def crashes(
     calls: Sequence[Call],
-    heard: Sequence[Heard],
+    heard: Sequence[TimedAck],
     puts: Sequence[PutAccepted],
     segment_size: int,
     points: set[int],
@@ -105,7 +105,7 @@ def crashes(
     """`puts`: the final content of the log, in order. At each of `points` the power fails once for each outcome in `lucks`."""
     replay = Replay(segment_size)
     waiting, written = sorted(heard, key=lambda each: each.at, reverse=True), 0
-    known: list[Heard] = []
+    known: list[TimedAck] = []
     events: list[Event] = []
     for number, call in enumerate(calls):
         while written < len(puts) and puts[written].end <= replay.log_end:
@@ -151,7 +151,7 @@ def recover(crash: Crash, config: StoreConfig, sent: dict[str, Sent], now_ms: in
     return run_seeded(start, crash.before)
 
 
-def lost(crash: Crash, image: StoreSnapshot) -> list[Heard]:
+def lost(crash: Crash, image: StoreSnapshot) -> list[TimedAck]:
     """The acknowledged messages that are not at their offsets."""
     there = {record.position: record for record in image.records}
     missing = []

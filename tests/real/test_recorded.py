@@ -19,7 +19,7 @@ from interop.cluster import Group, slaves_at
 from process.server import wait_until
 from property.image import Sent
 from real.recorded import Call, read
-from real.replayed import Crash, Heard, crashes, history_of, lost, recover
+from real.replayed import Crash, TimedAck, crashes, history_of, lost, recover
 from trmq.broker.settings import store_config
 from trmq.config import load_broker
 from trmq.log import StoreConfig
@@ -43,7 +43,7 @@ SENDERS = 4
 @attrs.frozen
 class Recording:
     calls: list[Call]
-    heard: list[Heard]
+    heard: list[TimedAck]
     puts: list[PutAccepted]
     sent: dict[str, Sent]
     config: StoreConfig
@@ -73,8 +73,8 @@ def record(folder: Path, bug: str, seed: int, count: int, *, slave: bool = False
     return Recording(read(folder / "calls"), heard, puts, sent, config, int(time.time() * 1000))
 
 
-async def load(name_server: str, rng: random.Random, count: int) -> list[Heard]:
-    heard: list[Heard] = []
+async def load(name_server: str, rng: random.Random, count: int) -> list[TimedAck]:
+    heard: list[TimedAck] = []
 
     async def send(producer: trmq.Producer, sender: int) -> None:
         for number in range(count):
@@ -82,7 +82,7 @@ async def load(name_server: str, rng: random.Random, count: int) -> list[Heard]:
             result = await producer.send("T", body, tag="t", keys=[f"k{sender}.{number}"])
             if result.status is trmq.SendStatus.SEND_OK:
                 place = int(result.offset_message_id[-16:], 16)
-                heard.append(Heard(result.message_id, ("T", result.queue.queue_id), result.offset, place, time.monotonic()))
+                heard.append(TimedAck(result.message_id, ("T", result.queue.queue_id), result.offset, place, time.monotonic()))
 
     async with (
         trmq.connect(name_server) as client,

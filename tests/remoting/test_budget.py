@@ -122,15 +122,15 @@ async def test_frames_that_are_never_complete_delay_a_large_one_by_a_moment(auto
 def test_all_large_frames_come_to_their_end_whatever_the_order(count: int, seed: int) -> None:
     """In each round, one connection that may read gets part of its frame. None is closed, and the total stays within the limit."""
     budget: Budget[int] = Budget(bytes_max=16 * MIB)
-    dice, size, now = random.Random(seed), 2 * MIB, 0.0
+    rng, size, now = random.Random(seed), 2 * MIB, 0.0
     got = dict.fromkeys(range(count), 0)
     may = dict.fromkeys(got, True)
     while got:
         now += 0.01
         ready = [who for who in got if may[who]]
         assert ready, "somebody can always go on"
-        who = dice.choice(ready)
-        got[who] = min(size, got[who] + dice.randint(1, 256 * 1024))
+        who = rng.choice(ready)
+        got[who] = min(size, got[who] + rng.randint(1, 256 * 1024))
         if got[who] == size:
             budget.release(who)
             del got[who], may[who]

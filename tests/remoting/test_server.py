@@ -45,7 +45,7 @@ async def test_bytes_may_come_one_at_a_time(autojump_clock: MockClock) -> None:
 async def test_any_split_and_delay_gives_the_same_answers(autojump_clock: MockClock, seed: int) -> None:
     async with serving(Echo(code11=lambda conn, command: Late(command)), seed=seed) as bench:
         bench.world.net.split = True
-        bench.world.net.delay = lambda source, target, dice: dice.expovariate(1000)
+        bench.world.net.delay = lambda source, target, rng: rng.expovariate(1000)
         raw = await bench.dial()
         sizes = bench.world.rng("sizes")
         bodies = [sizes.randbytes(sizes.choice((0, 10, 1000, 70_000))) for _ in range(60)]

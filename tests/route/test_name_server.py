@@ -263,7 +263,7 @@ async def test_not_ready_for_a_while_after_the_start(autojump_clock: trio.testin
         assert (await at.ask(RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": "T"})).code == ResponseCode.TOPIC_NOT_EXIST
 
 
-class Told:
+class NoticeRecorder:
     """A fake broker that records the notifications that it receives."""
 
     def __init__(self) -> None:
@@ -283,7 +283,7 @@ class Told:
 
 async def test_members_are_told_of_a_new_lowest_id(autojump_clock: trio.testing.MockClock) -> None:
     async with lab(NamesrvConfig(notify_min_broker_id_changed=True)) as at:
-        told = Told()
+        told = NoticeRecorder()
         slave = FULL | {"brokerId": "1", "brokerAddr": "10.0.0.3:1"}
         await at.nursery.start(serve_remoting, at.world.host("c", "10.0.0.3"), told, ("10.0.0.3", 1), Limits())
         await at.ask(RequestCode.REGISTER_BROKER, FULL, BODY)

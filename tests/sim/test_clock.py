@@ -18,9 +18,9 @@ def both() -> list[trio.abc.Clock]:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_times_are_those_of_trios_clock_to_the_last_bit(seed: int) -> None:
-    async def sleeper(dice: random.Random, seen: list[tuple[int, float]], name: int) -> None:
+    async def sleeper(rng: random.Random, seen: list[tuple[int, float]], name: int) -> None:
         for _ in range(200):
-            await trio.sleep(dice.random() * 10 ** dice.randrange(-6, 3))
+            await trio.sleep(rng.random() * 10 ** rng.randrange(-6, 3))
             seen.append((name, trio.current_time()))
 
     async def main(seen: list[tuple[int, float]]) -> None:
@@ -45,17 +45,17 @@ def test_a_sleeper_wakes_at_its_time_or_when_the_bell_rings(clock: trio.abc.Cloc
         woken.append((name, trio.current_time()))
 
     async def main() -> None:
-        bells = [Wakeup() for _ in range(4)]
+        wakeups = [Wakeup() for _ in range(4)]
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(sleep, bells[0], "its time", 2.0)
-            nursery.start_soon(sleep, bells[1], "rung before", 9.0)
-            nursery.start_soon(sleep, bells[2], "rung", None)
-            nursery.start_soon(sleep, bells[3], "never", None)
+            nursery.start_soon(sleep, wakeups[0], "its time", 2.0)
+            nursery.start_soon(sleep, wakeups[1], "rung before", 9.0)
+            nursery.start_soon(sleep, wakeups[2], "rung", None)
+            nursery.start_soon(sleep, wakeups[3], "never", None)
             await trio.sleep(1)
-            bells[1].wake()
+            wakeups[1].wake()
             await trio.sleep(3)
-            bells[2].wake()
-            bells[0].wake()  # no task sleeps there
+            wakeups[2].wake()
+            wakeups[0].wake()  # no task sleeps there
             await trio.sleep(10)
             nursery.cancel_scope.cancel()
 

@@ -41,7 +41,7 @@ async def test_streams_are_real_streams(split: bool, seed: int) -> None:
     await check_half_closeable_stream(maker, clogged_maker)
 
 
-class Heard:
+class RecordingTap:
     """A network tap that records all traffic."""
 
     def __init__(self) -> None:
@@ -62,7 +62,7 @@ class Heard:
 
 async def test_a_tap_hears_what_is_sent_and_when_it_is_read(autojump_clock: MockClock, seed: int) -> None:
     world = World(seed)
-    tap = world.net.tap = Heard()
+    tap = world.net.tap = RecordingTap()
     mine, theirs = await pair(world)
     await mine.send_all(b"hello")
     assert tap.told == [("sent", ("a", "b"), b"hello")]
@@ -102,7 +102,7 @@ async def receive_all(stream: SimStream, size: int) -> bytes:
 async def test_bytes_keep_their_order_whatever_the_network_does(autojump_clock: MockClock, seed: int) -> None:
     world = World(seed)
     world.net.split = True
-    world.net.delay = lambda source, target, dice: dice.expovariate(100)
+    world.net.delay = lambda source, target, rng: rng.expovariate(100)
     mine, theirs = await pair(world)
     sent = world.rng("data").randbytes(200_000)  # more than the window
     async with trio.open_nursery() as nursery:
