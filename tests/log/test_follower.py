@@ -393,8 +393,7 @@ async def test_retention_may_take_a_segment_whose_checksums_found_no_room(autoju
 
 @pytest.mark.parametrize("common", [0, 1])
 async def test_checksums_of_a_lost_segment_say_nothing_against_the_next_one_in_its_place(common: int, autojump_clock: object) -> None:
-    """A power cut removes a master's new segment but not its checksums. As a slave it gets other records there, and dies before
-    dispatch."""
+    """A master loses a new segment but not its checksums. As a slave it gets other records there, and dies before dispatch."""
     source, machine = await master(0), Machine()
     async with serving(machine, close=False) as service:
         for each, body in ((source, b"new"), (service, b"old")):

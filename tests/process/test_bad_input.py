@@ -1,4 +1,4 @@
-"""Bad input against a real process: the right answer or one clear sentence, and afterwards the broker lives and has all it acked."""
+"""Bad input against a real process: the right answer or one clear sentence, and afterwards the broker runs and has all it acked."""
 
 from __future__ import annotations
 

@@ -207,7 +207,7 @@ def one_file_is_asked(patch: Patch) -> None:
 
 @mutant("P-IDX-2", scenarios=("asked_by_key",))
 def last_key_is_left_out(patch: Patch) -> None:
-    """Of several keys in KEYS only the first is indexed."""
+    """Only the first key in KEYS is indexed."""
 
     def put_all(original: Any, self: KeyIndex, records: Sequence[Any]) -> None:
         original(self, [(topic, [key for key in keys if key != "k"], phy, store_ms) for topic, keys, phy, store_ms in records])
