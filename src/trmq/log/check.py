@@ -207,7 +207,7 @@ class LogCheck:
                 "unfinished-tail",
                 path,
                 position,
-                f"an unfinished record behind the end of the log ({phy})",
+                f"an unfinished record after the end of the log ({phy})",
                 "recovery cuts it off; nothing acknowledged is in it",
             )
             return True
@@ -217,7 +217,7 @@ class LogCheck:
         return False
 
     def _good_behind(self, number: int, position: int) -> int | None:
-        """Log offset of a good record behind the bad place, -1 if only other bytes are there, None if nothing but zeros."""
+        """The log offset of a good record after the bad position. -1 if only other bytes follow, None if only zeros follow."""
         other = False
         for base in self._bases[number:]:
             file = self._disk.open_read(f"{self._folder}/{base:020d}")
@@ -251,7 +251,7 @@ class LogCheck:
 
 
 def check_checkpoint(disk: Disk, report: CheckReport, last_ms: int) -> None:
-    """Apache's `checkpoint`: its times must not lie behind the last record's."""
+    """Check that no time in Apache's `checkpoint` is later than the last record's."""
     if not disk.exists("checkpoint"):
         if last_ms:
             report.add("warning", "checkpoint", "checkpoint", None, "missing", "the next start parses the whole log")
@@ -288,7 +288,7 @@ def check_config(disk: Disk, report: CheckReport) -> set[str] | None:
             if backup is None:
                 report.add("error", "config", path, None, "is not readable as JSON, and there is no readable .bak", "restore the file")
             else:
-                report.add("warning", "config", path, None, "is not readable as JSON", f"{name}.bak is and will be used")
+                report.add("warning", "config", path, None, "is not readable as JSON", f"{name}.bak is readable and will be used")
             data = backup
         if name == "topics.json" and isinstance(data, dict) and isinstance(data.get("topicConfigTable"), dict):
             topics = set(data["topicConfigTable"])

@@ -1,4 +1,4 @@
-"""Comparing records with trmq's checksum files, which cover what Apache's format leaves unprotected (ref:store#S20)."""
+"""Compares records with trmq's checksum files, which cover the fields that Apache's format leaves unprotected (ref:store#S20)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from trmq.log.report import CheckReport
 
 
 class ChecksumCheck:
-    """Fed with every record in order. On a store that Apache wrote, or wrote to last, the checksum files say nothing and are left out."""
+    """Takes every record in order. If Apache wrote to the store last, the checksum files are invalid and are ignored."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
@@ -22,7 +22,7 @@ class ChecksumCheck:
         self.checked = 0
 
     def segment(self, base: int) -> None:
-        """What follows is of the segment at `base`."""
+        """Begin the segment at `base`."""
         self._groups = GroupCursor(read_groups(self._disk, base) if self._trusted else ())
         self._group, self._taken = (), 0
 

@@ -1,4 +1,4 @@
-"""Checking the key index against itself (links, slots, header) and against the log (keys of records are found, up to a bound)."""
+"""Checks the key index: its links, slots and header, and that it finds the keys of the log's records (up to a limit)."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class ReadOnlyFiles(FileCache):
 
 
 class IndexCheck:
-    """Loads all index files at once (headers only); fed with every record, then `finish`."""
+    """Loads the headers of all index files. Call `record` for every record, then `finish`."""
 
     def __init__(self, disk: Disk, report: CheckReport, layout: tuple[int, int] | None, *, clean: bool, keys_max: int) -> None:
         self._report = report
@@ -53,16 +53,11 @@ class IndexCheck:
             slots = (size - HEADER_SIZE) // 84  # Apache's proportion: four entries to a slot
             entries = slots * 4
             if not size:
-                self._report.add("info", "index-empty", path, None, "an empty index file, being made when the store stopped")
+                self._report.add("info", "index-empty", path, None, "an empty index file: the broker stopped while creating it")
                 return
             if HEADER_SIZE + slots * 84 != size:
                 self._report.add(
-                    "warning",
-                    "index-layout",
-                    path,
-                    None,
-                    f"has {size} bytes: not a usual layout",
-                    "name the slots and entries it was made with",
+                    "warning", "index-layout", path, None, f"has {size} bytes: not a usual layout", "give its numbers of slots and entries"
                 )
                 return
         file = IndexFile(self._cache, path, slots, entries)
@@ -129,14 +124,14 @@ class IndexCheck:
             self._check_entries(file)
             self._check_slots(file)
             if file.end_phy >= max_phy > min_phy and self._clean:
-                problem = f"its last record {file.end_phy} lies behind the end of the log"
+                problem = f"its last record {file.end_phy} lies beyond the end of the log"
                 self._report.add("error", "index-ahead", file.path, 24, problem, REBUILD)
         if self._behind >= 0:
             problem = f"records from log offset {self._behind} on are not indexed"
             if self._clean:
                 self._report.add("error", "index-behind", self._files[-1].path, None, problem, REBUILD)
             else:
-                self._report.add("info", "index-behind", self._files[-1].path, None, problem, "the next start does it")
+                self._report.add("info", "index-behind", self._files[-1].path, None, problem, "the next start indexes them")
         if not self._files and self._records:
             self._report.add("info", "no-index", "index", None, "there is no key index")
         bounded = self._keys_left <= 0 or self._steps_left <= 0
@@ -144,7 +139,7 @@ class IndexCheck:
         self._cache.close()
 
     def _check_entries(self, file: IndexFile) -> None:
-        """Links must lead to lower indexes, log offsets must not decrease: so every walk ends and truncation finds its place."""
+        """Links must lead to lower indexes, so that every walk ends. Log offsets must not decrease, because truncation bisects them."""
         handle = file._file()
         last = file.begin_phy
         for first in range(1, file.count, _CHUNK_ENTRIES):

@@ -1,4 +1,4 @@
-"""Comparing the consume queues with the records of the log, in bulk: expected units are gathered per queue and compared as bytes."""
+"""Compares the consume queues with the log. The expected units are gathered per queue and compared as bytes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _pack = UNIT.pack
 
 
 class QueueFiles:
-    """Read-only view of one queue's files; sizes as found."""
+    """Read-only view of one queue's files. The file size is taken from them."""
 
     def __init__(self, disk: Disk, folder: str, handles: dict[str, File]) -> None:
         self.folder = folder
@@ -47,7 +47,7 @@ class QueueFiles:
         return b"".join(parts)
 
     def end(self) -> int:
-        """Behind the last valid unit of the last file that has one."""
+        """The offset after the last valid unit of the last file that has one."""
         for start in reversed(self.starts):
             valid = valid_prefix(self.read(start, self.per_file))
             if valid:
@@ -75,11 +75,11 @@ class _Queue:
         self.first = self.next = -1
         self.last_phy = -1
         self.missing = -1  # first unit that isn't there
-        self.suspects: list[tuple[int, tuple[int, ...], tuple[int, ...]]] = []  # units that point further on than they should
+        self.suspects: list[tuple[int, tuple[int, ...], tuple[int, ...]]] = []  # units whose log offset is too high
 
 
 class QueueCheck:
-    """Fed with every record in log order, then `finish`."""
+    """Call `record` for every record in log order, then `finish`."""
 
     def __init__(self, disk: Disk, report: CheckReport, topics: set[str] | None, *, clean: bool, min_phy: int) -> None:
         self._disk = disk
@@ -114,7 +114,7 @@ class QueueCheck:
                     f"the record at log offset {phy} has queue offset {queue_offset} where {queue.next} comes next",
                     "the log itself is inconsistent; restore it or refetch it from a replica",
                 )
-            else:  # the files hold what came later
+            else:  # the files hold the later messages
                 if queue_offset:
                     self._report.add(
                         "warning",
@@ -188,7 +188,7 @@ class QueueCheck:
             )
 
     def finish(self, max_phy: int) -> None:
-        """Compare the rest, then look for units that no record stands behind."""
+        """Compare the rest, then look for units that have no record."""
         for queue in self._queues.values():
             self._compare(queue)
             for suspect in queue.suspects:
@@ -219,7 +219,7 @@ class QueueCheck:
                 return
             at = unit % files.per_file * UNIT_SIZE
             if phy >= max_phy and not self._clean:
-                problem = f"unit {unit} points behind the end of the log"
+                problem = f"unit {unit} points beyond the end of the log"
                 self._report.add("info", "queue-ahead", files.path(unit), at, problem, "recovery cuts it off")
             else:
                 self._report.add(

@@ -1,4 +1,4 @@
-"""A checksum over what Apache's format leaves unprotected: header, topic and properties of each record (ref:store#S20).
+"""Checksums of the fields that Apache's format leaves unprotected: header, topic and properties of each record (ref:store#S20).
 
 A record's own CRC covers the body alone, so a torn or flipped sector in the rest passes unnoticed if the lengths still add up.
 Each segment has a companion `trmq/checksums/<segment name>`, which Apache ignores. Every commit appends one group to it:
@@ -8,11 +8,10 @@ Each segment has a companion `trmq/checksums/<segment name>`, which Apache ignor
 `crc` is CRC-32 of the record without its body (the body is pinned by the bodyCRC, which is inside the header); `check` is CRC-32 of
 everything else in the group. Together they cover every byte of a record at the price of hashing some 200 bytes.
 
-The group is written just before its records, so a killed process leaves no record without a checksum. It does not wait for a sync of
-its own (that would cost half as much again per group) unless groups were cut off before, which must not come back to contradict the
-records written in their place. So after a power cut a checksum may be missing, and a record without one is judged by its own fields, its
-body CRC and by not having zeros where text belongs. One that contradicts its checksum is bad. A group says where it starts, so a reader
-needs no index; the checkpoint remembers a position to start reading at.
+A group is written just before its records, so a kill leaves no record without a checksum. A flush does not sync the file, which would cost
+50 % more. The exception is a truncated file: its old groups must not come back and contradict new records. So a checksum may be missing
+after a power cut. Recovery then checks the record's fields, its body CRC, and that its text has no lost sector. A record that contradicts
+its checksum is bad. Each group names its start, so a reader needs no index. The checkpoint holds a position to read from.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ Group = tuple[int, int, Sequence[int]]
 
 
 class KeptChecksums(NamedTuple):
-    """What a truncation keeps of a checksum file: all before `position`, then the first `checks` of the group at log offset `start`."""
+    """The checksums that a truncation keeps: all before `position`, then the first `checks` of the group at log offset `start`."""
 
     position: int
     start: int
@@ -66,12 +65,12 @@ def encode_group(start: int, checks: Sequence[int]) -> bytes:
 
 
 class ChecksumFile:
-    """The companion of the segment at `base`. Appends go to `position`; nothing before it is rewritten."""
+    """The checksum file of the segment at `base`. Appends go to `position`. Earlier bytes are never rewritten."""
 
     __slots__ = ("_disk", "_file", "base", "held", "lent", "path", "position", "stale")
 
     def __init__(self, disk: Disk, base: int, position: int | None = None) -> None:
-        """`position` None: after whatever the file holds."""
+        """Without a `position`, appends go to the file's end."""
         self._disk = disk
         self._file: File | None = None
         self.base = base
@@ -80,11 +79,11 @@ class ChecksumFile:
             position = disk.size_of(self.path) if disk.exists(self.path) else 0
         self.position = position
         self.stale = False
-        """Something was cut off that a power cut could bring back: sync before records written in its place count as durable."""
+        """The file was truncated, and a power cut could undo that. Sync it before new records count as durable."""
         self.lent = False
-        """It may be about to be synced, and must stay open."""
+        """A flush may be about to sync the file, so it must stay open."""
         self.held: tuple[Held, int, int] | None = None
-        """A group that the system keeps waiting: where its records begin, and how many bytes it has."""
+        """A delayed write, the log offset of its first record, and its size in bytes."""
 
     @property
     def file(self) -> File:
@@ -98,7 +97,7 @@ class ChecksumFile:
         self.position += len(group)
 
     def write(self, start: int, checks: Sequence[int]) -> None:
-        """The same without waiting for a slow disk: `settle` comes before anything else is done with the file."""
+        """Append without waiting for a slow disk. Call `settle` before any other use of the file."""
         assert self.held is None
         group = encode_group(start, checks)
         try:
@@ -109,7 +108,7 @@ class ChecksumFile:
             self.position += len(group)
 
     def settle(self) -> None:
-        """Look what became of the group that was held; without space its records stay without. Raises `Held` if it still is."""
+        """Finish the held write. On a full disk its records get no checksums. Raises `Held` while the write is running."""
         if self.held is None:
             return
         held, _, size = self.held
@@ -145,7 +144,7 @@ class ChecksumFile:
 
 
 def read_groups(disk: Disk, base: int, position: int = 0) -> Iterator[Group]:
-    """Every valid group from `position` on; the first invalid one ends it. A segment may have millions, so a few are read at a time."""
+    """Yield the groups from `position` to the first invalid one. A segment may have millions, so a few are read at a time."""
     while groups := _read_some(disk, base, position):
         yield from groups
         position, _, checks = groups[-1]
@@ -156,7 +155,7 @@ def _read_some(disk: Disk, base: int, position: int) -> list[Group]:
     path = f"{FOLDER}/{segment_name(base)}"
     found: list[Group] = []
     if disk.exists(path):
-        with closing(disk.open_read(path)) as file, suppress(Unreadable):  # the records behind are judged by their own fields
+        with closing(disk.open_read(path)) as file, suppress(Unreadable):  # later records are checked by their own fields
             size = file.size
             while len(found) < _GROUPS_AT_ONCE and (group := _group_at(file, size, position)) is not None:
                 found.append(group)
@@ -177,22 +176,22 @@ def _group_at(file: File, size: int, position: int) -> Group | None:
 
 
 class GroupCursor:
-    """The groups of one segment, for who goes through its records in order."""
+    """Finds the groups of one segment, for a reader that goes through its records in order."""
 
     def __init__(self, groups: Iterable[Group] = ()) -> None:
         self._groups = iter(groups)
         self._next = next(self._groups, None)
 
     def at(self, phy: int) -> Group | None:
-        """The one that starts at this log offset."""
+        """The group that starts at this log offset."""
         while self._next is not None and self._next[1] < phy:
             self._next = next(self._groups, None)
         return self._next if self._next is not None and self._next[1] == phy else None
 
 
 def files_of(disk: Disk, bases: Iterable[int]) -> list[File]:
-    """Those of these segments, as far as there are any. To be synced with records that may not be durable: a killed process may have put
-    their groups in the place of others, which a power cut would bring back against them."""
+    """The existing checksum files of these segments. Sync them with the unproven records: a killed process may have replaced older groups,
+    and a power cut would bring those back."""
     paths = [f"{FOLDER}/{segment_name(base)}" for base in bases]
     return [disk.open(path) for path in paths if disk.exists(path)]
 

@@ -1,11 +1,11 @@
-"""Retention at work: rounds that remove old segments, then what points into them. What may go is decided in `retention` and `clock`.
+"""Applies retention: each round removes old segments, then their index entries. `retention` and `clock` decide which segments.
 
-**Only time during which the broker ran makes a message old**, since nothing but the wall clock could tell of the rest. `trmq/clock.json`
-says how the clock was set in the last hours that counted: what it would read under each setting, and for how many seconds that is over.
+**A message ages only while the broker runs**, because only the wall clock could measure the other time. `trmq/clock.json` lists the recent
+settings of the clock. Each entry has the present time under that setting, and the seconds since the setting ended.
 
     {"settings": [[1800000000000, 120.5], [1800288000000, 0.0]]}
 
-A log thus never holds more than what came in during `fileReservedTime` of service, however often and long its broker was stopped.
+So a log holds at most the messages of `fileReservedTime` of running time, however often and long its broker was stopped.
 
 Source: `CleanCommitLogService`, `CleanConsumeQueueService`; ref:store#8. Upholds P-CLEAN-1 to P-CLEAN-4.
 """
@@ -36,20 +36,20 @@ PATH = "trmq/clock.json"
 NOTE_S = 600.0
 """How often the settings of the clock are written: a crash makes messages younger by this at most."""
 UNINDEXED_BYTES_MAX = 1 << 30
-"""So much of the log may be stored while its indexes find no room and stay in memory: they may be on another disk than the log."""
+"""Puts are refused when the indexes of this much log are in memory only. The indexes may be on another, full disk."""
 _settings = msgspec.json.Decoder(dict[str, list[tuple[int, float]]])
 
 
 class Cleaner:
-    """The retention of one store in use."""
+    """The retention of one open store."""
 
     def __init__(self, host: Host, durability: Durability) -> None:
         self.needs: list[Callable[[], int]] = []
-        """Each says from which log offset on somebody still needs the log: a slave that copies it, delayed messages."""
+        """Each returns the lowest log offset that is still needed, by a slave or by delayed messages."""
         self.needed_by_new_slaves: Callable[[], int] | None = None
-        """The same of those who came since the last round began. Asked before each segment, so it must not wait."""
+        """Returns that offset for slaves that connected during this round. It is called before each removal and must not wait."""
         self.unindexed: tuple[int, str] | None = None
-        """The indexes find no room: up to where they are durable, and what the disk says."""
+        """Set while the indexes have no disk space: the log offset below which they are durable, and the error text."""
         self._host = host
         self._durability = durability
         self._store = durability.store
@@ -59,7 +59,7 @@ class Cleaner:
         self._noted_s = -inf
 
     def _known_settings(self) -> list[tuple[int, float]]:
-        """How the clock was set when this store was last used; without a readable file the last message says what it read."""
+        """The clock settings of the store's last run. Without a readable file, the last message's store time is used."""
         with suppress(StoreMismatch, msgspec.DecodeError, KeyError):
             text = load_json_text(self._host.disk, PATH)
             if text is not None:
@@ -69,9 +69,9 @@ class Cleaner:
 
     async def run(self) -> None:
         while True:
-            with suppress(DiskFull, ConfigError):  # no room, descriptor or right for that: they are in nobody's way until the next round
+            with suppress(DiskFull, ConfigError):  # no space, descriptor or permission: the next round tries again
                 await self.clear_removed()
-            with suppress(DiskFull):  # where what is written anew takes new room; others may make some until the next round
+            with suppress(DiskFull):  # on some file systems even an overwrite needs space: the next round tries again
                 await self.expire()
             if trio.current_time() >= self._noted_s + NOTE_S:
                 with suppress(DiskFull):
@@ -79,7 +79,7 @@ class Cleaner:
             await trio.sleep(self._store.config.clean_interval_s)
 
     async def clear_removed(self) -> None:
-        """Remove the files of deleted topics. There may be thousands: others get their turn."""
+        """Remove the files of deleted topics, with pauses, because there may be thousands."""
         disk, indexes = self._host.disk, self._store.indexes
         waiting = [f"{place}/{name}" for place in indexes.bins for name in disk.names(place)]
         if waiting:
@@ -88,18 +88,18 @@ class Cleaner:
         for folder in waiting:
             for queue in (*(f"{folder}/{name}" for name in disk.names(folder)), folder):
                 for path in (*(f"{queue}/{name}" for name in disk.names(queue)), queue):
-                    with suppress(OSError, ConfigError):  # a folder that somebody has put something in, a link, another user's
+                    with suppress(OSError, ConfigError):  # a folder with other files, a link, or another user's file
                         disk.remove(path)
                 await trio.lowlevel.checkpoint()
 
     async def note_clock(self) -> None:
-        """Write down how the clock was set of late. Raises `DiskFull`, `DiskFailed`."""
+        """Save the recent clock settings. Raises `DiskFull`, `DiskFailed`."""
         now = self._noted_s = trio.current_time()
         self._clock.look(self._host.wall_ms(), now)
         await persist(self._host.disk, PATH, msgspec.json.encode({"settings": self._clock.settings(now)}))
 
     async def expire(self, *, any_hour: bool = False) -> int:
-        """A round by the clocks of now: the wall clock alone says which hour of the day it is, but not what is old."""
+        """Run one round now. The wall clock gives the hour of the day, and the `SlowestClock` gives the ages."""
         due = any_hour or self._is_hour(self._host.wall_ms())
         now = trio.current_time()
         self._clock.look(self._host.wall_ms(), now)
@@ -109,8 +109,8 @@ class Cleaner:
         return datetime.fromtimestamp(wall_ms / 1000).hour in self._store.config.delete_when
 
     async def clean(self, now_ms: int, *, at_once: bool, due: bool | None) -> int:
-        """One round: refuse or allow puts by disk usage, remove old segments, then what points into them. Returns how many segments went.
-        `at_once` counts every segment but the last as expired; `due` says whether it is the hour of deletion (None: as `now_ms` says)."""
+        """One round: refuse or allow puts by disk usage, remove old segments, then their index entries. Returns the number removed.
+        `at_once` treats all segments but the last as expired. `due` says whether it is the hour of deletion (None: decide by `now_ms`)."""
         async with self._cleaning:
             return await self._clean(now_ms, at_once, self._is_hour(now_ms) if due is None else due)
 
@@ -123,7 +123,7 @@ class Cleaner:
         expired = deletable(self._store.config, ages, Pressure.EXPIRED)
         count = deletable(self._store.config, ages, Pressure.FORCE) if forced else min(expired, await self._unneeded())
         if count and self._store.min_phy + count * self._store.log.segment_size > self._durability.durable_flushed:
-            await self._durability.marks.save()  # else recovery takes the log for one whose first file was lost
+            await self._durability.marks.save()  # else recovery would conclude that the log's first file was lost
         gone = 0
         while gone < count and (gone < expired or at_once or self._pressure().level is Pressure.FORCE):
             if not await self._remove_oldest(truncations, forced=forced):
@@ -146,7 +146,7 @@ class Cleaner:
         """Remove the first segment, unless a new slave needs it or the log was truncated since the round began."""
         durability, log, disk = self._durability, self._store.log, self._host.disk
         with suppress(DiskFull):  # the segment is removed anyway, because nothing else frees space
-            await durability.save_queues(log.segments[0].end)  # soon only the queue files tell how far the queues have counted
+            await durability.save_queues(log.segments[0].end)  # afterwards only the queue files know the next queue offsets
         if not forced and self.needed_by_new_slaves is not None and self.needed_by_new_slaves() < log.segments[0].end:
             return False
         await disk.ready()
@@ -176,7 +176,7 @@ class Cleaner:
         return pressure(self._store.config, disk.usage(folder), disk.space(folder)[0])
 
     def _too_much_unindexed(self) -> str | None:
-        """Why puts must be refused: else memory ends, and that of the next start, too."""
+        """A reason to refuse puts if the unwritten indexes could exhaust memory, now or at the next start."""
         durable, why = self.unindexed or (self._store.flushed, "")
         behind = self._store.flushed - durable
         if behind <= UNINDEXED_BYTES_MAX:
@@ -184,7 +184,7 @@ class Cleaner:
         return f"queues and key index find no room for the last {behind >> 20} MiB of the log: {why}; free some space for them"
 
     async def _unneeded(self) -> int:
-        """How many of the oldest segments nobody needs any more."""
+        """How many of the oldest segments are no longer needed."""
         log = self._store.log
         needed = min([log.max_phy, *[await loaded(self._host.disk, needed_from) for needed_from in self.needs]])
         return sum(segment.end <= needed for segment in log.segments)
@@ -198,11 +198,11 @@ class Cleaner:
             store.index.delete_below(min_phy)
 
     async def correct(self, queues: Iterable[tuple[str, int]]) -> None:
-        """Have these queues begin where the log does. There may be a hundred thousand, and something has to be read of each: others get
-        their turn, and nobody waits for the disk."""
+        """Raise the minimums of these queues to the log's start. Each of up to 100,000 queues needs a read, so this pauses and never blocks
+        the event loop on the disk."""
         store = self._store
         for number, key in enumerate(queues, 1):
-            with suppress(*UNUSABLE):  # what is below is gone all the same, and pulls pass over it
+            with suppress(*UNUSABLE):  # pulls skip the expired units anyway
                 await loaded(store.disk, partial(store.indexes.correct_min, *key))
             if not number % QUEUES_PER_SLICE:
                 await trio.lowlevel.checkpoint()

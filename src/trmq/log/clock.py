@@ -1,17 +1,16 @@
-"""Time that survives a wall clock that jumps: which time a record is stored under, and how old a record is.
+"""Store times and ages of records when the wall clock jumps.
 
 A wall clock may be set by an operator, by a time server that was wrong, or by a machine that wakes up. Three rules follow from that:
 
-- **Stamps follow the wall clock.** A small step back is waited out, so that store times do not fall within the log. After a large one the
-  earlier stamps were wrong, or the later ones are: going on from the higher one would stamp every later message wrongly, for ever.
-- **Ages and delays are measured by the slowest clock of late** (`SlowestClock`). Something that waits for a time D is due when D has passed
-  by the wall clock, whichever way the wall clock was set during the last D. So a jump ahead makes nothing old: what was stored before it
-  counts by the clock from before, and once that clock is D in the past, D has truly passed.
-- **A stamp that cannot be true is corrected by its neighbours** (`retention.ages`).
+- **Store times follow the wall clock.** After a small step back they stand still, so that they do not decrease within the log. After a
+  large step back they follow the clock. Otherwise one wrong time would make all later store times wrong.
+- **Ages and delays use the slowest recent clock** (`SlowestClock`). A wait of length D ends when D has passed under every setting that the
+  wall clock had during the last D. So a jump ahead makes nothing old: earlier records are measured by the earlier setting.
+- **An impossible store time is corrected by its neighbours** (`retention.ages`).
 
-The steady clock (Trio's) tells jumps from time that passed. Both clocks are handed in. A process that ended knows nothing of the time until
-the next begins: only the wall clock could tell, and it may have been set meanwhile. Retention therefore keeps how the clock was set
-(`settings`), and a start counts as a jump ahead by the time between (`resume`).
+The steady clock (Trio's) distinguishes jumps from elapsed time. The caller passes both clocks. The time between two processes is unknown,
+because the wall clock may have been set meanwhile. So retention saves the clock's `settings`, and `resume` treats the time between as a
+jump ahead.
 """
 
 from __future__ import annotations
@@ -19,9 +18,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 STEP_BACK_MS = 60_000
-"""A wall clock that is set back by no more than this is waited for."""
+"""After a step back of at most this size, store times stand still until the wall clock catches up."""
 JUMP_MS = 100
-"""Clocks that drift apart by more than this between two looks did not drift: one was set."""
+"""A larger change of the difference between the two clocks counts as a jump, not as drift."""
 PAST_MAX = 1000
 
 
@@ -35,14 +34,14 @@ def stamp_ms(wall_ms: int, last_ms: int) -> int:
 
 
 class SlowestClock:
-    """The wall clock, as far as its jumps ahead have stood for long enough. `look` at it every few seconds."""
+    """The wall clock without its recent jumps ahead. Call `look` every few seconds."""
 
     def __init__(self) -> None:
         self._settings: list[tuple[int, float]] = []
-        """How the wall clock was set: (ms ahead of the steady clock, steady time until which it was so); both rise. The last is today's."""
+        """(ms ahead of the steady clock, steady time at which the setting ended). Both increase. The last entry is the present setting."""
 
     def look(self, wall_ms: int, steady_s: float) -> None:
-        """Both clocks, read one after the other."""
+        """Record a reading of both clocks."""
         ahead = wall_ms - int(steady_s * 1000)
         past = self._settings
         if past and abs(ahead - past[-1][0]) <= JUMP_MS:
@@ -56,7 +55,7 @@ class SlowestClock:
             past[:2] = [(past[0][0], past[1][1])]
 
     def settings(self, steady_s: float) -> list[tuple[int, float]]:
-        """What another process needs to go on: (what the clock would read now under a setting, for how many seconds that has been over)."""
+        """The state for `resume`: (the present time under a setting, seconds since that setting ended)."""
         return [(ahead + int(steady_s * 1000), steady_s - until) for ahead, until in self._settings]
 
     def resume(self, settings: Sequence[tuple[int, float]], steady_s: float) -> None:
@@ -64,8 +63,8 @@ class SlowestClock:
         self._settings = [(reading - int(steady_s * 1000), steady_s - over_s) for reading, over_s in settings]
 
     def now_ms(self, steady_s: float, window_s: float, stored_ms: int = 0) -> int:
-        """The time by the slowest setting of the last `window_s` under which something may have been stored at `stored_ms`. Call `look`
-        first. While a small step back is waited out, stamps are ahead of the clock."""
+        """The time under the slowest setting of the last `window_s` that can have produced `stored_ms`. Call `look` first. After a small
+        step back, store times are ahead of the clock."""
         for ahead, until in self._settings:
             if until >= steady_s - window_s and stored_ms <= ahead + until * 1000 + STEP_BACK_MS:
                 return ahead + int(steady_s * 1000)

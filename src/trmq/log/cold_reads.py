@@ -1,4 +1,4 @@
-"""Reading what may not be in memory any more, without keeping the event loop waiting for the disk."""
+"""Reads data that may not be in the page cache, without blocking the event loop on the disk."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from trmq.host import Disk, Held, NotInMemory
 
 T = TypeVar("T")
 LOADS_MAX = 64
-"""Loads for one thing that is looked for; after so many it is read on the loop, whatever that takes. A pull needs two or three."""
+"""Attempts of one read. The last one blocks the event loop if it must. A pull needs two or three."""
 
 
 def read_in_steps(disk: Disk, read: Callable[[], T]) -> Generator[Callable[[], Awaitable[None]], None, T]:
-    """What `read` finds. Yields what has to be waited for before it is run again."""
+    """Return the result of `read`. Yield each load that the caller must await before the next attempt."""
     for number in range(LOADS_MAX):
         disk.memory_only = number + 1 < LOADS_MAX
         try:
@@ -28,7 +28,7 @@ def read_in_steps(disk: Disk, read: Callable[[], T]) -> Generator[Callable[[], A
 
 
 async def loaded(disk: Disk, read: Callable[[], T]) -> T:
-    """What `read` finds, for a task that may wait."""
+    """Return the result of `read`, and await the loads that it needs."""
     steps = read_in_steps(disk, read)
     while True:
         try:
@@ -40,7 +40,7 @@ async def loaded(disk: Disk, read: Callable[[], T]) -> T:
 
 
 def at_hand(disk: Disk, read: Callable[[], T]) -> T:
-    """What `read` finds, for who stores something afterwards. Raises `Held` if the disk has to be waited for: then begin again."""
+    """Return the result of `read` without waiting. Raises `Held` if it needs the disk: wait for that, then call again."""
     try:
         load = next(read_in_steps(disk, read))
     except StopIteration as end:

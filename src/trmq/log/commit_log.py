@@ -192,7 +192,7 @@ class CommitLog:
             if self._checks_begun:
                 self._forget_checks()
             if end > self.write_limit:
-                raise DiskFull("the disk is too far behind what was written, or has no room for the checkpoint; send again later")
+                raise DiskFull("the disk is too far behind the writes, or has no room for the checkpoint; send again later")
             if self._chunks:
                 self._close_chunk(segment)
                 self._write_in_turn()

@@ -1,4 +1,4 @@
-"""What a store needs to know, as one frozen value. Sizes in bytes, times as their suffix says; Apache's key in the comment."""
+"""A store's configuration. Sizes are in bytes, and times have their unit as a suffix. The comments name Apache's keys."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class StoreConfig:
     write_back_bytes: int = 32 << 20
     """The indexes are made durable once per this much log, so that a restart has little to parse again."""
     write_back_bytes_max: int = 256 << 20
-    """The same where making them durable takes long."""
+    """If write-backs are slow, they still happen once per this much log."""
     write_back_interval_s: float = 5.0
     reserve_ms: int = 72 * HOUR_MS  # fileReservedTime (hours)
     delete_when: tuple[int, ...] = (4,)  # deleteWhen: hours of the local day
@@ -35,7 +35,7 @@ class StoreConfig:
     clean_forcibly: bool = True  # cleanFileForciblyEnable
     disk_warn_ratio: float = 0.90  # diskSpaceWarningLevelRatio: refuse writes, delete at once
     disk_force_ratio: float = 0.85  # diskSpaceCleanForciblyRatio: delete at once
-    disk_max_ratio: float = 0.75  # diskMaxUsedSpaceRatio: delete what has expired, whatever the hour
+    disk_max_ratio: float = 0.75  # diskMaxUsedSpaceRatio: delete expired segments at any hour
     store_host: bytes = bytes((127, 0, 0, 1, 0, 0, 42, 159))
     """Encoded address (4 or 16 bytes and a 4-byte port) that every record carries and message ids are made of."""
     delay_levels_ms: tuple[int, ...] = DELAY_LEVELS_MS  # messageDelayLevel
@@ -48,7 +48,7 @@ class StoreConfig:
 
     @property
     def record_bytes_max(self) -> int:
-        """Bytes of the largest record that is believed in. `max_message_size` may have been larger once, up to a usual frame."""
+        """The largest plausible record size. `max_message_size` may have been larger earlier, up to the usual frame limit."""
         return max(self.max_message_size, 16 << 20) + (64 << 10)
 
     @property

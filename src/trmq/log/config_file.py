@@ -1,8 +1,8 @@
 """The JSON files under `config/`: at any moment either the old or the new content can be loaded (P-REC-9).
 
-Apache renames the file to `.bak` and writes a new one in its place; between the two, and when power fails while the new one is written,
-`.bak` is the truth. Here the new content is complete and durable under a third name before any known name moves (`trmq.durable_file`).
-Reading follows Apache's rule, so either side understands what the other left.
+Apache renames the file to `.bak` and writes a new one. After a crash before the new one is complete, `.bak` is valid. trmq makes the new
+content durable under a third name before it renames anything (`trmq.durable_file`). Reading follows Apache's rule, so each broker can read
+the other's files.
 
 Source: `ConfigManager#persist`, `#load`; ref:store#9.
 """
@@ -21,9 +21,9 @@ _MARKS = re.compile(rb'"(?:[^"\\]|\\.)*"|["{}\[\]]', re.DOTALL)
 
 
 def load_json_text(disk: Disk, path: str, whole: set[str] | None = None) -> bytes | None:
-    """The content of `path` if it is a whole JSON object, else that of its `.bak`; None if both are missing or empty. The text may be
-    in fastjson's dialect; it is checked to be complete, not parsed. Raises `StoreMismatch` if something is there and neither is whole.
-    `path` is added to `whole` if it needs no `.bak`."""
+    """The content of `path` if it is a complete JSON object, else that of its `.bak`. None if both are missing or empty. The text is not
+    parsed and may be in fastjson's dialect. Raises `StoreMismatch` if there is content but neither file is complete. `path` is added to
+    `whole` if it needs no `.bak`."""
     damaged = False
     for name in (path, f"{path}.bak"):
         if not disk.exists(name):
@@ -37,14 +37,14 @@ def load_json_text(disk: Disk, path: str, whole: set[str] | None = None) -> byte
     if damaged:
         raise StoreMismatch(
             f"{path} in the store is damaged and has no whole .bak: restore it from a replica or a backup, or move both away to go on "
-            "without what it says"
+            "without their content"
         )
     return None
 
 
 async def drop_torn(disk: Disk, folder: str) -> None:
-    """Remove what Apache's broker had half written when it died, where a whole `.bak` is there: the next new content would put the torn
-    file into its place, and a crash just then would leave neither."""
+    """Remove files that Apache's broker left half written, if they have a complete `.bak`. Otherwise the next update would rename the torn
+    file to `.bak`, and a crash at that moment would leave no complete file."""
     torn = [
         path
         for path in (f"{folder}/{name}".removesuffix(".bak") for name in disk.names(folder) if name.endswith(".bak"))
@@ -78,7 +78,7 @@ def _is_json_object(text: bytes) -> bool:
     try:
         msgspec.json.decode(text, type=dict[str, msgspec.Raw])
     except msgspec.DecodeError:
-        return False  # or in fastjson's dialect, which takes longer to tell
+        return False  # it may be fastjson's dialect, which needs the slower check
     return True
 
 
@@ -98,6 +98,6 @@ def is_whole(content: bytes) -> bool:
             depth -= 1
             if depth == 0:
                 return mark.end() == len(text)
-        elif len(c) == 1:  # a quote that nothing closes
+        elif len(c) == 1:  # an unclosed quote
             return False
     return False

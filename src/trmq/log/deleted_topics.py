@@ -2,7 +2,7 @@
 
     {"deletedTopics": {"orders": 1234567, "@billing": 1234999}}
 
-Records of `orders` below that offset are of a former life of the topic: no queue is built from them. `@billing` is a consumer group whose
+Records of `orders` below that offset belong to the deleted topic, so no queue is built from them. `@billing` is a consumer group whose
 offsets were deleted.
 """
 
@@ -27,4 +27,4 @@ def read_deleted_topics(disk: Disk) -> dict[str, int]:
     try:
         return {} if text is None else msgspec.json.decode(text, type=DeletedTopicsFile).deleted_topics
     except msgspec.DecodeError as error:
-        raise StoreMismatch(f"{PATH} in the store cannot be read: {error}; move it away, and topics deleted lately may come back") from None
+        raise StoreMismatch(f"{PATH} in the store cannot be read: {error}; move it away; recently deleted topics may then return") from None

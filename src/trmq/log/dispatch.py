@@ -1,5 +1,4 @@
-"""What the indexes want to know about a record: whether they have it, and under what. The same at append, in recovery, at a slave, in
-`trmq store check` and for a query.
+"""Decides which indexes get a record, and under which keys. Append, recovery, slaves, queries and `trmq store check` share these rules.
 
 Keys, in the order Apache writes them to its index: UNIQ_KEY, each token of KEYS split on one space, and `T#<TAGS>`.
 The tags code is `String.hashCode` of TAGS, except in the schedule topic, where a unit carries the time of delivery.
@@ -28,17 +27,17 @@ from trmq.message import (
 )
 
 UNQUEUED = frozenset({TRANSACTION_PREPARED, TRANSACTION_ROLLBACK})
-"""What `sysFlag & TRANSACTION_MASK` is of records that no consumer is given: they have no queue unit, and queue offset 0."""
+"""The transaction types of records that consumers never get. They have no queue unit, and queue offset 0."""
 UNINDEXED = frozenset({TRANSACTION_ROLLBACK})
-"""The same of records that no key finds."""
+"""The transaction types of records that the key index leaves out."""
 UNCOMMON = TRANSACTION_MASK | HOSTS_V6
-"""The sysFlag bits of records that quick loops leave to careful ones: some belong to no queue, some have a longer head."""
+"""The sysFlag bits of records that need the general path: they belong to no queue or have a longer head."""
 TIMED_TOPICS = frozenset({SCHEDULE_TOPIC})
 """Topics whose queue units hold the time of delivery instead of a tags code. `unit_tags` computes it."""
 
 TAGS_KEY_PREFIX = "T#"
 REMEMBERED_CHARS_MAX = 1_000
-"""Longer properties are read anew each time: a few thousand are remembered."""
+"""Only properties up to this length are cached, because the cache holds a few thousand entries."""
 
 
 def index_keys(properties: Mapping[str, str]) -> list[str]:
@@ -57,7 +56,7 @@ def index_keys(properties: Mapping[str, str]) -> list[str]:
 
 
 def level_of(asked: int, count: int) -> int:
-    """The delay level of a message that asks for one, where there are `count`: 0 is none, one above the last is taken as the last.
+    """Limit a requested delay level to the `count` levels. 0 means no delay.
 
     pre: count >= 0
     post: implies(asked <= 0, __return__ == 0)
@@ -87,7 +86,7 @@ def unit_tags(topic: str, properties: Mapping[str, str], store_ms: int, levels_m
 
 
 def meaning(properties: str) -> tuple[int, tuple[str, ...]]:
-    """(tags code, keys beside the unique one) of a properties text without its UNIQ_KEY: the same for most messages of a producer."""
+    """(tags code, other keys) of a properties text without its UNIQ_KEY. Most messages of a producer share this text."""
     return _remembered(properties) if len(properties) <= REMEMBERED_CHARS_MAX else _meaning(properties)
 
 

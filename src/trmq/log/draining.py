@@ -59,6 +59,6 @@ async def _dispatch_copied(store: Store, follower: LogDispatcher, end: int, paus
 async def _detach(store: Store, follower: LogDispatcher) -> None:
     await settle_checksums(store.log)
     follower.write_checksums()
-    await settle_checksums(store.log)  # the next commit writes its checksums behind these
+    await settle_checksums(store.log)  # the next commit writes its checksums after these
     store.follower = None
     store.follows = store.confirm < store.max_phy

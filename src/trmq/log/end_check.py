@@ -1,7 +1,7 @@
-"""Zeros in a queue's last file: its end, or a sector that the disk has lost?
+"""Decides whether zeros in a queue's last file are its end or a lost sector.
 
-After a crash nothing else says how far a queue reached (`queue_ends`). Taken for the end, they would hide all messages behind them, and
-new ones would get their queue offsets. Remains may lie behind a true end, too, so a unit there counts only if the log has its record.
+After a crash `queue_ends` is not available. If a lost sector were taken for the end, it would hide all later messages, and new messages
+would reuse their queue offsets. Stale units may follow a true end, so a later unit counts only if the log has its record.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ LOOK_UNITS = 420
 
 @attrs.frozen
 class EndCheck:
-    """The units of records below log offset `durable` were synced. `deleted` is what `read_deleted_topics` says."""
+    """The units of records below log offset `durable` were synced. `deleted` comes from `read_deleted_topics`."""
 
     log: CommitLog
     durable: int
@@ -30,7 +30,7 @@ class EndCheck:
     units_per_file: int
 
     def __call__(self, queue: QueueIndex, topic: str, queue_id: int) -> None:
-        """For a queue that was just read. Raises `CorruptIndex` if it goes on behind what looks like its end."""
+        """Check a queue that was just opened. Raises `CorruptIndex` if valid units follow its apparent end."""
         raw = queue.behind_end(LOOK_UNITS)
         if raw == bytes(len(raw)):
             return

@@ -1,4 +1,4 @@
-"""What an append leaves for dispatch, and the queue it is for."""
+"""The entries that an append prepares for dispatch, and their queues."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Queue:
         self.index = index
         self.timed = topic in TIMED_TOPICS
         self.number = number
-        """Of all queues of this store opened so far: a topic that is deleted and made again has other ones."""
+        """Unique among all queues that this store has opened. A topic that is deleted and created again gets new numbers."""
         self.next_offset = index.max_offset
         self.committed_next = self.next_offset
         self.topic_bytes = topic.encode()
@@ -30,18 +30,18 @@ class Queue:
 
 
 DISPATCHED_AT_ONCE = 1_000
-"""Entries, which take some milliseconds."""
+"""Entries per dispatch step. They take a few milliseconds."""
 Entry: TypeAlias = tuple[int, Queue | None, int, int, bytes, Sequence[Indexed]]
-"""What dispatch needs of one record or batch: end (exclusive), queue (None: no units), queue offset, phy, units, the key index's."""
+"""One record or batch for dispatch: end (exclusive), queue (None: no units), queue offset, log offset, units, key index entries."""
 
 
 def without(queues: set[Queue], entries: Iterable[Entry]) -> list[Entry]:
-    """The same entries, those of deleted queues without one to be dispatched to."""
+    """Copy the entries, with None in place of these deleted queues."""
     return [(entry[0], None, *entry[2:]) if entry[1] in queues else entry for entry in entries]
 
 
 def take_ready(waiting: deque[Entry], offset: int, count_max: int) -> tuple[list[Entry], int]:
-    """Of the entries that wait for dispatch those that end at or below `offset`, or the first of them; and up to where that is all."""
+    """Take at most `count_max` entries that end at or below `offset`. Also returns the offset below which no entry is left."""
     ready: list[Entry] = []
     while waiting and waiting[0][0] <= offset:
         if len(ready) == count_max:

@@ -1,8 +1,8 @@
-"""From where on the queues are built again in a store that is not ours: Apache's, or one without our checkpoint.
+"""Finds the log offset from which queues are rebuilt in a store without our checkpoint, such as Apache's.
 
-After a crash: from the newest segment whose first record is at least 3 s older than the log and queue times of Apache's checkpoint. After a
-clean stop: from the newest that begins at or below the end of what the queues hold (`>=`, ref:store#S18). Both rules take all queues to be
-equally far. They are not if a start of ours has written only some of them, so that one notes where it began (`Checkpoints.note_building`).
+After a crash it is the newest segment whose first record is at least 3 s older than the log and queue times of Apache's checkpoint. After a
+clean stop it is the newest segment that begins at or below the queues' end (`>=`, ref:store#S18). Both rules assume that all queues are
+equally far. An interrupted trmq start breaks that, so it records where it began (`Checkpoints.note_building`).
 
 Source: `CommitLog#recoverNormally`, `#recoverAbnormally`. Upholds P-REC-6.
 """

@@ -12,8 +12,8 @@ the header. So whatever a crash leaves,
   when N was the next index: an entry's `prev` is what its slot held the moment it was put, and links only lead to lower
   indexes. The entries >= N that are walked over are durable, because slots are written only after them.
 
-Before an entry >= N may be overwritten (another record may come to be at that place), such slots are put right and synced:
-"settled". A slot is 4 bytes on a 4-byte boundary and so never torn by a sector edge; the header lies in one sector.
+Before a new record overwrites an entry >= N, such slots are reset and synced ("settled"). A slot is 4 aligned bytes, so no sector border
+tears it. The header lies in one sector.
 
 Source: ref:store#3; `IndexFile`, `IndexHeader`.
 """
@@ -37,13 +37,13 @@ ENTRY = struct.Struct(">iqii")
 ENTRY_SIZE = 20
 PAGE_SLOTS = 1024
 WALK_MAX = 256
-"""Entries of a chain that are looked at in one go."""
+"""Entries of a chain that one step reads."""
 LOAD_SLOTS = 256 * PAGE_SLOTS
-"""Loaded in one go."""
+"""Slots that one step loads."""
 NEAR_BYTES = 4 << 20
-"""Entries that are read in one go where a start has to look at many."""
+"""Bytes of entries that a start reads with one call when it needs many."""
 WRITE_PAGES = 512
-"""Copied or written in one go: pages of slots, or as many bytes of entries."""
+"""Pages of slots, or as many bytes of entries, that one step copies or writes."""
 REMEDY = "the index is built again from the log"
 _SECONDS_MAX = 0x7FFFFFFF
 _EMPTY_PAGE = array("i", bytes(4 * PAGE_SLOTS))
@@ -73,12 +73,12 @@ class IndexFile:
         self._written = 1
         self._saved = 1  # next index of the header on disk
         self._repair: tuple[bytes, dict[int, bytes]] | None = None  # header and slots to be durable before entries are overwritten
-        self._checked: set[int] = set()  # pages whose values were found possible
+        self._checked: set[int] = set()  # pages whose values were checked
         self._generation = 0
         self._left = False
         self._near: tuple[int, bytes] = 0, b""  # first entry, entries: read at once while slots are settled
         self.made = False
-        """It is on the disk. A new file takes nothing of that before it is first written back."""
+        """The file exists on disk. A new file is created by its first write-back."""
         self.repaired = False
         """The header was damaged and has been derived from slots and entries."""
 
@@ -88,7 +88,7 @@ class IndexFile:
 
     @property
     def room(self) -> int:
-        """How many more entries fit. Apache leaves the last place unused."""
+        """How many more entries fit. As in Apache, a file holds `entries_max - 1`."""
         return self.entries_max - self.count
 
     # --- put
@@ -107,7 +107,7 @@ class IndexFile:
         slots, pages, pending, dirty, used = self.slots, self._pages, self._pending, self._dirty, 0
         for key_hash, phy, store_ms in entries:
             if store_ms != last_ms:
-                # Apache measures the first entry of a file from the end of the file before; here it is 0, which is the truth
+                # Apache measures a file's first entry from the end of the previous file; here it gets 0
                 seconds = (store_ms - begin_ms) // 1000
                 if not 0 <= seconds <= _SECONDS_MAX:
                     seconds = 0 if seconds < 0 else _SECONDS_MAX
@@ -134,7 +134,7 @@ class IndexFile:
         _, self.end_phy, self.end_ms = entries[-1]
 
     def _take_back(self, before: int) -> None:
-        """Undo what was put behind byte `before` of what is pending: each slot gets what it held."""
+        """Undo the pending entries from byte `before` on, and restore their slots."""
         for key_hash, _, _, prev in reversed(list(ENTRY.iter_unpack(self._pending[before:]))):
             slot = key_hash % self.slots
             self._pages[slot >> 10][slot & 1023] = prev
@@ -143,10 +143,9 @@ class IndexFile:
     # --- look up
 
     def find(self, key_hash: int, begin_ms: int, end_ms: int) -> Iterator[int | NotInMemory | None]:
-        """Log offsets of entries with this hash stored in [begin_ms, end_ms], to the second, newest first; None after each `WALK_MAX`
-        entries that were looked at, since a chain can be as long as the file. Every chain walk ends: links must lead to lower indexes. With
-        `Disk.memory_only` it yields what has to be loaded, and goes on with that.
-        Raises `CorruptIndex` if one doesn't."""
+        """Yield the log offsets of entries with this hash stored in [begin_ms, end_ms], to the second, newest first. A chain can be as long
+        as the file, so None is yielded as a pause every `WALK_MAX` entries. With `Disk.memory_only` it also yields the ranges to load.
+        Raises `CorruptIndex` if a link does not lead to a lower index."""
         if self.count <= 1 or end_ms < self.begin_ms or begin_ms >= self.end_ms + 1000:
             return
         generation, last = -1, 1 << 63
@@ -196,7 +195,7 @@ class IndexFile:
         return ENTRY.unpack(self._file().read_at(self._entries_at + index * ENTRY_SIZE, ENTRY_SIZE))
 
     def slots_to_load(self) -> Iterator[NotInMemory]:
-        """All slots, for `Disk.load`; they are kept. Puts need them in any order, and cannot wait for the disk."""
+        """Yield the ranges of all slots for `Disk.load`, and keep them in memory. A put may need any slot and cannot wait for the disk."""
         for at in range(0, self.slots if self.made else 0, LOAD_SLOTS):
             count = min(LOAD_SLOTS, self.slots - at)
             yield NotInMemory(self._file(), HEADER_SIZE + at * 4, count * 4)
@@ -206,7 +205,7 @@ class IndexFile:
                         self._page(number)
 
     def leave(self) -> None:
-        """No more is put here: its slots stay in memory until a `write_back` ends. Only then is it known which ones the disk has."""
+        """End the puts to this file. Its slots stay in memory until a `write_back` has made them durable."""
         self._left = True
 
     def hashes_of_last(self, phy: int) -> list[int]:
@@ -224,11 +223,11 @@ class IndexFile:
     # --- load, settle, truncate
 
     def load(self, *, clean: bool) -> None:
-        """Read the header and, after an unclean stop, put right the slots that are ahead of it. Raises `CorruptIndex`."""
+        """Read the header. After an unclean stop, reset the slots that are ahead of it. Raises `CorruptIndex`."""
         self.made = True
         size = self._files.disk.size_of(self.path)
         if size < self.size and not any(self._files.disk.open_read(self.path).read_at(0, HEADER_SIZE)):
-            return  # being made when power went: the length was not durable, so nothing in it was promised
+            return  # a power cut interrupted the file's creation, so none of its entries counted as durable
         if size != self.size:
             raise CorruptIndex(
                 f"{self.path} has {size} bytes, {self.size} are expected for {self.slots} slots and {self.entries_max} entries; {REMEDY}"
@@ -252,8 +251,8 @@ class IndexFile:
             self._repair = self._header(), {}
 
     def _derive_header(self) -> None:
-        """A header torn by losing power, made anew: it is written last, so the slots then lead to every entry there is, and the newest
-        entry is the head of its chain. The end time is right to the second. Raises `CorruptIndex` if that makes no sense either."""
+        """Rebuild a header that a power cut tore. The header is written last, so the slots lead to every entry, and the newest entry is the
+        head of its chain. The end time is exact to the second. Raises `CorruptIndex` if the result is inconsistent too."""
         self.repaired = True
         pages = range((self.slots + PAGE_SLOTS - 1) // PAGE_SLOTS)
         newest = max(max(self._read_page(number)) for number in pages)
@@ -269,7 +268,7 @@ class IndexFile:
         _, self.slots_used = self._settle(self.entries_max)
 
     def truncate(self, phy: int) -> None:
-        """Drop the entries of all records at or behind log offset `phy`. An emptied file is the caller's to remove."""
+        """Drop the entries from log offset `phy` on. The caller removes an emptied file."""
         count = first_true(1, self.count, lambda index: self.entry(index)[1] >= phy)
         if count == self.count:
             return
@@ -279,7 +278,7 @@ class IndexFile:
             _, self.end_phy, seconds, _ = self.entry(count - 1)
             self.end_ms = min(self.end_ms, self.begin_ms + seconds * 1000 + 999)
         changed, self.slots_used = self._settle(limit)
-        if count >= self._written:  # what is on disk is as good as before
+        if count >= self._written:  # the file needs no change
             del self._pending[(count - self._written) * ENTRY_SIZE :]
             self._dirty |= changed
             return
@@ -321,11 +320,11 @@ class IndexFile:
         return count, heads
 
     def _settle(self, limit: int, *, verify: bool = False) -> tuple[set[int], int]:
-        """Resolve every slot that points at or behind `count`, in memory. Returns the pages that changed and how many slots are in
-        use. `limit` bounds the indexes that may be walked over.
+        """Resolve in memory every slot that points to `count` or higher. Returns the changed pages and the number of used slots. `limit`
+        bounds the indexes that a walk may visit.
 
-        `verify` also looks whether a slot's entry belongs to it: should a slot have been torn after all, it holds leading bytes of the
-        new index and trailing ones of the old, hence at least the new one with its two (above 2^24: three) low bytes cleared."""
+        `verify` also checks that a slot's entry belongs to it. A torn slot would hold leading bytes of the new index and trailing bytes of
+        the old one. So it is at least the new index with its two (above 2^24: three) low bytes cleared."""
         floor = self.count if not verify else self.count & ~0xFFFF if self.count < 1 << 24 else 1 << 24
         used = 0
         changed = set()
@@ -371,7 +370,7 @@ class IndexFile:
             index = prev
 
     def _newest_of(self, slot: int) -> int:
-        """The newest entry below `count` that belongs to a slot, found by looking at all of them: for a slot that is damaged."""
+        """Search all entries below `count` for the newest one of a damaged slot."""
         return next((index for index in range(self.count - 1, 0, -1) if self.entry(index)[0] % self.slots == slot), 0)
 
     # --- write back
@@ -389,7 +388,7 @@ class IndexFile:
     def write_repair(self) -> Iterator[File | None]:
         """Write the header and the slots that a truncation or a recovery has changed."""
         if self._repair is not None:
-            # the header first: should only it get through, slots ahead of it are resolved again, from entries still intact
+            # the header first: after a crash, recovery resets the slots that are ahead of it from the intact entries
             repair_header, repair_pages = self._repair
             self._file().write_at(0, repair_header)
             yield self._file()
@@ -407,7 +406,7 @@ class IndexFile:
                 some = set(numbers[at : at + WRITE_PAGES])
                 pages |= self._copies(some)
                 self._dirty -= some
-            yield from self._write_entries()  # those put meanwhile, too: the copies may lead to them
+            yield from self._write_entries()  # also entries put meanwhile: the copied slots may point to them
             yield from self._write_slots(pages)
             self._file().write_at(0, header)
             yield self._file()
@@ -417,10 +416,10 @@ class IndexFile:
                 self._forget_pages()
         finally:
             if generation == self._generation:
-                self._dirty.update(pages)  # not carried through
+                self._dirty.update(pages)  # the write-back did not finish
 
     def _write_entries(self) -> Iterator[File | None]:
-        """Write those that are pending now, with pauses, then yield the file."""
+        """Write the pending entries, with pauses, then yield the file."""
         size, piece = len(self._pending), WRITE_PAGES * PAGE_SLOTS * 4
         for at in range(0, size, piece):
             if at:
@@ -434,7 +433,7 @@ class IndexFile:
         return {number: _to_disk(self._pages[number]) for number in sorted(numbers)}
 
     def _write_slots(self, pages: dict[int, bytes]) -> Iterator[File | None]:
-        """Write pages, neighbours in one go and with pauses, then yield the file."""
+        """Write pages with pauses, adjacent ones with one call. Then yield the file."""
         numbers = list(pages)
         for at in range(0, len(numbers), WRITE_PAGES):
             for _, neighbours in groupby(enumerate(numbers[at : at + WRITE_PAGES]), lambda pair: pair[1] - pair[0]):
@@ -446,13 +445,13 @@ class IndexFile:
         return HEADER.pack(self.begin_ms, self.end_ms, self.begin_phy, self.end_phy, self.slots_used, self.count)
 
     def _forget_pages(self) -> None:
-        """Let go of the pages that are as on the disk."""
+        """Drop the clean pages from memory."""
         self._pages = {number: page for number, page in self._pages.items() if number in self._dirty}
 
     # --- pages
 
     def _file(self) -> File:
-        """Makes a new file, so only for who can wait until there is room for one."""
+        """Creates a missing file, so the caller must be able to handle a full disk."""
         file = self._files.get(self.path, self.size)
         self.made = True
         return file
@@ -472,11 +471,11 @@ class IndexFile:
             self._checked.add(number)
             if page != _EMPTY_PAGE and (max(page) >= self.count or min(page) < 0):
                 for at, index in enumerate(page):
-                    page[at] = index if 0 <= index < self.count else 0  # damage; Apache takes such a slot for empty, too
+                    page[at] = index if 0 <= index < self.count else 0  # Apache also treats a damaged slot as empty
         return page
 
     def _slot_on_disk(self, slot: int) -> int:
-        """A slot's value without keeping its page; a value no entry can have is an empty slot, as in Apache."""
+        """Read a slot without caching its page. An impossible value counts as empty, as in Apache."""
         if not self.made:
             return 0
         value = int.from_bytes(self._file().read_at(HEADER_SIZE + slot * 4, 4), "big", signed=True)

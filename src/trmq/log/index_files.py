@@ -1,4 +1,4 @@
-"""What both indexes share: the error they raise, what they ask to be synced, and a bound on open handles.
+"""Shared by queues and key index: their error, their sync requests, and a limit on open handles.
 
 A broker may hold 5,000 queues with one file each and be allowed 1,024 open files, so index files are opened through a
 `FileCache`: least recently used handles are closed, those that wait for a sync are kept.
@@ -18,8 +18,8 @@ OPEN_FILES_MAX = 512
 UNIT = struct.Struct(">qiq")
 """An entry of a consume queue: log offset, record size, tags code. See `queue_index`."""
 UNIT_SIZE = UNIT.size
-CHUNK_UNITS = 200  # 4,000 bytes: a queue that has hardly anything in its last file costs one page
-STEP_UNITS = 30_000  # are looked at in about a millisecond
+CHUNK_UNITS = 200  # 4,000 bytes: a nearly empty last file costs one page
+STEP_UNITS = 30_000  # checked in about a millisecond
 
 
 class CorruptIndex(LogError):
@@ -27,11 +27,11 @@ class CorruptIndex(LogError):
 
 
 UNUSABLE = (CorruptIndex, StoreMismatch, Unreadable)
-"""Why a queue cannot be used: refused to whoever asks for it, and no reason to stop or not to start."""
+"""Errors that make a queue unusable. Requests for that queue are refused, but the broker starts and runs."""
 
 
 class ToSync(NamedTuple):
-    """What must become durable before the next step: sync each file, then each folder (`Disk.sync_directory`)."""
+    """Before the next step, sync each file, then each folder (`Disk.sync_directory`)."""
 
     files: list[File]
     folders: list[str]
@@ -100,7 +100,7 @@ class FileCache:
         return len(self._open)
 
     def _evict(self) -> None:
-        """Close the oldest handle that does not wait for a sync; two, so that the cache shrinks again after many of them waited."""
+        """Close the oldest unpinned handles. Up to two are closed, so that the cache shrinks again after many were pinned."""
         newest = next(reversed(self._open))
         for _ in range(2):
             if len(self._open) <= self.limit:
@@ -111,8 +111,8 @@ class FileCache:
 
 
 class UnitCounter:
-    """Counts the units in the files of one queue, which do not change meanwhile. That may take long: with `Disk.memory_only` it raises
-    `NotInMemory` before each large piece, so that others have their turn, and goes on from there when it is asked again."""
+    """Counts the units in one queue's files, which must not change meanwhile. With `Disk.memory_only` it raises `NotInMemory` before each
+    large read, so that other tasks can run. The next call continues there."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
@@ -133,8 +133,8 @@ class UnitCounter:
 
 
 def first_true(low: int, high: int, true_at: Callable[[int], bool]) -> int:
-    """The least i in [low, high) with `true_at(i)`, or `high`; `true_at` must be False up to there and True from there on. Whether it is
-    `low`, as it mostly is where a queue begins, is asked first."""
+    """The least i in [low, high) with `true_at(i)`, or `high`. `true_at` must be False below it and True from it on. `low` is tried first,
+    because it is the usual answer for a queue's start."""
     if low < high and true_at(low):
         return low
     low = min(low + 1, high)

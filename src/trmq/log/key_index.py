@@ -1,18 +1,16 @@
 """The key index: from `topic#key` to log offsets, in files that Apache's `IndexService` reads and continues.
 
-A file is full at `entries_max - 1` entries; the next one is named by wall time. Keys are known by their hash only, so an
-answer is a list of *candidates*: whoever asks reads the records and compares (ref:store#S10).
+A file is full at `entries_max - 1` entries. The next one is named by wall time. The index stores only hashes, so a query returns
+*candidates*. The caller reads the records and compares their keys (ref:store#S10).
 
-Rules that hold here
-- Apache's index is not crash safe (ref:store#S11). Here an exhausted `write_back` means: everything put before it is durable and found
-  after any crash. A file is completed before the next one is begun, so what is on disk is always a prefix of what was put.
-- A record's entries go into one file (if they fit into any), and the last record indexed is known exactly; records dispatched again
-  are passed over, and one whose keys are there only in part (Apache, killed in the middle) gets the rest.
-- A file says when its first entry was stored and counts from there, so a record from before that (the wall clock was set back by much)
-  begins a new file.
-- Very many keys are put in steps, and very few are gathered: some are put later. Whatever needs all of them puts the rest first, above all
-  `write_back`: so none is called durable that is not.
-- The index is derived data: a damaged file is reported in `problems` and left aside, never a reason not to start.
+Rules
+- Apache's index is not crash safe (ref:store#S11). Here a finished `write_back` makes all earlier puts durable. A file is completed before
+  the next one begins, so the disk always holds a prefix of the puts.
+- A record's entries go into one file, if they fit. Records that are dispatched again are skipped. A record with only some of its keys
+  (Apache was killed in between) gets the rest.
+- Entry times count from the file's first entry. So an earlier record (the wall clock was set back far) begins a new file.
+- Some keys are put later: many are put in steps, and few are gathered. `write_back` and queries put the waiting keys first.
+- The index is derived data. A damaged file is reported in `problems` and not used. It never prevents a start.
 
 Source: ref:store#3; `IndexService`. Upholds P-IDX-1, P-IDX-2, P-IDX-3.
 """
@@ -38,13 +36,13 @@ INDEX_ENTRIES = 20_000_000
 QUERY_MAX = 64
 """Most offsets one query returns (Apache's maxMsgsNumBatch)."""
 KEYS_A_STEP = 1500
-"""Keys that are put in one go, or those of one record: each takes a microsecond or two."""
+"""Keys per step, unless one record has more. Each takes one or two microseconds."""
 KEY_CHARS = 64
-"""So many characters count as one key more: each of them is hashed."""
+"""This many characters count as one more key, because each character is hashed."""
 LONE_MAX, LONE_KEYS_MAX = 15, 8
-"""Records that came one at a time, each with so few keys, and wait for more: together they cost a fraction."""
+"""Up to `LONE_MAX` single records with at most `LONE_KEYS_MAX` keys are gathered, because one put of all is much cheaper."""
 WAITING_MAX = 50_000
-"""Keys that may wait; who has many more has to, too: they can be sent faster than they are put."""
+"""With more waiting keys, senders of many keys must wait. Keys can arrive faster than they are indexed."""
 SECOND_MS = 1000
 """The index knows times to the second."""
 UNIQUE_KEY_SIZES = frozenset({32, 56})
@@ -65,7 +63,7 @@ class KeyIndex:
     ) -> None:
         self.folder = folder
         self.problems: list[str] = []
-        """What was wrong with files on disk, one sentence each."""
+        """Problems found in the files, one sentence each."""
         self.rebuild_from: int | None = None
         """Log offset from which records must be dispatched again because a damaged file was dropped; None if nothing is missing."""
         self.waiting: deque[Indexed] = deque()
@@ -103,15 +101,14 @@ class KeyIndex:
         return [file.path for file in self._files]
 
     def _kept(self, files: list[IndexFile]) -> Iterator[IndexFile]:
-        """Those that are still there when their turn comes: using one that has expired would make it again."""
+        """Yield the files that still exist when they are reached. Using an expired file would create it again."""
         return (file for file in files if file in self._files)
 
     # --- put
 
     def put(self, topic: str, keys: Sequence[str], phy: int, store_ms: int) -> None:
-        """Index the record at log offset `phy` under each key (UNIQ_KEY, the KEYS, `T#tags`: the caller decides). Memory only, but for
-        slots that are read when first touched: a full disk does not show before `write_back`. Records come in log order; one at or before
-        the last is passed over."""
+        """Index the record at log offset `phy` under each key. This writes to memory only, so a full disk shows first in `write_back`.
+        Slots are read on first use. Records must come in log order. A record that is already indexed is skipped."""
         if not keys:
             return
         hashes = [key_hash(topic, key) for key in keys]
@@ -125,7 +122,7 @@ class KeyIndex:
         if not file.room or store_ms < file.begin_ms - SECOND_MS:
             file = self._add_file()
         if file.room < len(hashes):
-            # a record's keys stay together, so that one file's header says all about what is in it
+            # a record's keys stay together, so that a file's header tells which records it covers
             while len(hashes) > self._entries_max - 1:
                 part = file.room
                 self._put([(key_hash, phy, store_ms) for key_hash in hashes[:part]])
@@ -137,7 +134,7 @@ class KeyIndex:
         self._end = phy
 
     def put_all(self, records: Sequence[Indexed]) -> None:
-        """`put` each of these records, at the cost of a few. If they have very many keys or very few, some wait for `put_more`."""
+        """Put these records together, which is cheaper. If they have very many or very few keys, some wait for `put_more`."""
         if len(records) == 1 and len(self._lone) < LONE_MAX and len(records[0][1]) <= LONE_KEYS_MAX and not self.waiting:
             self._lone += records
             return
@@ -156,7 +153,7 @@ class KeyIndex:
         self.keys_waiting += sum(map(_weight, records))
 
     def put_more(self) -> bool:
-        """Put some of the keys that wait; whether there are more."""
+        """Put some of the waiting keys. Returns whether more are left."""
         self._let_wait(self._lone)
         self._lone = []
         some: list[Indexed] = []
@@ -166,7 +163,7 @@ class KeyIndex:
             left -= _weight(some[-1])
         self.keys_waiting -= KEYS_A_STEP - left
         if some:
-            memory_only, self._disk.memory_only = self._disk.memory_only, False  # a query may ask for this, and half a put is none
+            memory_only, self._disk.memory_only = self._disk.memory_only, False  # a query may get here, and a put must not stop half way
             try:
                 self._put_all(some)
             finally:
@@ -174,7 +171,7 @@ class KeyIndex:
         return bool(waiting)
 
     def _catch_up(self) -> Iterator[None]:
-        """Put the keys that wait now, with pauses. Those that come meanwhile may never end."""
+        """Put the keys that wait now, with pauses. Later keys are left, because they may never stop coming."""
         self.put_more()
         for _ in range(0, self.keys_waiting, KEYS_A_STEP):
             yield None
@@ -196,16 +193,16 @@ class KeyIndex:
             self.put(*record)
 
     def _put(self, entries: list[tuple[int, int, int]]) -> None:
-        """Into the newest file. Should the disk not give the slots that this takes, the file is left as it is and a new one begun: that
-        needs nothing of the disk, and what is stored must be found."""
+        """Put into the newest file. If its slots are unreadable, begin a new file, which needs no disk access. A stored message must be
+        found."""
         try:
             self._files[-1].put_all(entries)
         except LogError as error:
-            self._note(f"{self._files[-1].path}: no more is added to it: {error}")
+            self._note(f"{self._files[-1].path}: new keys go to a new file: {error}")
             self._add_file().put_all(entries)
 
     def _hashes_of_last(self) -> list[int]:
-        """Key hashes already there for the last record, over file borders if it has more keys than a file takes."""
+        """The key hashes already indexed for the last record. They span files if it has more keys than a file holds."""
         found: list[int] = []
         for file in reversed(self._files):
             here = file.hashes_of_last(self._end)
@@ -233,9 +230,9 @@ class KeyIndex:
         return list(islice(found, min(max_count, QUERY_MAX)))
 
     def candidates(self, topic: str, key: str, begin_ms: int, end_ms: int) -> Iterator[int | NotInMemory | None]:
-        """As `query`, one after the other and without end: to fill up after sorting out hash collisions. Each offset comes once. None says
-        that nothing was found for a while: time for others, who may put and delete between any two steps. A damaged chain ends the search
-        in its file and is noted in `problems`. With `Disk.memory_only` it yields what has to be loaded before it is asked for the next."""
+        """Yield the offsets of `query` once each and without a limit, so that the caller can replace hash collisions. None is a pause.
+        Other tasks may put and delete between any two steps. A damaged chain ends the search in its file and is noted in `problems`. With
+        `Disk.memory_only` it also yields the ranges that the caller must load."""
         yield from self._catch_up()
         wanted = key_hash(topic, key)
         last = -1
@@ -253,8 +250,8 @@ class KeyIndex:
     # --- load and the two ends
 
     def load(self, *, clean: bool, trusted_ms: int | None = None) -> None:
-        """Open what is there. After an unclean stop of Apache's broker give its checkpoint's indexMsgTimestamp as `trusted_ms`: files
-        that end later can't be relied upon and are removed, as Apache does (`IndexService#load`)."""
+        """Open the existing files. After an unclean stop of Apache's broker, pass its checkpoint's indexMsgTimestamp as `trusted_ms`. Files
+        that end later are unreliable and are removed, as Apache does (`IndexService#load`)."""
         for name in self._disk.names(self.folder):
             if name.isdecimal() and len(name) == 17:
                 self._last_name = name
@@ -265,7 +262,7 @@ class KeyIndex:
                 else:
                     self._remove(file)  # also every file after a lost one, because entries are put in log order only
         if self._files and not clean:
-            # a killed predecessor may have been about to sync the newest header and the file's name
+            # a killed broker may not have synced the newest header and the file's name
             self._files[-1].save_again()
             self._names_changed = True
 
@@ -286,13 +283,13 @@ class KeyIndex:
         return False
 
     def to_load(self) -> Iterator[NotInMemory]:
-        """What puts read: to be in memory before there are any, since they cannot wait for the disk."""
+        """The ranges to load before the first put, because puts cannot wait for the disk."""
         for file in self._files[-1:]:
             yield from file.slots_to_load()
 
     def truncate(self, phy: int) -> None:
-        """Drop everything about records at or behind log offset `phy`. After an unclean stop with the last proven point; with
-        the end of the log only if a `write_back` follows before anything else is appended there."""
+        """Drop the entries from log offset `phy` on. After an unclean stop, pass the last proven point. Pass the log's end only if a
+        `write_back` follows before the next append."""
         while self.put_more():
             pass
         while self._files and self._files[-1].end_phy >= phy:
@@ -345,10 +342,8 @@ class KeyIndex:
     # --- write back
 
     def write_back(self) -> Iterator[ToSync]:
-        """Write everything put before the call, in steps. Sync what a step yields before asking for the next one; when the iterator
-        is exhausted, everything put before the call is durable. Puts may go on in between.
-
-        Raises `DiskFull` or `DiskFailed`; nothing is forgotten then. The same if the caller gives up between two steps."""
+        """Make all earlier puts durable, in steps. Sync the files of each step before taking the next. Puts may go on between steps. Raises
+        `DiskFull` or `DiskFailed`. No entry is lost then, or if the caller stops between two steps."""
         for _ in self._catch_up():
             yield ToSync([], [])
         for file in self._kept([file for file in self._files if file.dirty]):
@@ -382,12 +377,12 @@ class KeyIndex:
             self._names_changed |= changed and not done
 
     def close(self) -> None:
-        """Give back the handles. Nothing is written: `write_back` comes before."""
+        """Close the handles without writing. Call `write_back` first."""
         self._cache.close()
 
 
 def _weight(record: Indexed) -> int:
-    """As how many keys it counts."""
+    """The cost of indexing a record, counted in keys."""
     return len(record[1]) + len("".join(record[1])) // KEY_CHARS
 
 
@@ -423,18 +418,18 @@ def _of_tags(topic: str, key: str) -> int:
 
 @lru_cache(maxsize=1 << 16)
 def _of_topic(topic: str) -> int:
-    """So many because a start after a kill meets the topics in any order."""
+    """The cache is large because a start after a kill meets the topics in any order."""
     return java_hash_extend(0, f"{topic}#")
 
 
 @lru_cache(maxsize=1024)
 def _of_part(text: str) -> int:
-    """Of what many keys have in common, whatever the topic: there are few tags."""
+    """The hash of a text that keys of many topics share, such as a tag."""
     return java_hash_extend(0, text)
 
 
 def _name_of(ms: int) -> str:
-    """In local time, as Apache names them: it reads the files in the order of their names."""
+    """A file name in local time, like Apache's. Apache reads the files in the order of their names."""
     return _text(datetime.fromtimestamp(ms // 1000) + timedelta(milliseconds=ms % 1000))
 
 

@@ -1,15 +1,14 @@
-"""Where every queue ended when the store was stopped in order: `trmq/queue-ends`, so that queue files lost or cut since are noticed.
+"""`trmq/queue-ends`: the ends of all queues at a clean stop. The next start uses them to notice lost or truncated queue files.
 
-After a clean stop nothing is parsed again; a queue file that was cut, zeroed or removed meanwhile would hide its messages, and new ones
-would get their queue offsets once more. A store that was stopped in order therefore says how far each queue reached. The next start
-notices missing folders by their names and builds those queues again; a queue whose files say something else is refused when it
-is first read.
+After a clean stop the log is not parsed. A queue file that was truncated, zeroed or removed meanwhile would hide its messages, and new
+messages would reuse their queue offsets. So the next start rebuilds queues whose folders are missing. A queue whose files have other ends
+is refused on first use.
 
     magic 8 | incarnation 4 | flushed 8 | log begin 8 | bytes per queue file 8 | count 4 |
     count x (topic length 2 | topic | queue id 4 | min offset 8 | max offset 8) | crc 4                       big-endian
 
-It counts only beside a checkpoint of a clean stop with the same incarnation and mark: not after a crash, not after Apache ran, and not if
-it is damaged. It is written before that checkpoint. Upholds P-REC-7, P-LOG-4.
+The file is valid only if it is intact and a clean checkpoint has the same incarnation and mark. So it is invalid after a crash and after
+Apache ran. It is written before that checkpoint. Upholds P-REC-7, P-LOG-4.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ Ends = Mapping[tuple[str, int], tuple[int, int]]
 
 @attrs.frozen
 class QueueEnds:
-    """What the file says. `min_phy` is where the log began, `flushed` where it ended."""
+    """The file's content. `min_phy` is the log's start and `flushed` its end."""
 
     incarnation: int
     flushed: int
@@ -79,7 +78,7 @@ def _decode(raw: bytes) -> QueueEnds | None:
 
 
 def write_ends(disk: Disk, ends: QueueEnds) -> File:
-    """Replace the file, which must not count at this moment. To be synced, then its folder. Raises `DiskFull`."""
+    """Overwrite the file while it is not valid. The caller syncs it, then its folder. Raises `DiskFull`."""
     file = disk.open(ENDS_PATH)
     file.truncate(0)
     file.write_at(0, ends.encode())
@@ -87,7 +86,7 @@ def write_ends(disk: Disk, ends: QueueEnds) -> File:
 
 
 def topic_names(disk: Disk, folder: str) -> list[str]:
-    """The names in the folder of all queues. If that is a mount point it has one more, into which only root may look."""
+    """The topic folders. A mount point also has `lost+found`, which only root may read."""
     return [name for name in disk.names(folder) if name != "lost+found"]
 
 
@@ -101,7 +100,7 @@ def queue_files(disk: Disk, folder: str) -> Iterator[tuple[str, list[str]]]:
 
 
 def first_file(disk: Disk, folder: str) -> tuple[str, int] | None:
-    """One queue file that is not empty, the first that is found, and its size; None without any."""
+    """The path and size of any non-empty queue file, or None."""
     for here, names in queue_files(disk, folder):
         size = disk.size_of(f"{here}/{names[0]}") if names else 0
         if size:
@@ -110,5 +109,5 @@ def first_file(disk: Disk, folder: str) -> tuple[str, int] | None:
 
 
 def distance(disk: Disk, folder: str) -> int:
-    """How far apart the files of a queue begin, which is the size that they were made with; 0 if none begins behind another."""
+    """The original size of the queue files, derived from their names. 0 if all names are 0."""
     return gcd(*(int(name) for _, names in queue_files(disk, folder) for name in names))

@@ -118,7 +118,7 @@ class QueueIndex:
             if self.min_offset == self.max_offset:
                 return None  # nothing below is retained: a queue may start in the middle
             raise CorruptIndex(
-                f"queue {self.folder}: unit {queue_offset} (log offset {phy}) would leave a gap behind unit {self.max_offset - 1}; {REMEDY}"
+                f"queue {self.folder}: unit {queue_offset} (log offset {phy}) would leave a gap after unit {self.max_offset - 1}; {REMEDY}"
             )
         if queue_offset < self.min_offset and not behind:
             return True

@@ -1,7 +1,7 @@
 """Reading a store: pull by queue offset, records by physical offset, search by time and by key. `Store` inherits it.
 
-Only dispatched records are ever seen: every way in goes through a queue index or the key index, except `record`, which is
-bounded by `confirm`. A pull hands out views of the log itself, neighbours merged into one.
+Readers see only dispatched records. Every read goes through a queue or the key index, except `record`, which stops at `confirm`. A pull
+returns views of the log, with adjacent records merged.
 
 Source: `DefaultMessageStore#getMessage`, `ConsumeQueue#binarySearchInQueueByTime`, `DefaultMessageStore#queryMessage`;
 ref:store#2.4, #3, #14 and ref:client#4. Upholds P-CQ-5, P-IDX-1, P-IDX-3, P-TIME-1, P-CLEAN-1.
@@ -36,16 +36,16 @@ FILTER_SCAN_BYTES_MAX = 16_000
 CANDIDATES_MAX = 64
 """Records that a query reads in one step."""
 STEP_BYTES = 256 << 10
-"""Fewer, once they have so many bytes."""
+"""A query's step also ends after this many bytes."""
 FOUND_BYTES_MAX = (16 << 20) - 4096
-"""Of the records that a query finds, if they are several: no client takes a frame of more than 16 MiB."""
+"""The size limit of a query result with several records. No client accepts a frame above 16 MiB."""
 ALL_AT_ONCE = 64
 """Units that are decoded with one call."""
 
 
 @cache
 def _places(count: int) -> struct.Struct:
-    """Log offset and size, in turn, of so many queue units."""
+    """Unpacks log offset and size, alternating, from `count` queue units."""
     return struct.Struct(">" + "qi8x" * count)
 
 
@@ -85,7 +85,7 @@ class StoreReader:
         if offset > high:
             return Pull(PullStatus.OFFSET_OVERFLOW_BADLY, high, low, high, [], 0, 0, -1)
         units = index.units(offset, max_messages) if wanted is None or wanted.codes is None else None
-        if units is None or int.from_bytes(units[:8]) < self.log.min_phy:  # some may be passed over
+        if units is None or int.from_bytes(units[:8]) < self.log.min_phy:  # some may be skipped
             units = index.units(offset, max(FILTER_SCAN_BYTES_MAX // UNIT_SIZE, max_messages))
         if not units:
             return Pull(PullStatus.OFFSET_FOUND_NULL, offset, low, high, [], 0, 0, -1)
@@ -158,12 +158,12 @@ class StoreReader:
         return view
 
     def stored(self, phy_offset: int, size: int | None = None) -> memoryview | None:
-        """`record` for a caller that decodes it, which is when it shows that it is none."""
+        """The bytes of a record with a plausible head. Unlike `record`, it leaves the full check to the caller, which decodes them."""
         front = self.log.read(phy_offset, FRONT_SIZE)
         found = None if front is None else record_front(front, phy_offset)
         if found is None or (size is not None and found != size) or phy_offset + found > self.confirm:
             return None
-        if size is None and found > self.config.record_bytes_max:  # a body may hold what looks like the front of a whole segment
+        if size is None and found > self.config.record_bytes_max:  # bytes in a body may look like the head of a huge record
             return None
         return self.log.read(phy_offset, found)
 
@@ -173,7 +173,7 @@ class StoreReader:
         return None if front is None else store_time(front)
 
     def stored_before_ms(self, mark: int) -> int:
-        """A time (ms since the epoch) up to which only what lies below log offset `mark` was stored; 0 if that cannot be told now."""
+        """A time (ms since the epoch) before the store time of all records from log offset `mark` on. 0 if it is unknown."""
         if mark >= self.log.max_phy:
             return self.last_store_ms
         with suppress(Unreadable):
@@ -181,7 +181,7 @@ class StoreReader:
         return 0
 
     def begun_ms(self, segment: Segment, now_ms: int) -> int | None:
-        """When a segment's first record was stored. One that the disk cannot read counts as the next one that can be read."""
+        """The store time of a segment's first record. An unreadable one gets a future time, so `ages` uses the next segment's."""
         try:
             segment.begun_ms = segment.begun_ms or self.time_at(segment.base)
         except Unreadable:
@@ -214,7 +214,7 @@ class StoreReader:
     # --- by key
 
     def query(self, topic: str, key: str, max_count: int, begin_ms: int, end_ms: int) -> tuple[list[memoryview], int, int]:
-        """`search` in one go: the records, then the time and the physical offset up to which the key index is built."""
+        """Run a whole `search`. Returns the records, then the time and the physical offset up to which the key index is built."""
         search = self.search(topic, key, max_count, begin_ms, end_ms)
         while not search.step():
             pass
@@ -233,10 +233,9 @@ class StoreReader:
 
 
 class KeySearch:
-    """A query by key in steps, for others must have their turn: a frequent key, or another one with its hash, may have millions of entries.
+    """A query by key. It runs in steps, because a frequent key, or another one with its hash, may have millions of entries.
 
-    The index knows hashes only, so every candidate is read and compared: a collision neither shows nor hides anything.
-    """
+    The index stores only hashes, so every candidate is read and compared. A collision never changes the result."""
 
     def __init__(self, reader: StoreReader, candidates: Iterator[int | NotInMemory | None], topic: str, key: str, wanted: int) -> None:
         self.found: list[memoryview] = []
@@ -248,8 +247,8 @@ class KeySearch:
         self._wanted = wanted
 
     def step(self) -> bool:
-        """Look at a few candidates more; True when `found` is complete. With `Disk.memory_only` it raises `NotInMemory`, and the next step
-        goes on from there."""
+        """Check a few more candidates. Returns True when `found` is complete. With `Disk.memory_only` it may raise `NotInMemory`, and the
+        next step continues there."""
         read = 0
         for _ in range(CANDIDATES_MAX):
             phy = next(self._candidates, -1) if self._again is None else self._again

@@ -1,18 +1,18 @@
-"""From whatever a stop left on disk to a store that may be used.
+"""Recovers a store after any kind of stop.
 
-The caller holds the process lock (ref:store#S17) and, before it serves anything, syncs the files and folders that come back and
-saves the marks. Order of events, each one harmless if the machine dies in it and all of this happens again (P-REC-6):
+The caller holds the process lock (ref:store#S17). Before it serves, it syncs the returned files and folders and saves the marks. Each of
+these steps can be repeated after a crash (P-REC-6):
 
-1. Whose store is it? Our checkpoint counts if it is valid and Apache did not run since (`Checkpoints.foreign`); else Apache's rules.
-2. Where does the log end? Stopped cleanly: at the mark, and if no queue's folder is gone (`queue_ends`) that is all.
-   Else scan from the start point; the first bad record ends it.
-3. May it end there? Below the proven mark nothing may be bad: `CorruptRecord`, and nothing is changed (ref:store#S21). With Apache's
-   checkpoint a bad record is corruption if good ones follow that are older than what the checkpoint calls durable.
-4. Rebuild queue units and index entries of the scanned records. A queue that contradicts the log is built again from the log's start.
-5. Make the end final: everything behind it becomes zero, later segments go (ref:store#S6), what is not proven durable is written again
-   (ref:store#S15: after a failed sync the page cache shows bytes that the disk never got).
+1. Choose the checkpoint. Ours is used if it is valid and Apache did not run since (`Checkpoints.foreign`). Else Apache's rules apply.
+2. Find the log's end. After a clean stop it is at the mark, and recovery is done unless a queue's folder is missing (`queue_ends`). Else
+   scan from the start point to the first bad record.
+3. Check that end. A bad record below the proven mark raises `CorruptRecord`, and nothing is changed (ref:store#S21). With Apache's
+   checkpoint, a bad record is corruption if good records follow that are older than the checkpoint's time.
+4. Rebuild queue units and index entries of the scanned records. A queue that contradicts the log is rebuilt from the log's start.
+5. Make the end final: zero the bytes after it, remove later segments (ref:store#S6), and write the unproven bytes again (ref:store#S15:
+   after a failed sync the page cache shows bytes that the disk never got).
 
-Start points. Ours: below min(queues, index) everything is durable. Apache's: see `foreign`. From there on it goes in slices (`slices`).
+With our checkpoint the start point is min(queues, index). For Apache's see `foreign`. The scan runs in `slices`.
 
 An empty commit log beside existing queues is refused: going on would hand out queue offsets again that consumers have seen (ref:store#S22).
 
@@ -53,7 +53,7 @@ INDEX_FOLDER = "index"
 
 @attrs.frozen
 class RecoveryReport:
-    """What recovery found and did. `how`: new, clean, trmq, apache-clean or apache-dirty. Offsets are physical."""
+    """The result of recovery. `how` is new, clean, trmq, apache-clean or apache-dirty. Offsets are physical."""
 
     how: str
     scanned_from: int
@@ -67,8 +67,8 @@ class RecoveryReport:
 
 @attrs.define
 class Recovered:
-    """A store to be used once `files`, then `folders`, are synced and `checkpoints.save` was called; with `void` before any index is
-    written, if it is given: they are built again."""
+    """A recovered store. Before using it, sync `files`, then `folders`, and call `checkpoints.save`. `void` is set if indexes are being
+    rebuilt: save these marks before any index is written."""
 
     store: Store
     checkpoints: Checkpoints
@@ -77,7 +77,7 @@ class Recovered:
     report: RecoveryReport
     void: Marks | None = None
     building_from: int | None = None
-    """Of a store that is not ours: for `checkpoints.note_building`, also before any index is written."""
+    """Set for a foreign store. Pass it to `checkpoints.note_building` before any index is written."""
 
 
 class Recovery(Slices):
@@ -104,7 +104,7 @@ class Recovery(Slices):
         self.deleted = read_deleted_topics(disk)
         self.broken: set[tuple[str, int]] = set()
         self.queues: dict[tuple[str, int], QueueIndex] = {}
-        """Those with units of what is looked through."""
+        """The queues that have units of scanned records."""
 
     def steps(self) -> Generator[Step, None, Recovered]:
         """See `slices`."""
@@ -132,12 +132,12 @@ class Recovery(Slices):
         if changed:
             self.folders[folder] = None
         self.log = CommitLog(disk, folder, config.segment_size, segments)
-        self.log.open.durable = 1 << 62  # it is only read until `_finish`
+        self.log.open.durable = 1 << 62  # the log is only read until `_finish`
         self.log_end = LogEnd(self.log, self.marks, foreign=self.foreign)
 
     def _check_segment_size(self) -> None:
         disk, config = self.disk, self.config
-        there = self.marks.flushed or disk.names(config.commit_log_path)  # else any size will do, and a new slave has to take its master's
+        there = self.marks.flushed or disk.names(config.commit_log_path)  # an empty store may change its size, as a new slave must
         if there and self.marks.segment_size not in (0, config.segment_size):
             raise StoreMismatch(
                 f"this store was written with segments of {self.marks.segment_size} bytes but mappedFileSizeCommitLog is "
@@ -145,8 +145,8 @@ class Recovery(Slices):
             )
 
     def _check_file_size(self) -> None:
-        """A crash of ours may leave a queue file shorter than it was made, so a short one proves nothing by itself. But with files of two
-        sizes no start would succeed any more."""
+        """Refuse a wrong queue file size, because no start succeeds with files of two sizes. A short file alone proves nothing: a crash of
+        trmq may leave one."""
         found = first_file(self.disk, QUEUE_FOLDER)
         wanted = self.config.queue_units * UNIT_SIZE
         if found is None or found[1] == wanted:
@@ -165,7 +165,7 @@ class Recovery(Slices):
             )
 
     def _known_ends(self) -> Ends:
-        """How far the queues reached at the stop just before; empty if that was not an orderly stop of ours."""
+        """The queue ends of the last stop. Empty unless it was a clean stop of trmq."""
         ends, marks = self.ends, self.marks
         if ends is None or not marks.clean or (ends.incarnation, ends.flushed) != (marks.incarnation, marks.flushed):
             return {}
@@ -181,7 +181,7 @@ class Recovery(Slices):
     def _index_gone(self) -> bool:
         return self.index is not None and ((self.marks.has_index and not self.index.paths) or self.index.rebuild_from is not None)
 
-    # --- the easy cases
+    # --- a new store, a clean stop
 
     def _new(self) -> Recovered:
         if self.marks.flushed or self.indexes.keys():
@@ -190,7 +190,7 @@ class Recovery(Slices):
                 f"restore the log, or move the whole store away to start empty (queue offsets would begin at 0 again)"
             )
         if self.index is not None:
-            self.index.truncate(0)  # of messages that a power cut took together with the first segment
+            self.index.truncate(0)  # a power cut may have removed the first segment but not its keys
         return self._finish("new", 0, Scan(self.log, 0), 0)
 
     def _clean(self) -> Recovered:
@@ -219,7 +219,7 @@ class Recovery(Slices):
         """Queues whose folders were there at the clean stop and are not now."""
         return set(self._known_ends()).difference(self.indexes.keys())
 
-    # --- the others
+    # --- all other cases
 
     def _unclean(self) -> Generator[Step, None, Recovered]:
         queues_from, index_from = self._start_points()
@@ -273,19 +273,19 @@ class Recovery(Slices):
         return rewrite_from
 
     def _check_deleted(self) -> Generator[Step, None, None]:
-        """A power cut may undo part of a deletion: files of the topic's former life then lie among those of its next one."""
+        """Rebuild queues in which a power cut undid part of a deletion, so that old files lie among the new topic's files."""
         known = self.indexes.keys() if self.deleted else ()
         for key in [key for key in known if key[0] in self.deleted and key not in self.broken]:
             try:
                 self.indexes.get(*key)
             except (CorruptIndex, Unreadable):
                 self.rebuilds(self.marks.index)
-                yield from self.save_void()  # no record behind the marks would tell the next start that this queue is missing
+                yield from self.save_void()  # no record after the marks would tell the next start that this queue is missing
                 self.indexes.remove_queue(*key)
                 self.broken.add(key)
 
     def _go_on(self, lost: set[tuple[str, int]]) -> None:
-        """Queues built again must reach as far as they did; one whose messages have all expired keeps its numbering."""
+        """Check that rebuilt queues reach their old ends. A queue whose messages have all expired keeps its numbering."""
         for key in sorted(lost):
             queue, high = self.indexes.get_or_create(*key), self._known_ends()[key][1]
             if queue.max_offset >= high:
@@ -299,17 +299,17 @@ class Recovery(Slices):
                 )
 
     def _start_points(self) -> tuple[int, int]:
-        """From where on (record boundaries) queue units and index entries have to be built again."""
+        """The record boundaries from which queue units and index entries must be rebuilt."""
         log, marks = self.log, self.marks
         if not self.foreign:
             queues = log.min_phy if marks.has_queues and not self.indexes.keys() else marks.queues
             index = self._index_start() if self._index_gone else marks.index
             return max(queues, log.min_phy), max(index, log.min_phy)
         start = queues_start(log, self.checkpoints, self.indexes.end_phy(), dirty_stop=self.dirty_stop)
-        return start, start if self.index is None else min(start, self._index_start())  # an earlier start may have died while it built
+        return start, start if self.index is None else min(start, self._index_start())  # an earlier rebuild may have been interrupted
 
     def _index_start(self) -> int:
-        """Where what the index files hold ends: there begin the entries of a lost one."""
+        """The log offset at which the remaining index files end."""
         assert self.index is not None
         return max(self.log.min_phy, self.index.end_phy if self.index.paths else 0)
 
@@ -350,7 +350,7 @@ class Recovery(Slices):
             self.broken.add(key)
 
     def _may_end(self, scan: Scan) -> None:
-        """Raises `CorruptRecord` if the log cannot honestly end where the scan stopped."""
+        """Raises `CorruptRecord` if durable records follow the point at which the scan stopped."""
         log, end = self.log, scan.end
         segment = log.segment_at(end) or log.segments[-1]
         where = f"{segment.path}: damaged at byte {end - segment.base} (log offset {end}): {scan.reason or 'no record'}"
@@ -370,7 +370,7 @@ class Recovery(Slices):
                 if (record.topic, record.queue_id) in again:
                     self._put_again(record)
             yield from self.between(records)
-        if scan.end < end:  # the queues would lack all that follows, and give its offsets out again
+        if scan.end < end:  # the queues would lack the later records and reuse their offsets
             self._may_end(scan)
         self.rebuilt = tuple(sorted(again))
 

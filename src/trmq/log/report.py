@@ -1,4 +1,4 @@
-"""What a check of a store found: a value that prints, counts and becomes JSON."""
+"""The findings of a store check, as text, counts and JSON."""
 
 from __future__ import annotations
 
@@ -58,4 +58,4 @@ class CheckReport:
 
 
 Progress = Callable[[str, int, int], None]
-"""(what is being checked, done, of) in bytes or items; called now and then."""
+"""Called from time to time with (name of the part, done, total), in bytes or items."""

@@ -1,9 +1,9 @@
-"""When old segments go, as pure decisions.
+"""Decides which old segments to delete. No I/O.
 
-A segment expires when its *messages* are old: when the first message of the next segment (stored no earlier than its own last)
-is older than `reserve_ms`. Apache looks at the file's modification time, so a copied store starts its age anew (ref:store#S23).
-The last segment never goes. Disk usage has three levels: above `disk_max_ratio` expired segments go whatever the hour; above
-`disk_force_ratio` the oldest go whether expired or not (`clean_forcibly`); above `disk_warn_ratio` puts are refused as well.
+A segment expires when the first message of the next segment is older than `reserve_ms`. Apache uses the file's modification time, so
+copying a store resets its age (ref:store#S23). The last segment is never deleted. Disk usage has three levels. Above `disk_max_ratio`,
+expired segments are deleted at any hour. Above `disk_force_ratio`, the oldest are deleted even if they have not expired (`clean_forcibly`).
+Above `disk_warn_ratio`, puts are refused as well.
 
 Source: `CleanCommitLogService`; ref:store#8. Upholds P-CLEAN-1, P-CLEAN-2.
 """
@@ -18,13 +18,13 @@ import attrs
 from trmq.log.config import StoreConfig
 
 SEGMENTS_MIN = 4
-"""Retention needs a file system that holds as many segments."""
+"""Retention needs a file system with room for this many segments."""
 
 
 class Pressure(enum.Enum):
     NONE = 0
     EXPIRED = 1
-    """Delete what has expired now."""
+    """Delete the expired segments now."""
     FORCE = 2
     """Delete the oldest segments, expired or not."""
 
@@ -37,7 +37,7 @@ class Found:
 
 
 def pressure(config: StoreConfig, usage: float, total: int = 1 << 62) -> Found:
-    """What a disk of `total` bytes, in use to `usage` (0 to 1), asks for."""
+    """Decide how to react to a disk of `total` bytes with this `usage` (0 to 1)."""
     refuse = None
     if usage > config.disk_warn_ratio:
         limit = f"{config.disk_warn_ratio:.0%} (diskSpaceWarningLevelRatio)"
@@ -53,8 +53,8 @@ def pressure(config: StoreConfig, usage: float, total: int = 1 << 62) -> Found:
 def ages(stored_ms: Sequence[int | None], now_ms: int) -> list[int | None]:
     """How old (ms) each segment's first record is at `now_ms`, oldest first; None where it is unknown.
 
-    The wall clock may have been wrong when some were stored. Later ones were not stored earlier; and none was stored in the future: such
-    a one counts as the next that makes sense, or as new.
+    Store times may be wrong. A time before the previous one is raised to it. A time in the future is replaced by the next valid time, or by
+    `now_ms`.
     """
     times: list[int | None] = []
     latest = 0
@@ -71,8 +71,7 @@ def ages(stored_ms: Sequence[int | None], now_ms: int) -> list[int | None]:
 
 
 def too_small(total: int, segment_size: int) -> str:
-    """What helps where a file system of `total` bytes can hold a few segments only, so that none can ever be deleted; "" for a larger
-    one."""
+    """Advice for a file system of `total` bytes that is too small for retention, else ""."""
     if total >= SEGMENTS_MIN * segment_size:
         return ""
     fitting = 1 << max(20, (total // (2 * SEGMENTS_MIN)).bit_length() - 1)
@@ -83,7 +82,7 @@ def too_small(total: int, segment_size: int) -> str:
 
 
 def deletable(config: StoreConfig, ages_ms: Sequence[int | None], level: Pressure) -> int:
-    """How many of the oldest segments may go now; `ages_ms` has each but the last one's age, oldest first, None if unknown."""
+    """How many of the oldest segments to delete. `ages_ms` has the ages of all but the last segment, oldest first, None if unknown."""
     if level is Pressure.FORCE:
         return min(len(ages_ms), config.delete_batch_max)
     count = 0

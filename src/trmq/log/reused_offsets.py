@@ -1,8 +1,8 @@
-"""Queue offsets that a log gives out twice.
+"""Handles a log in which two records have the same queue offset.
 
-After a crash Apache's broker takes the next queue offset from its queue files. If a loss of power took the end of these and not the end of
-the log, it gives some offsets out again. Both messages are sound records, but a queue has one place for them: the later message has it, as
-in Apache's own queue, and the earlier ones from that offset on are in no queue any more.
+After a crash Apache's broker takes the next queue offset from its queue files. If a power cut shortened them but not the log, it reuses
+some offsets. Both records are valid. The later message gets the offset, as in Apache's own queue. The earlier messages from that offset on
+are then in no queue.
 
 Source: ref:store#7 (ref:store#S19).
 """
@@ -15,8 +15,8 @@ from trmq.log.scan import parse_record
 
 
 def make_way(log: CommitLog, queue: QueueIndex, topic: str, queue_id: int, queue_offset: int, phy: int) -> int:
-    """Before the record at log offset `phy` is put into its queue: if its queue offset was given out before, forget that message and those
-    behind it. Returns how many. A unit that no such record stands behind is left: the queue is damaged. Raises one of `UNUSABLE`."""
+    """If the record at `phy` reuses a queue offset, drop the units from that offset on and return their number. If the old unit has no
+    matching record, the queue is damaged and stays unchanged. Raises one of `UNUSABLE`."""
     if phy < queue.end_phy or queue_offset == 0 or not queue.min_offset <= queue_offset < queue.max_offset:
         return 0
     unit = queue.unit(queue_offset)
@@ -28,7 +28,7 @@ def make_way(log: CommitLog, queue: QueueIndex, topic: str, queue_id: int, queue
 
 
 def is_message(log: CommitLog, phy: int, size: int, topic: str, queue_id: int, queue_offset: int) -> bool:
-    """Whether these bytes of the log are a record for that place in that queue."""
+    """Whether these bytes of the log are a record with this topic, queue id and queue offset."""
     segment = log.segment_at(phy)
     if segment is None:
         return False

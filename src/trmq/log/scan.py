@@ -1,4 +1,4 @@
-"""Parsing the log from disk, strictly: what recovery and `trmq store check` believe about its bytes.
+"""Parses the log from disk, strictly. It decides which records recovery accepts.
 
 A record is good if its magic is known, its lengths add up to its total size, it lies within one segment, its physical offset is its
 position (ref:store#S6: a stale record of a truncated log is not), its body matches its CRC, and the rest matches its checksum in the
@@ -22,19 +22,19 @@ from trmq.record import BLANK_SIZE_MIN, CRC_MASK, FIXED_SIZE, HEAD_V4, HEADS, MA
 
 HEAD_SIZE = HEAD_V4.size
 INDEXED_HEAD = struct.Struct(">IIIi4xqqi16xq20xi")
-"""`HEAD_V4` without what no index wants to know."""
+"""The fields of `HEAD_V4` that the indexes need."""
 assert INDEXED_HEAD.size == HEAD_SIZE
 WINDOW = 4 << 20
 _FIRST_BYTES = 8 << 20
-"""More than any record has."""
+"""Larger than any record."""
 _SEARCHED_BYTES = 16 << 20
 SECTOR = 512
 LOST_SECTOR = bytes(SECTOR - 1)
-"""What a lost sector leaves amid properties whose length is still right: its first byte may be the last one of that."""
+"""The zeros that a lost sector leaves in properties. One byte is left out, because it may be the last byte of their length."""
 
 
 class Scanned(NamedTuple):
-    """A good record, as far as the indexes care. `head_check` covers it without its body."""
+    """The fields of a good record that the indexes need. `head_check` is its checksum without the body."""
 
     phy: int
     size: int
@@ -48,9 +48,8 @@ class Scanned(NamedTuple):
 
 
 def parse_record(view: memoryview, at: int, room: int, phy: int, *, check_body: bool = True) -> Scanned | str:
-    """The record at `view[at:]`, which must lie at physical offset `phy` with `room` bytes to the end of its segment; or why there is none.
-
-    The view must hold the whole record or be shorter than what it claims, which is then the answer."""
+    """Parse the record at `view[at:]`, or return why there is none. It must have physical offset `phy` and fit the `room` bytes left in its
+    segment. A record that is longer than the view counts as bad."""
     there = len(view) - at
     if there < FIXED_SIZE:
         return "fewer bytes than any record has"
@@ -70,15 +69,15 @@ def parse_record(view: memoryview, at: int, room: int, phy: int, *, check_body: 
 
 
 def _parse_any(view: memoryview, at: int, room: int, phy: int, *, check_body: bool) -> Scanned | str:
-    """The same for records of any shape, and what is wrong with one."""
+    """The general path of `parse_record`: any record layout, and all error texts."""
     head, fields = HEAD_V4, HEAD_V4.unpack_from(view, at)
     size, magic = fields[0], fields[1]
     if magic not in (MAGIC_V1, MAGIC_V2):
-        return f"magic {magic:#010x} is no message"
+        return f"magic {magic:#010x} is not that of a message"
     if size < FIXED_SIZE or size + BLANK_SIZE_MIN > room:
-        return f"total size {size} cannot be, {room} bytes are left in the segment"
+        return f"total size {size} is impossible, {room} bytes are left in the segment"
     if at + size > len(view):
-        return "total size reaches behind the bytes at hand"
+        return "total size is larger than the available bytes"
     if fields[7] & (BORN_HOST_V6 | STORE_HOST_V6):
         head = HEADS[bool(fields[7] & BORN_HOST_V6), bool(fields[7] & STORE_HOST_V6)]
         if size < head.size + 3:
@@ -96,7 +95,7 @@ def _parse_any(view: memoryview, at: int, room: int, phy: int, *, check_body: bo
     if properties_at > end or properties_at + int.from_bytes(view[properties_at - 2 : properties_at], "big") != end:
         return f"the parts do not add up to total size {size}"
     if own != phy:
-        return f"it says it belongs at {own}: left over from an earlier life of the log"
+        return f"it says it belongs at {own}: left over from before a truncation"
     if check_body and zlib.crc32(view[body_at : body_at + body_size]) & CRC_MASK != crc:
         return "the body does not match its CRC"
     try:
@@ -112,14 +111,14 @@ _unpack = INDEXED_HEAD.unpack_from
 
 
 class Scan:
-    """Iterate over the good records from `start`, a record boundary. Afterwards `end` is where the log ends (exclusive), `reason` why
-    (None: nothing but zeros follows); of the last segment's checksum file holds what is before `group_position`, and there the group
-    `group_kept` of checks from `group_start` on (perhaps none)."""
+    """Iterates over the good records from `start`, a record boundary. Afterwards `end` is the log's end (exclusive), and `reason` says why
+    (None: only zeros follow). The last checksum file is valid below `group_position`. The group there starts at `group_start`, and
+    `group_kept` has its valid checksums."""
 
     def __init__(
         self, log: CommitLog, start: int, *, checksum_position: int | None = None, proven: int | None = None, check_body: bool = True
     ) -> None:
-        """`checksum_position` in the file of the segment of `start`; None: believe no checksum file. Records from `proven` on need one."""
+        """`checksum_position` is in the file of `start`'s segment; None ignores all checksums. Records from `proven` on may be torn."""
         self.start = start
         self.end = start
         self.reason: str | None = None
@@ -158,8 +157,8 @@ class Scan:
         self._position = 0  # the next segment's file from its beginning
 
     def _doubtful(self, record: Scanned, base: int) -> bool:
-        """Whether a power cut, which took the record's checksum, took whole sectors of its text or its end, too. Other zeros were
-        sent. `base` is where its segment begins."""
+        """Whether a record without a checksum looks as if a power cut zeroed its end or whole sectors of its text. Other zeros come from
+        the producer. `base` is its segment's start."""
         if record.phy < self._suspicious_from:
             return False
         text = record.properties
@@ -196,7 +195,7 @@ class Scan:
             if not isinstance(found, str) and taken < len(checks) and checks[taken] != found.head_check:
                 found = "header, topic or properties do not match their checksum"
             elif not isinstance(found, str) and taken >= len(checks) and self._doubtful(found, segment.base):
-                found = "topic or properties hold zeros where a sector ends, and there is no checksum to say that this is right"
+                found = "topic or properties hold zeros where a sector ends, and there is no checksum to confirm them"
             if isinstance(found, str):
                 self.reason = found
                 return None
@@ -225,7 +224,7 @@ def look_torn(phy: int, records: memoryview) -> bool:
 
 
 def good_after(log: CommitLog, end: int, durable_ms: int) -> int | None:
-    """Where a sound record behind `end` begins that was stored up to `durable_ms`, or None: with one the log cannot honestly end there."""
+    """The offset of a good record after `end` that was stored by `durable_ms`, or None. Such a record proves damage at `end`."""
     segment = log.segment_at(end)
     for later in log.segments:
         if later.base > end:

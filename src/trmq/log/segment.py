@@ -4,9 +4,9 @@
 with whole records and, when the next record and 8 more bytes no longer fit, closed with a blank (remaining size 4 bytes, magic 4 bytes);
 what follows the blank is unspecified. No record crosses an edge (P-LOG-1, P-LOG-2).
 
-Java refuses a folder that holds any file of another length (ref:store#S1), but for a last one that is empty. A segment is made where it
-stays and then given its full size, so a process that is killed in between leaves such an empty one, which both remove at their next start.
-When power fails before the first flush, a last file may be short in any way: nothing in it was ever acknowledged.
+Java refuses a folder with a file of another length (ref:store#S1), except an empty last file. A segment is created under its final name and
+then extended. A kill in between leaves an empty file, which both brokers remove at their next start. After a power cut before the first
+flush, the last file may have any length. None of its records counted as durable.
 
 Source: `MappedFileQueue#doLoad`, `UtilAll#offset2FileName`.
 """
@@ -54,7 +54,7 @@ class Segment:
 
     @property
     def file(self) -> File:
-        """Raises `Unreadable` for a segment that was removed: opening it would make an empty file, with which no start succeeds."""
+        """Raises `Unreadable` for a removed segment. Opening it would create an empty file, which would prevent every start."""
         if self._file is None:
             if not self._disk.exists(self.path):
                 raise Unreadable(f"{self.path} was removed meanwhile")
@@ -63,8 +63,8 @@ class Segment:
         return self._file
 
     def make(self) -> None:
-        """Make its file, which stays open: the next flush needs it, and must not fail for want of a descriptor. Raises `DiskFull`."""
-        self._disk.remove(self.path)  # nothing known stands there
+        """Create the file and keep it open, so that the next flush cannot run out of descriptors. Raises `DiskFull`."""
+        self._disk.remove(self.path)  # an existing file is stale
         self._file = self._disk.open(self.path, self.size)
         self.dirty = True  # its size may not be durable yet
         self.on_open(self)
@@ -76,18 +76,18 @@ class Segment:
 
 
 class OpenSegments:
-    """Those of one log: it may have more of them than the process may have files."""
+    """The open segments of one log. A log may have more segments than the process has descriptors."""
 
     def __init__(self, disk: Disk, segments: Iterable[Segment]) -> None:
         self.durable = 0
-        """No sync is under way, nor will be, for what lies below this log offset: files there may be closed."""
+        """Segments below this log offset need no more syncs and may be closed."""
         self._disk = disk
         self._open: dict[Segment, None] = {}  # in the order in which they were opened
         for segment in segments:
             segment.on_open = self.add
 
     def add(self, segment: Segment) -> None:
-        """It was opened; another one is closed if there are too many."""
+        """Note an opened segment. Close another one if too many are open."""
         if len(self._open) >= min(OPEN_MAX, self._disk.files_max // 4):
             for other in [other for other in self._open if other.end <= self.durable][:1]:
                 other.close()
@@ -138,7 +138,7 @@ def _continues(disk: Disk, before: list[Segment], segment: Segment, proven: int 
 def _may_be_first(segment: Segment, proven: int | None) -> bool:
     if proven and segment.base > proven:  # no power cut takes a file with durable bytes: this log was copied here and may be the only copy
         raise CorruptRecord(
-            f"{segment.path} is the first file of the log, which reached {proven} when this store was last used: restore what lies "
+            f"{segment.path} is the first file of the log, which reached {proven} when this store was last used: restore the files "
             "before it; if the log was copied from another broker, remove trmq/checkpoint and the consumequeue folder, which "
             "were made for the former one"
         )
@@ -176,8 +176,7 @@ def _holds_nothing(disk: Disk, path: str) -> bool:
 
 
 def last_nonzero(file: File, start: int, end: int) -> int | None:
-    """Position just after the last byte in [start, end) that is not zero, or None if all is zero. Holes are not read: a segment is a
-    gigabyte of them with the log at its beginning."""
+    """The position after the last non-zero byte in [start, end), or None. Holes are skipped, because most of a segment may be one."""
     found, end = None, min(end, file.size)
     at = file.next_data(start)
     while at < end:
@@ -200,8 +199,8 @@ def zero_out(file: File, start: int, end: int) -> bool:
 
 
 def zero_again(file: File, start: int, end: int) -> None:
-    """Write zeros into [start, end), whatever it reads as, so that the next sync covers it. A page that needs room for that is a
-    hole: the disk has nothing there."""
+    """Write zeros into [start, end) even if it reads as zero, so that the next sync covers it. A page that fails for lack of space is a
+    hole and is zero on the disk already."""
     try:
         file.write_at(start, bytes(end - start))
         return

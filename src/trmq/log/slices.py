@@ -1,10 +1,10 @@
-"""Recovery in slices: a log can take hours to look through, and its indexes need not fit into memory.
+"""Runs recovery in slices, because a scan can take hours and the indexes may not fit into memory.
 
-After each slice others have their turn, so that a start can be given up. What has been gathered for the indexes is written back and synced
-now and then: neither memory nor open files grow with the log. Before that the marks say that what is built again does not count: given up
-or dead, the next start begins like this one.
+Other tasks run after each slice, so a start can be cancelled. The indexes are written back from time to time, so neither memory nor open
+files grow with the log. Before that, the marks of the rebuilt indexes are lowered. After a cancellation or a crash, the next start then
+repeats the rebuild.
 
-A store that Apache left is not ours yet. Where its queues end says how far they are whole, so they are written at the very end only.
+In a store that Apache left, the queues' ends tell how far they are complete. So its queues are written only at the very end.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from trmq.log.scan import Scanned
 SLICE_RECORDS = 500
 SLICE_BYTES = 8 << 20
 GATHER_RECORDS = 100_000
-"""So many records are gathered for the indexes before these are written back, when queues are built again from the beginning."""
+"""Records between two write-backs while queues are rebuilt from the log's start."""
 GATHER_RECORDS_MAX = 1_000_000
-"""The same at any other start: as much as a broker in use leaves to its next write-back (`StoreConfig.write_back_bytes_max`)."""
+"""Records between two write-backs at any other start. A running broker may leave as many (`StoreConfig.write_back_bytes_max`)."""
 Step: TypeAlias = ToSync | Marks | None
-"""Files and folders to be synced, marks to be saved, or nothing but a pause."""
+"""Files and folders to sync, marks to save, or a pause."""
 
 
 class Slices:
-    """What `recovery` does between two slices. A step has to be done before the next one is asked for."""
+    """The work of `recovery` between two slices. The driver finishes each step before it takes the next."""
 
     checkpoints: Checkpoints
     marks: Marks
@@ -40,19 +40,19 @@ class Slices:
     indexes: QueueIndexSet
     index: KeyIndex | None
     gathers = True
-    """Nobody saves or syncs in between: all that is built stays in memory until the end."""
+    """Keep all index data in memory until the end, without write-backs."""
     void: Marks | None = None
-    """What the marks have to say before the indexes are written, if what they call durable is built again."""
+    """Lowered marks, to be saved before indexes that the old marks call durable are written again."""
     _voided = False
     _gathered = 0
 
     def rebuilds(self, index_from: int) -> None:
-        """From here on queues are built that the marks call durable, and index entries from `index_from` on."""
+        """Note that durable queues will be rebuilt, and the key index from `index_from` on."""
         self.void = self.void or replace(self.marks, queues=0, index=min(self.marks.index, index_from))
 
     @staticmethod
     def parted(scan: Iterable[Scanned]) -> Iterator[list[Scanned]]:
-        """The records of `scan`, as many at a time as are dealt with in one slice."""
+        """Split the records of `scan` into slices."""
         part: list[Scanned] = []
         end = 0
         for record in scan:
@@ -71,10 +71,10 @@ class Slices:
             try:
                 yield from self._write_back()
             except DiskFull:
-                self.gathers = True  # a store on a full disk can be read all the same
+                self.gathers = True  # a store on a full disk must still be readable
 
     def save_void(self) -> Generator[Step, None, None]:
-        """Before something is changed that the marks call durable."""
+        """Save the lowered marks. Call this before changing data that the old marks call durable."""
         if self.void is not None and not self._voided and not self.foreign:
             self._voided = True
             yield self.void
@@ -87,7 +87,7 @@ class Slices:
             yield from self.index.write_back()
 
     def give_up(self) -> None:
-        """Give back all handles."""
+        """Close all handles."""
         for name in ("log", "indexes", "index", "checkpoints"):
             part: Any = getattr(self, name, None)
             if part is not None:

@@ -15,8 +15,8 @@ def offset_by_time(queue: QueueIndex, ms: int, boundary: Boundary, store_ms: Cal
     """LOWER: the least offset stored at or after `ms`, `max_offset` if none. UPPER: the greatest stored at or before `ms`,
     `min_offset` if none. `store_ms(phy, size)` reads a record's store time, None if the record is no longer kept.
 
-    Records no longer kept count as older than any time. Store times are assumed not to decrease along a queue; after a step
-    back of the clock the answer is some place where the time passes `ms` (ref:store#S5).
+    Deleted records count as older than any time. The search assumes that store times do not decrease. After a step back of the clock it
+    returns any offset at which the time passes `ms` (ref:store#S5).
     Source: ref:store#2.4; `ConsumeQueue#getOffsetInQueueByTime`. Upholds P-TIME-1.
     """
 

@@ -24,16 +24,16 @@ _crc32 = zlib.crc32
 
 
 class _TailPattern(NamedTuple):
-    """What follows a record's body, but for the UNIQ_KEY in its middle, and what it means: one producer's records mostly differ in nothing
-    else, and two comparisons then tell what decoding would."""
+    """The bytes after a record's body without the UNIQ_KEY, and their decoded values. One producer's records usually differ only in that
+    key, so two comparisons replace the decoding."""
 
     front: bytes  # topic length, topic, properties length, properties up to the unique key
     key_at: int
-    back: bytes  # the properties behind it
+    back: bytes  # the properties after the unique key
     back_at: int
     topic: bytes
     tags: int
-    keys: tuple[str, ...]  # beside the unique one
+    keys: tuple[str, ...]  # without the unique key
 
 
 _NOTHING = _TailPattern(b"", 0, b"", 0, b"", 0, ())
@@ -61,14 +61,14 @@ class UnitGatherer:
         self.store = store
         self._former = former
         self.sound_from = 1 << 63
-        """From here on the bodies were found to match their checksums before they were written."""
+        """The body CRCs from this log offset on were checked before the records were written."""
         self._runs: dict[tuple[bytes, int], UnitRun] = {}
         self._done: list[UnitRun] = []
         self._topics: dict[bytes, str] = {}
         self._patterns: dict[int, _TailPattern] = {}  # by their size
 
     def take_runs(self) -> list[UnitRun]:
-        """The runs gathered since the last call. Those of one queue are in log order."""
+        """The runs gathered since the last call. The runs of one queue are in log order."""
         runs = [*self._done, *self._runs.values()]
         self._done, self._runs = [], {}
         return runs
@@ -76,8 +76,8 @@ class UnitGatherer:
     def walk(
         self, view: memoryview, base: int, segment: Segment, stop: int, keyed: list[Indexed], checks: list[int], *, whole: bool
     ) -> int:
-        """Gather what `view`, the log from `base` on within one segment, holds up to `stop`; returns where to go on. Unless the view is
-        `whole`, its last record may be cut off and is left for the next."""
+        """Gather the records of `view` up to `stop`, and return the next log offset. `view` starts at `base` and lies in one segment.
+        Unless it is `whole`, its last record may be incomplete and is left for the next call."""
         unpack, pack_unit, runs, patterns, crc32 = INDEXED_HEAD.unpack_from, UNIT.pack, self._runs, self._patterns, _crc32
         size, at, left = len(view), 0, stop - base
         last_ms = 0
@@ -99,7 +99,7 @@ class UnitGatherer:
             if end > size and not whole:
                 break
             if magic != MAGIC_V1 or sys_flag & UNCOMMON or own != phy or body_size < 0 or end > size or topic_at + 3 > end:
-                at += self._any(view, at, phy, segment, checks, keyed)  # of another shape, or it says what is wrong
+                at += self._any(view, at, phy, segment, checks, keyed)  # another layout, or damage
                 continue
             tail = bytes(view[topic_at:end])  # topic length 1, topic, properties length 2, properties
             if at < sound and crc32(view[body_at:topic_at]) & CRC_MASK != crc:
@@ -132,8 +132,8 @@ class UnitGatherer:
         return base + at
 
     def _read_tail(self, tail: bytes, cut: int, store_ms: int) -> tuple[bytes, int, tuple[str, ...], str]:
-        """(topic, tags code, keys beside the unique one, unique key) of a `tail` whose topic ends at `cut`. Remembers it for the next ones,
-        if it has a unique key; units of the schedule topic have a time of their own."""
+        """(topic, tags code, other keys, unique key) of a `tail` whose topic ends at `cut`. A tail with a unique key is cached as a
+        pattern, except in the schedule topic, where each unit has its own time."""
         topic, properties = tail[1:cut], tail[cut + 2 :]
         unique, rest = split_unique(str(properties, "utf-8", "replace"))
         tags, keys = meaning(rest)
@@ -159,26 +159,26 @@ class UnitGatherer:
         done = self._runs.get((topic, queue_id))
         if done is not None:
             self._done.append(done)
-        try:  # a topic's next life begins at offset 0, so no run goes on into it
+        try:  # a topic that is created again restarts at offset 0, so no run spans a deletion
             queue = None if self._former(name, phy) else self.store.queue_at_hand(name, queue_id)
-        except Unreadable as error:  # of the queue's file, not of the log's
+        except Unreadable as error:  # the queue's file is unreadable, not the log
             raise CorruptIndex(str(error)) from error
         run = self._runs[topic, queue_id] = UnitRun(name, queue, queue_offset, phy)
         return run
 
     @staticmethod
     def _blank(view: memoryview, at: int, base: int, segment: Segment) -> int:
-        """Past the blank at `view[at:]`, which closes the segment."""
+        """Check the blank at `view[at:]`, which closes the segment, and return the position after it."""
         room = segment.end - base - at
         if len(view) - at < BLANK.size or BLANK.unpack_from(view, at) != (room, MAGIC_BLANK):
             raise CorruptRecord(f"{segment.path}: neither a record nor the blank that closes the segment at log offset {base + at}")
         return segment.end - base
 
     def _any(self, view: memoryview, at: int, phy: int, segment: Segment, checks: list[int], keyed: list[Indexed]) -> int:
-        """The same for records of any shape, carefully; returns the record's size. Raises `CorruptRecord`."""
+        """The general path of `walk`, for one record of any layout. Returns its size. Raises `CorruptRecord`."""
         found = parse_record(view, at, segment.end - phy, phy)
         if isinstance(found, str):
-            raise CorruptRecord(f"{segment.path}: what was copied for log offset {phy} is no record: {found}")
+            raise CorruptRecord(f"{segment.path}: the data copied to log offset {phy} is no record: {found}")
         checks.append(found.head_check)
         self.store.last_store_ms = found.store_ms
         self._gather(found, keyed)
