@@ -104,7 +104,7 @@ def recovery_keeps_torn(patch: Patch) -> None:
 
     patch.setattr(scan, "parse_record", parse)
     patch.setattr(scan.Scan, "_load_checksums", lambda self, segment: self.__dict__.update(group_kept=[]))
-    patch.setattr(scan.Scan, "_doubtful", lambda self, record, base: False)
+    patch.setattr(scan.Scan, "_looks_torn", lambda self, record, base: False)
 
 
 @mutant("P-LOSS-1", "P-HA-3", "P-ACK-8", flush="sync", faults=("io-error", "power", "os-crash"), seeds=3000)

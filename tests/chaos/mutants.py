@@ -401,4 +401,4 @@ def cut_is_not_durable(patch: Patch) -> None:
         self.segments[-1].dirty = False
 
     wrap(patch, CommitLog, "truncate", cut)
-    patch.setattr(LogEnd, "drop_behind", lambda self, end: None)
+    patch.setattr(LogEnd, "drop_after", lambda self, end: None)

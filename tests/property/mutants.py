@@ -317,19 +317,19 @@ def forget_files(original: Any, self: LogEnd, scan: Scan) -> Any:
 
 @mutant("P-REC-5", scenarios=("stale_tail", "crash_while_writing"))
 def no_zero_after_cut(patch: Patch) -> None:
-    patch.setattr(LogEnd, "drop_behind", lambda self, end: None)
+    patch.setattr(LogEnd, "drop_after", lambda self, end: None)
 
 
 @mutant("P-LOG-5", "P-REC-5", scenarios=("full_disk",))
 def zeros_believed(patch: Patch) -> None:
     """Recovery assumes that zeros beyond the log's end in the page cache are also zeros on the disk."""
 
-    def drop_behind(self: LogEnd, end: int) -> None:
+    def drop_after(self: LogEnd, end: int) -> None:
         last = self.log.segments[-1]
         if commit_log.zero_out(last.file, max(0, end - last.base), last.size):
             self.touch([last.file])
 
-    patch.setattr(LogEnd, "drop_behind", drop_behind)
+    patch.setattr(LogEnd, "drop_after", drop_after)
 
 
 @mutant("P-REC-1", scenarios=("close_while_flushing",))

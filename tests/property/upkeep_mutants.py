@@ -17,7 +17,7 @@ from trmq.log.key_index import KeyIndex
 from trmq.log.queue_index import QueueIndex
 from trmq.log.reader import StoreReader
 from trmq.log.results import Pull, PullStatus
-from trmq.log.retention import Found, Pressure
+from trmq.log.retention import DiskVerdict, Pressure
 
 # --- retention
 
@@ -78,8 +78,8 @@ def full_for_good(patch: Patch) -> None:
     """After the disk was full once, puts are refused until a restart."""
     said: list[str] = []
 
-    def pressure(original: Any, config: StoreConfig, usage: float, total: int) -> Found:
-        found: Found = original(config, usage, total)
+    def pressure(original: Any, config: StoreConfig, usage: float, total: int) -> DiskVerdict:
+        found: DiskVerdict = original(config, usage, total)
         said.extend([found.refuse] if found.refuse else [])
         return attrs.evolve(found, refuse=said[0] if said else None)
 
@@ -105,8 +105,8 @@ def goes_an_hour_early(patch: Patch) -> None:
 
 @mutant("P-CLEAN-3", scenarios=("disk_fills_up",))
 def any_pressure_takes_the_oldest(patch: Patch) -> None:
-    def pressure(original: Any, config: StoreConfig, usage: float, total: int) -> Found:
-        found: Found = original(config, usage, total)
+    def pressure(original: Any, config: StoreConfig, usage: float, total: int) -> DiskVerdict:
+        found: DiskVerdict = original(config, usage, total)
         return attrs.evolve(found, level=Pressure.FORCE) if found.level is Pressure.EXPIRED else found
 
     wrap(patch, cleaner, "pressure", pressure)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import partial
 
 from trmq.host import Held, NotInMemory
-from trmq.log.cold_reads import at_hand, loaded
+from trmq.log.cold_reads import loaded, read_nowait
 from trmq.remoting import Answer, Connection, Job
 from trmq.wire.command import Command
 
@@ -42,7 +42,7 @@ def waits_for_the_disk(handler: Handler) -> Handler:
 
 def waits_in_order(handler: Handler) -> Handler:
     """Wrap `handler` so that later requests of the connection wait while a thread loads its data."""
-    return lambda broker, conn, command: at_hand(broker.host.disk, partial(handler, broker, conn, command))
+    return lambda broker, conn, command: read_nowait(broker.host.disk, partial(handler, broker, conn, command))
 
 
 async def _load_and_run(handler: Handler, broker: BrokerState, conn: Connection, command: Command, missing: NotInMemory) -> bytes | None:

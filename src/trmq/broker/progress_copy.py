@@ -72,7 +72,7 @@ class ProgressCopy:
 
     def _recreated_after(self, end: int) -> bool:
         """Whether a queue that had messages began at 0 again at this log offset or later."""
-        return self._follower.reborn_at >= end or any(
+        return self._follower.restarted_at >= end or any(
             phy >= end and queue_id in self._consumed.get(topic, ()) for (topic, queue_id), phy in self._follower.begun.items()
         )
 

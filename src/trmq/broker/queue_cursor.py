@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from trmq.errors import Unreadable
 from trmq.log import Store
-from trmq.log.cold_reads import at_hand
+from trmq.log.cold_reads import read_nowait
 from trmq.log.queue_index import QueueIndex
 
 
@@ -57,7 +57,7 @@ class Cursor:
 
     def read(self, store: Store, unit: QueueUnit) -> memoryview | None:
         """The unit's record, None if it is gone. Raises `Held` if it is not in memory, or `Unreadable`."""
-        record = at_hand(store.disk, partial(store.record, unit.phy, unit.size))
+        record = read_nowait(store.disk, partial(store.record, unit.phy, unit.size))
         self._unreadable = None
         return record
 

@@ -26,7 +26,7 @@ import trio
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, Unreadable
 from trmq.host import Held
 from trmq.log import StoreService
-from trmq.log.cold_reads import at_hand, loaded
+from trmq.log.cold_reads import loaded, read_nowait
 from trmq.log.index_files import UNUSABLE
 from trmq.message import StoredMessage
 from trmq.record import decode_record
@@ -256,7 +256,7 @@ class QueueWorker(Generic[C]):
             if queue is None or offset >= queue.max_offset:
                 self._idle.add(cursor.queue_id)
                 return inf
-            unit = at_hand(self._store.disk, partial(unit_at, queue, offset))
+            unit = read_nowait(self._store.disk, partial(unit_at, queue, offset))
             try:
                 if (later := self._work.wait_until(cursor, unit)) is not None:
                     return later

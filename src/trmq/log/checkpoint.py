@@ -186,8 +186,8 @@ class Checkpoints:
 
     async def _save_disowned(self, marks: Marks) -> None:
         taken = (self.apache.crc, marks.apache_old, marks.apache_new)
-        nobody = next(crc for crc in range(4) if crc not in taken)
-        slot = await self._write(replace(marks, clean=False, apache_old=nobody, apache_new=nobody))
+        unused = next(crc for crc in range(4) if crc not in taken)
+        slot = await self._write(replace(marks, clean=False, apache_old=unused, apache_new=unused))
         assert self._own is not None
         await self._own.sync()
         self._synced_slot = slot
@@ -223,14 +223,14 @@ class Checkpoints:
         while self._held is not None and not self._held.done:  # the held write goes to the same slot, so it must end first
             await self._held.over()
         if self._unsure:
-            await self._make_sure()
+            await self._sync_newest()
         slot, file = self._free_slot(), self._file()
         self._sequence += 1
         file.write_at(_SLOT_POSITIONS[slot], marks.encode(self._sequence))
         self.marks = marks
         return slot
 
-    async def _make_sure(self) -> None:
+    async def _sync_newest(self) -> None:
         """Make the newest slot durable before the other, perhaps the only durable one, is overwritten. The slot is written again, because a
         failed sync may have left it in the page cache only."""
         assert self.marks is not None

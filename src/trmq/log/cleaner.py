@@ -28,7 +28,7 @@ from trmq.log.cold_reads import loaded
 from trmq.log.config_file import load_json_text, persist
 from trmq.log.durability import Durability
 from trmq.log.index_files import UNUSABLE
-from trmq.log.retention import Found, Pressure, deletable, pressure
+from trmq.log.retention import DiskVerdict, Pressure, deletable, pressure
 
 SEGMENTS_PER_SLICE = 32
 QUEUES_PER_SLICE = 32
@@ -165,13 +165,13 @@ class Cleaner:
             self._store.indexes.min_phy = self._store.min_phy
             await self.correct(self._store.indexes.unknown())
 
-    def _admit(self) -> Found:
+    def _admit(self) -> DiskVerdict:
         """Refuse or allow puts by how full the disk is."""
         found = self._pressure()
         self._store.refuse_writes = found.refuse or self._too_much_unindexed()
         return found
 
-    def _pressure(self) -> Found:
+    def _pressure(self) -> DiskVerdict:
         disk, folder = self._host.disk, self._store.config.commit_log_path
         return pressure(self._store.config, disk.usage(folder), disk.space(folder)[0])
 

@@ -39,7 +39,7 @@ async def loaded(disk: Disk, read: Callable[[], T]) -> T:
         await load()
 
 
-def at_hand(disk: Disk, read: Callable[[], T]) -> T:
+def read_nowait(disk: Disk, read: Callable[[], T]) -> T:
     """Return the result of `read` without waiting. Raises `Held` if it needs the disk: wait for that, then call again."""
     try:
         load = next(read_in_steps(disk, read))

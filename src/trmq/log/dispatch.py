@@ -85,23 +85,23 @@ def unit_tags(topic: str, properties: Mapping[str, str], store_ms: int, levels_m
     return tags_code(properties.get(TAGS))
 
 
-def meaning(properties: str) -> tuple[int, tuple[str, ...]]:
+def tags_and_other_keys(properties: str) -> tuple[int, tuple[str, ...]]:
     """(tags code, other keys) of a properties text without its UNIQ_KEY. Most messages of a producer share this text."""
-    return _remembered(properties) if len(properties) <= REMEMBERED_CHARS_MAX else _meaning(properties)
+    return _decode_cached(properties) if len(properties) <= REMEMBERED_CHARS_MAX else _decode(properties)
 
 
-def _meaning(properties: str) -> tuple[int, tuple[str, ...]]:
+def _decode(properties: str) -> tuple[int, tuple[str, ...]]:
     pairs = decode_properties(properties)
     return tags_code(pairs.get(TAGS)), tuple(index_keys(pairs))
 
 
-_remembered = lru_cache(maxsize=4096)(_meaning)
+_decode_cached = lru_cache(maxsize=4096)(_decode)
 
 
 def tags_and_keys(topic: str, properties: bytes, store_ms: int, levels_ms: Sequence[int]) -> tuple[int, Sequence[str]]:
     """`unit_tags` and `index_keys` of a stored record."""
     unique, rest = split_unique(str(properties, "utf-8", "replace"))
-    tags, keys = meaning(rest)
+    tags, keys = tags_and_other_keys(rest)
     if topic in TIMED_TOPICS:
         tags = unit_tags(topic, decode_properties(properties), store_ms, levels_ms)
     return tags, (unique, *keys) if unique else keys

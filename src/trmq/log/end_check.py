@@ -31,14 +31,14 @@ class EndCheck:
 
     def __call__(self, queue: QueueIndex, topic: str, queue_id: int) -> None:
         """Check a queue that was just opened. Raises `CorruptIndex` if valid units follow its apparent end."""
-        raw = queue.behind_end(LOOK_UNITS)
+        raw = queue.after_end(LOOK_UNITS)
         if raw == bytes(len(raw)):
             return
         first = (len(raw) - len(raw[UNIT_SIZE:].lstrip(b"\0"))) // UNIT_SIZE
         begin = max(queue.end_phy, self.deleted.get(topic, 0), self.log.min_phy)
 
         def place(number: int) -> tuple[int, ...]:
-            unit = queue.behind_end(1, number)
+            unit = queue.after_end(1, number)
             return UNIT.unpack(unit)[:2] if valid_prefix(unit) else (begin, 0)
 
         kept = first_true(first + 1, self.units_per_file, lambda number: place(number)[0] >= begin)

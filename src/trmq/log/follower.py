@@ -17,9 +17,9 @@ from functools import partial
 
 from trmq.errors import DiskFull, Unreadable
 from trmq.host import Held
-from trmq.log.cold_reads import at_hand
+from trmq.log.cold_reads import read_nowait
 from trmq.log.key_index import Indexed
-from trmq.log.reused_offsets import make_way
+from trmq.log.reused_offsets import drop_reused
 from trmq.log.segment import Segment
 from trmq.log.store import Queue, Store
 from trmq.log.unit_gatherer import UnitGatherer, UnitRun
@@ -51,7 +51,7 @@ class Follower:
         """`former(topic, log offset)` says whether the topic was deleted after that record was stored."""
         assert store.follows or not store.behind or store.flushed == store.confirm
         self.store = store
-        self.reborn_at = -1
+        self.restarted_at = -1
         """The last log offset at which a non-empty queue restarted at 0, because its topic was deleted."""
         self.begun: dict[tuple[str, int], int] = {}
         """The log offsets at which empty queues got their unit 0. The caller removes entries that it no longer needs."""
@@ -99,8 +99,8 @@ class Follower:
         except DiskFull:  # no next segment: the bytes gathered before it will arrive again
             log.rollback()
             raise
-        if offset < self._gatherer.sound_from:
-            self._gatherer.sound_from = offset
+        if offset < self._gatherer.checked_from:
+            self._gatherer.checked_from = offset
         end = log.commit()
         if self.store.on_commit is not None:
             self.store.on_commit(end)
@@ -151,17 +151,17 @@ class Follower:
         """Walk the records that begin in [at, stop) and return their end. It reads nothing beyond `limit`."""
         while at < stop:
             there = limit - at
-            view = self.store.log.blocks.just_written(at, there) or self._at_hand(segment, at, min(there, stop - at + WINDOW_SLACK))
+            view = self.store.log.blocks.just_written(at, there) or self._read_nowait(segment, at, min(there, stop - at + WINDOW_SLACK))
             went = self._gatherer.walk(view, at, segment, stop, keyed, checks, whole=len(view) == there)
             if went == at:  # a record larger than the window
-                view = self._at_hand(segment, at, min(there, int.from_bytes(view[:4], "big")))
+                view = self._read_nowait(segment, at, min(there, int.from_bytes(view[:4], "big")))
                 went = self._gatherer.walk(view, at, segment, min(stop, at + 1), keyed, checks, whole=True)
             at = went
         return at
 
-    def _at_hand(self, segment: Segment, at: int, size: int) -> memoryview:
+    def _read_nowait(self, segment: Segment, at: int, size: int) -> memoryview:
         """Raises `Held` if the bytes are no longer in the page cache."""
-        return at_hand(self.store.disk, partial(_read, segment, at, size))
+        return read_nowait(self.store.disk, partial(_read, segment, at, size))
 
     def write_checksums(self) -> int:
         """Write the waiting checksums. Returns the offset below which every record has one. That is less than `confirm` if the disk is full
@@ -189,8 +189,8 @@ class Follower:
                 continue
             if run.first < queue.index.max_offset:
                 if not run.first and run.phy >= queue.index.end_phy:
-                    self.reborn_at = max(self.reborn_at, run.phy)
-                make_way(self.store.log, queue.index, queue.topic, queue.queue_id, run.first, run.phy)
+                    self.restarted_at = max(self.restarted_at, run.phy)
+                drop_reused(self.store.log, queue.index, queue.topic, queue.queue_id, run.first, run.phy)
             elif not run.first:
                 self.begun[queue.topic, queue.queue_id] = run.phy
             queue.index.extend(run.first, run.phy, run.end, b"".join(run.units))

@@ -25,7 +25,7 @@ async def queues_of_tail(store: Store, at: int, kept: KeptChecksums, pause: Paus
         return sorted(keys)
     scan = Scan(store.log, kept.start, checksum_position=kept.position, check_body=False)
     try:
-        for records in Slices.parted(scan):
+        for records in Slices.sliced(scan):
             keys.update((record.topic, record.queue_id) for record in records if record.phy >= at)
             await pause()
     except Unreadable:

@@ -31,7 +31,7 @@ class LogEnd:
         log, position = self.log, None
         log.open.durable = 0  # segments that are opened from here on wait for a sync
         if rewrite_from is not None and log.segments:
-            self.drop_behind(scan.end)
+            self.drop_after(scan.end)
             position = self.cut_checksums(scan)
             self.folders[log.folder] = None  # a killed broker may have created files without syncing their names
             self.rewrite(max(rewrite_from, log.min_phy), scan.end)
@@ -44,7 +44,7 @@ class LogEnd:
         for file in files:
             self.files[file.path] = file
 
-    def drop_behind(self, end: int) -> None:
+    def drop_after(self, end: int) -> None:
         """Remove all bytes after `end`, so that they are never read as records again."""
         log = self.log
         while len(log.segments) > 1 and log.segments[-1].base >= end and log.segments[-2].end >= end:

@@ -177,7 +177,7 @@ class QueueIndex:
     def _phy(self, offset: int) -> int:
         return int.from_bytes(bytes(self.units(offset, 1))[:8], "big")
 
-    def behind_end(self, count: int, skip: int = 0) -> bytes:
+    def after_end(self, count: int, skip: int = 0) -> bytes:
         """The file's bytes for `count` units, from `skip` units after the queue's end."""
         at = self.max_offset % self._per_file
         start = self.max_offset - at
@@ -340,7 +340,7 @@ class QueueIndex:
         if not self._starts:
             return
         self._drop_expired(min_phy)
-        self._mend_names(clean)
+        self._drop_after_gap(clean)
         first = self._starts[0]
         few = self._read_few(first) if len(self._starts) == 1 else None
         if few is None:
@@ -425,7 +425,7 @@ class QueueIndex:
                         self._remove_file(start)
                     return
 
-    def _mend_names(self, clean: bool) -> None:
+    def _drop_after_gap(self, clean: bool) -> None:
         """Remove the files after a gap. The missing file's name was not durable at the power cut, so later files are unproven too."""
         for before, after in pairwise(self._starts):
             if after != before + self._per_file:

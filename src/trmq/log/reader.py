@@ -44,7 +44,7 @@ ALL_AT_ONCE = 64
 
 
 @cache
-def _places(count: int) -> struct.Struct:
+def _offsets_and_sizes(count: int) -> struct.Struct:
     """Unpacks log offset and size, alternating, from `count` queue units."""
     return struct.Struct(">" + "qi8x" * count)
 
@@ -103,7 +103,7 @@ class StoreReader:
         """Collect the records of `units` (which start at queue offset `offset`) by the rules of `pull`."""
         count, low, high = len(units) // UNIT_SIZE, index.min_offset, index.max_offset
         if wanted is None and count <= ALL_AT_ONCE:
-            places = _places(count).unpack(units)
+            places = _offsets_and_sizes(count).unpack(units)
             total = sum(lengths := places[1::2])
             if places[0] >= self.log.min_phy and total <= max_bytes and count <= max_messages and all(lengths):
                 slices = self.log.blocks.records(places[::2], lengths, total, self.log.max_phy)

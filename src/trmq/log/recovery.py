@@ -41,7 +41,7 @@ from trmq.log.log_end import LogEnd
 from trmq.log.queue_ends import Ends, distance, first_file, read_ends
 from trmq.log.queue_index import QueueIndex
 from trmq.log.queue_table import QueueIndexSet
-from trmq.log.reused_offsets import make_way
+from trmq.log.reused_offsets import drop_reused
 from trmq.log.scan import Scan, Scanned, good_after
 from trmq.log.segment import load_segments
 from trmq.log.slices import Slices, Step
@@ -233,7 +233,7 @@ class Recovery(Slices):
         yield from self._check_deleted()
         if self.broken:
             yield from self._rebuild(scan.end)
-        self._go_on(lost)
+        self._restore_ends(lost)
         how = "trmq" if not self.foreign else "apache-dirty" if self.dirty_stop else "apache-clean"
         recovered = self._finish(how, start, scan, scan.end if rewrite_from is None else rewrite_from)
         recovered.void, recovered.building_from = (None, queues_from) if self.foreign else (self.void, None)
@@ -265,7 +265,7 @@ class Recovery(Slices):
         rewrite_from = None if self.foreign else marks.flushed
         if queues_from < marks.queues or index_from < marks.index:
             self.rebuilds(index_from)
-        for records in self.parted(scan):
+        for records in self.sliced(scan):
             if rewrite_from is None:
                 rewrite_from = next((record.phy for record in records if record.store_ms > self.checkpoints.apache.log_ms), None)
             self._dispatch(records, queues_from, index_from)
@@ -284,7 +284,7 @@ class Recovery(Slices):
                 self.indexes.remove_queue(*key)
                 self.broken.add(key)
 
-    def _go_on(self, lost: set[tuple[str, int]]) -> None:
+    def _restore_ends(self, lost: set[tuple[str, int]]) -> None:
         """Check that rebuilt queues reach their old ends. A queue whose messages have all expired keeps its numbering."""
         for key in sorted(lost):
             queue, high = self.indexes.get_or_create(*key), self._known_ends()[key][1]
@@ -342,7 +342,7 @@ class Recovery(Slices):
                 queue = self.queues[key] = self.indexes.resume(topic, queue_id, queue_offset, queues_from)  # units above may be torn
             if not queue.max_offset and queue_offset and queues_from > self.log.min_phy:
                 raise CorruptIndex(f"queue {key}: its files are gone")
-            self.replaced += queue_offset < queue.max_offset and make_way(self.log, queue, topic, queue_id, queue_offset, phy)
+            self.replaced += queue_offset < queue.max_offset and drop_reused(self.log, queue, topic, queue_id, queue_offset, phy)
             queue.append(queue_offset, phy, size, tags)
         except (CorruptIndex, Unreadable):
             self.queues.pop(key, None)
@@ -365,7 +365,7 @@ class Recovery(Slices):
         again, self.broken = self.broken, set()
         self.rebuilds(self.marks.index)
         scan = Scan(self.log, self.log.min_phy, check_body=False)
-        for records in self.parted(takewhile(lambda record: record.phy < end, scan)):
+        for records in self.sliced(takewhile(lambda record: record.phy < end, scan)):
             for record in records:
                 if (record.topic, record.queue_id) in again:
                     self._put_again(record)
@@ -379,7 +379,7 @@ class Recovery(Slices):
             return
         tags, _ = tags_and_keys(record.topic, record.properties, record.store_ms, self.config.delay_levels_ms)
         queue = self.indexes.get_or_create(record.topic, record.queue_id)
-        self.replaced += make_way(self.log, queue, record.topic, record.queue_id, record.queue_offset, record.phy)
+        self.replaced += drop_reused(self.log, queue, record.topic, record.queue_id, record.queue_offset, record.phy)
         try:
             queue.append(record.queue_offset, record.phy, record.size, tags)
         except CorruptIndex as error:

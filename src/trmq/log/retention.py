@@ -30,13 +30,13 @@ class Pressure(enum.Enum):
 
 
 @attrs.frozen
-class Found:
+class DiskVerdict:
     level: Pressure
     refuse: str | None
     """Why puts must be refused, None if they need not."""
 
 
-def pressure(config: StoreConfig, usage: float, total: int = 1 << 62) -> Found:
+def pressure(config: StoreConfig, usage: float, total: int = 1 << 62) -> DiskVerdict:
     """Decide how to react to a disk of `total` bytes with this `usage` (0 to 1)."""
     refuse = None
     if usage > config.disk_warn_ratio:
@@ -44,10 +44,10 @@ def pressure(config: StoreConfig, usage: float, total: int = 1 << 62) -> Found:
         remedy = too_small(total, config.segment_size) or "free some space"
         refuse = f"the disk is {usage:.0%} full, puts are refused above {limit}; {remedy}"
     if usage > min(config.disk_force_ratio, config.disk_warn_ratio):
-        return Found(Pressure.FORCE if config.clean_forcibly else Pressure.EXPIRED, refuse)
+        return DiskVerdict(Pressure.FORCE if config.clean_forcibly else Pressure.EXPIRED, refuse)
     if usage > config.disk_max_ratio:
-        return Found(Pressure.EXPIRED, refuse)
-    return Found(Pressure.NONE, refuse)
+        return DiskVerdict(Pressure.EXPIRED, refuse)
+    return DiskVerdict(Pressure.NONE, refuse)
 
 
 def ages(stored_ms: Sequence[int | None], now_ms: int) -> list[int | None]:

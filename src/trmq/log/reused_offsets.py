@@ -14,7 +14,7 @@ from trmq.log.queue_index import QueueIndex
 from trmq.log.scan import parse_record
 
 
-def make_way(log: CommitLog, queue: QueueIndex, topic: str, queue_id: int, queue_offset: int, phy: int) -> int:
+def drop_reused(log: CommitLog, queue: QueueIndex, topic: str, queue_id: int, queue_offset: int, phy: int) -> int:
     """If the record at `phy` reuses a queue offset, drop the units from that offset on and return their number. If the old unit has no
     matching record, the queue is damaged and stays unchanged. Raises one of `UNUSABLE`."""
     if phy < queue.end_phy or queue_offset == 0 or not queue.min_offset <= queue_offset < queue.max_offset:

@@ -156,7 +156,7 @@ class Scan:
         self._groups = GroupCursor(read_groups(self._log.disk, segment.base, self._position))
         self._position = 0  # the next segment's file from its beginning
 
-    def _doubtful(self, record: Scanned, base: int) -> bool:
+    def _looks_torn(self, record: Scanned, base: int) -> bool:
         """Whether a record without a checksum looks as if a power cut zeroed its end or whole sectors of its text. Other zeros come from
         the producer. `base` is its segment's start."""
         if record.phy < self._suspicious_from:
@@ -194,7 +194,7 @@ class Scan:
                 self.group_kept = []
             if not isinstance(found, str) and taken < len(checks) and checks[taken] != found.head_check:
                 found = "header, topic or properties do not match their checksum"
-            elif not isinstance(found, str) and taken >= len(checks) and self._doubtful(found, segment.base):
+            elif not isinstance(found, str) and taken >= len(checks) and self._looks_torn(found, segment.base):
                 found = "topic or properties hold zeros where a sector ends, and there is no checksum to confirm them"
             if isinstance(found, str):
                 self.reason = found

@@ -108,7 +108,7 @@ def load_segments(disk: Disk, folder: str, segment_size: int, proven: int | None
     changed: list[str] = []
     for name in names:
         segment, last = Segment(disk, folder, int(name), segment_size), name == names[-1]
-        if not (_continues(disk, segments, segment, proven, reach) and _mend_size(disk, segment, proven, last=last)):
+        if not (_continues(disk, segments, segment, proven, reach) and _repair_size(disk, segment, proven, last=last)):
             disk.remove(segment.path)
             changed.append(segment.path)
             continue
@@ -145,7 +145,7 @@ def _may_be_first(segment: Segment, proven: int | None) -> bool:
     return proven is None or segment.base <= proven
 
 
-def _mend_size(disk: Disk, segment: Segment, proven: int | None, *, last: bool) -> bool:
+def _repair_size(disk: Disk, segment: Segment, proven: int | None, *, last: bool) -> bool:
     """Give its full size to a file that a power cut left short. False for an empty last file of another size."""
     size, unproven = disk.size_of(segment.path), proven is not None and segment.base >= proven
     if size == segment.size:

@@ -51,7 +51,7 @@ class Slices:
         self.void = self.void or replace(self.marks, queues=0, index=min(self.marks.index, index_from))
 
     @staticmethod
-    def parted(scan: Iterable[Scanned]) -> Iterator[list[Scanned]]:
+    def sliced(scan: Iterable[Scanned]) -> Iterator[list[Scanned]]:
         """Split the records of `scan` into slices."""
         part: list[Scanned] = []
         end = 0

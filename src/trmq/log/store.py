@@ -28,7 +28,7 @@ from trmq.host import Buffer, Disk, Held
 from trmq.log.batch import Batch
 from trmq.log.checksums import record_check
 from trmq.log.clock import stamp_ms
-from trmq.log.cold_reads import at_hand
+from trmq.log.cold_reads import read_nowait
 from trmq.log.commit_log import CommitLog
 from trmq.log.config import StoreConfig
 from trmq.log.dispatch import UNCOMMON, UNINDEXED, UNQUEUED, unit_tags
@@ -278,7 +278,7 @@ class Store(StoreReader):
             self._take_as_committed()
             raise
         self._take_as_committed()
-        self._tell(batch, end)
+        self._publish(batch, end)
         return end
 
     def _settle(self) -> int:
@@ -293,7 +293,7 @@ class Store(StoreReader):
             self.rollback()
             raise
         self._held = [], []
-        self._tell(batch, end)
+        self._publish(batch, end)
         return end
 
     def _take_as_committed(self) -> None:
@@ -302,7 +302,7 @@ class Store(StoreReader):
         self._touched.clear()
         self._batch = []
 
-    def _tell(self, batch: list[Entry], end: int) -> None:
+    def _publish(self, batch: list[Entry], end: int) -> None:
         try:
             if self.on_commit is not None:  # before dispatch, so that slaves write the records meanwhile
                 self.on_commit(end)
@@ -403,11 +403,11 @@ class Store(StoreReader):
             raise MessageIllegal(f"topic {topic[:80]!r} cannot be stored: 1 to {RETRY_TOPIC_BYTES_MAX} bytes without '/' are allowed")
         if queue_id < 0:
             raise MessageIllegal(f"queue id {queue_id} is negative")
-        return self.queue_at_hand(topic, queue_id)
+        return self.open_queue_nowait(topic, queue_id)
 
-    def queue_at_hand(self, topic: str, queue_id: int) -> Queue:
+    def open_queue_nowait(self, topic: str, queue_id: int) -> Queue:
         """`open_queue` without waiting for the disk. Raises `Held`: then ask again."""
-        return self._queues.get((topic, queue_id)) or at_hand(self.disk, partial(self.open_queue, topic, queue_id))
+        return self._queues.get((topic, queue_id)) or read_nowait(self.disk, partial(self.open_queue, topic, queue_id))
 
     def open_queue(self, topic: str, queue_id: int) -> Queue:
         """Get the queue from memory or from its files. Create it if it has none."""

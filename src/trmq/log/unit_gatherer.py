@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from trmq.errors import CorruptRecord, Unreadable
-from trmq.log.dispatch import UNCOMMON, UNINDEXED, UNQUEUED, index_keys, meaning, unit_tags
+from trmq.log.dispatch import UNCOMMON, UNINDEXED, UNQUEUED, index_keys, tags_and_other_keys, unit_tags
 from trmq.log.index_files import UNIT, CorruptIndex
 from trmq.log.key_index import Indexed
 from trmq.log.scan import HEAD_SIZE, INDEXED_HEAD, Scanned, parse_record
@@ -60,7 +60,7 @@ class UnitGatherer:
     def __init__(self, store: Store, former: Callable[[str, int], bool]) -> None:
         self.store = store
         self._former = former
-        self.sound_from = 1 << 63
+        self.checked_from = 1 << 63
         """The body CRCs from this log offset on were checked before the records were written."""
         self._runs: dict[tuple[bytes, int], UnitRun] = {}
         self._done: list[UnitRun] = []
@@ -81,7 +81,7 @@ class UnitGatherer:
         unpack, pack_unit, runs, patterns, crc32 = INDEXED_HEAD.unpack_from, UNIT.pack, self._runs, self._patterns, _crc32
         size, at, left = len(view), 0, stop - base
         last_ms = 0
-        sound = self.sound_from - base
+        sound = self.checked_from - base
         while at < left and at < size:
             if size - at < HEAD_SIZE:
                 if not whole:
@@ -136,7 +136,7 @@ class UnitGatherer:
         pattern, except in the schedule topic, where each unit has its own time."""
         topic, properties = tail[1:cut], tail[cut + 2 :]
         unique, rest = split_unique(str(properties, "utf-8", "replace"))
-        tags, keys = meaning(rest)
+        tags, keys = tags_and_other_keys(rest)
         if topic == SCHEDULE:
             tags = unit_tags(SCHEDULE_TOPIC, decode_properties(properties), store_ms, self.store.config.delay_levels_ms)
         elif unique:
@@ -160,7 +160,7 @@ class UnitGatherer:
         if done is not None:
             self._done.append(done)
         try:  # a topic that is created again restarts at offset 0, so no run spans a deletion
-            queue = None if self._former(name, phy) else self.store.queue_at_hand(name, queue_id)
+            queue = None if self._former(name, phy) else self.store.open_queue_nowait(name, queue_id)
         except Unreadable as error:  # the queue's file is unreadable, not the log
             raise CorruptIndex(str(error)) from error
         run = self._runs[topic, queue_id] = UnitRun(name, queue, queue_offset, phy)

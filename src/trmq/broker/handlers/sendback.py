@@ -22,7 +22,7 @@ from trmq.broker.detours import Draft
 from trmq.broker.pending_acks import Stored
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError
-from trmq.log.cold_reads import at_hand
+from trmq.log.cold_reads import read_nowait
 from trmq.log.dispatch import index_keys
 from trmq.message import (
     DELAY,
@@ -73,7 +73,7 @@ def _take_back(broker: BrokerState, command: Command, *, at_once: bool) -> bytes
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     broker.replication.check()
     _create_retry_topic(broker, header, group.retry_queue_nums)
-    view = at_hand(broker.host.disk, lambda: broker.store.record(header.offset))
+    view = read_nowait(broker.host.disk, lambda: broker.store.record(header.offset))
     if view is None:
         raise RemoteProtocolError(f"look message by offset failed, {header.offset}", ResponseCode.SYSTEM_ERROR)
     message = decode_record(view)
