@@ -11,20 +11,20 @@ PAGE = Path(__file__).parent.parent / "docs" / "configuration.md"
 INTRODUCTION = """\
 # Configuration
 
-A broker takes each value from the first of these that has it: a flag of `trmq serve`, the environment (`TRMQ_<KEY>`, and
-`NAMESRV_ADDR`), the file after `-c`, the default. The file has Apache RocketMQ's own keys, so `trmq serve -c broker.conf` and
-`trmq namesrv -c namesrv.conf` take Apache's files unchanged:
+A broker looks for each value in this order: a flag of `trmq serve`, the environment (`TRMQ_<KEY>` and `NAMESRV_ADDR`), the file
+after `-c`, the default. The keys are those of Apache RocketMQ, so `trmq serve -c broker.conf` and `trmq namesrv -c namesrv.conf`
+read Apache's files unchanged:
 
-* A key that nobody knows is refused, with the nearest one that exists.
-* A key of Apache's that has no effect here is listed once at the start.
-* A key of Apache's whose effect you would miss (`enableDLegerCommitLog=true`, `aclEnable=true`, `metricsExporterType=PROM`) is refused.
+* An unknown key is refused. The error names the most similar key.
+* An Apache key that trmq does not need is ignored, and listed once at the start.
+* An Apache key that asks for a missing feature (`enableDLegerCommitLog=true`, `aclEnable=true`, `metricsExporterType=PROM`) is refused.
 
-`--set KEY=VALUE` sets any key. `trmq config show FILE` prints the effective values, each with where it comes from, and
-`trmq config keys` prints the tables below.
+`--set KEY=VALUE` sets any key. `trmq config show FILE` prints the effective values and their sources. `trmq config keys` prints the
+tables below.
 
-`mqadmin updateBrokerConfig` changes a running broker, and the change holds after a restart: it is kept in the store, in
-`trmq/updated-config.json`. It wins over flags, environment and file until one of them gives that key another value than it did then.
-`mqadmin updateNamesrvConfig` does the same with a name server, which keeps its changes in `updated-config.json` in its folder.
+`mqadmin updateBrokerConfig` changes a running broker. The broker saves the change in its store, in `trmq/updated-config.json`, so
+it survives a restart. It overrides flags, environment and file until you change that key in one of them.
+`mqadmin updateNamesrvConfig` changes a running name server, which saves the change in `updated-config.json` in its folder.
 """
 
 

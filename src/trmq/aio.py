@@ -49,7 +49,7 @@ async def connect(
     default_topic_queues: int = 4,
     drain_timeout: float = 5.0,
 ) -> AsyncIterator[Client]:
-    """A client of the cluster behind these name servers, for asyncio. The arguments are those of `trmq.connect`."""
+    """Open a client for asyncio. The arguments are those of `trmq.connect`."""
     opening = trmq.connect(
         namesrv, host=host, offsets_folder=offsets_folder, default_topic_queues=default_topic_queues, drain_timeout=drain_timeout
     )

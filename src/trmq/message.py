@@ -79,15 +79,15 @@ REPLY_TOPIC_SUFFIX = "_REPLY_TOPIC"
 
 # --- agreements between brokers and clients
 INHERIT, WRITE, READ = 1, 2, 4
-"""What a topic's `perm` allows, as bits. INHERIT: new topics may be made after it."""
+"""The bits of a topic's `perm`. INHERIT: the topic may be a template for new topics."""
 UNIT, UNIT_SUBSCRIPTION = 1, 2
-"""What a topic's sysFlag says of unit mode, as bits."""
+"""The unit-mode bits of a topic's sysFlag."""
 DELAY_LEVELS_MS = tuple(1000 * s for s in (1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200))
-"""How long each delay level waits, from level 1 on, where a broker has not set its own (messageDelayLevel)."""
+"""The default delay of each level, starting at level 1. A broker may set its own (messageDelayLevel)."""
 FIRST_RETRY_LEVEL = 3
-"""Delay level of a message's first retry (10 s); each further one waits a level longer."""
+"""The delay level of a message's first retry (10 s). Each further retry uses the next level."""
 QUEUE_LOCK_MS = 60_000
-"""How long a broker keeps a queue for the member that locked it last. That one uses it for half as long, so that two never do at once."""
+"""How long a queue's lock lasts on the broker. The consumer trusts it for half that time, so two consumers never overlap."""
 
 PROPERTIES_BYTES_MAX = 32767
 RETRY_TOPIC_BYTES_MAX = 255
@@ -99,9 +99,9 @@ PROPERTY_SEPARATOR = "\x02"
 
 
 def encode_properties(properties: Mapping[str, str]) -> bytes:
-    """`name 0x01 value 0x02` repeated, UTF-8. Raises `MessageIllegal` for a separator that would be read as one.
+    """Encode as `name 0x01 value 0x02`, repeated, in UTF-8. Raises `MessageIllegal` if a name or value contains a separator.
 
-    0x01 inside a value is none: brokers store that, and whatever was decoded can be encoded again.
+    0x01 is allowed inside a value. Brokers store it, and decoded properties must be encodable again.
     """
     for name, value in properties.items():
         if NAME_SEPARATOR in name or PROPERTY_SEPARATOR in name or PROPERTY_SEPARATOR in value:
@@ -126,8 +126,8 @@ _SPLIT_MAX = 512
 
 
 def split_unique(text: str) -> tuple[str, str]:
-    """The UNIQ_KEY of a properties text, and the text without that pair: messages of one producer mostly differ in nothing else, so what
-    the rest means can be remembered. ("", text) where it is not that simple, or too long to be remembered."""
+    """Returns the UNIQ_KEY and the properties text without it. A producer's messages often differ only in that key, so callers can cache
+    the parsed rest. Returns ("", text) if the key is missing or ambiguous, or the text is too long to cache."""
     before, _, after = text.partition(_UNIQUE)
     unique, _, after = after.partition("\x02")
     if not unique or (before and before[-1] != "\x02") or _UNIQUE in after or len(text) > _SPLIT_MAX:
@@ -165,7 +165,7 @@ def java_hash(text: str) -> int:
 
 @lru_cache(maxsize=256)  # a text may have 32 KB
 def tags_code(tags: str | None) -> int:
-    """What a consume-queue unit carries for filtering: `hashCode` of the TAGS property, 0 without tags."""
+    """The filter code of a consume-queue unit: the `hashCode` of the TAGS property, or 0 without tags."""
     return java_hash(tags) if tags else 0
 
 

@@ -24,13 +24,13 @@ MAGIC_V2 = 0xDAA320AB
 MAGIC_BLANK = 0xCBD43194
 BLANK_SIZE_MIN = 8
 FIXED_SIZE = 91
-"""Bytes of a V1 record with two IPv4 hosts beside body, topic and properties."""
+"""Bytes of a V1 record with two IPv4 hosts, without body, topic and properties."""
 V1_TOPIC_BYTES_MAX = 127
 CRC_MASK = 0x7FFFFFFF
 """Apache stores and sends a CRC-32 without its top bit."""
 
 HEAD_V4 = struct.Struct(">IIIiiqqiq8sq8siqi")
-"""totalSize to bodyLen when both hosts are IPv4: the one that matters on the hot path."""
+"""The fields from totalSize to bodyLen when both hosts are IPv4. The hot path uses this one."""
 HEADS = {
     (False, False): HEAD_V4,
     (True, False): struct.Struct(">IIIiiqqiq20sq8siqi"),
@@ -107,15 +107,15 @@ def decode_record(
     check_crc: bool = True,
     read_properties: Callable[[memoryview], dict[str, str]] = decode_properties,
 ) -> StoredMessage:
-    """The record that starts at `offset` of `data`. Raises `CorruptRecord` with the reason when it is not a whole, consistent one."""
+    """Decode the record at `offset` of `data`. Raises `CorruptRecord` if it is incomplete or inconsistent."""
     view = memoryview(data)[offset:]
     if len(view) < 8:
-        raise CorruptRecord(f"{len(view)} bytes are no record")
+        raise CorruptRecord(f"{len(view)} bytes are too few for a record")
     size, magic = _PREFIX.unpack_from(view)
     if magic not in (MAGIC_V1, MAGIC_V2):
-        raise CorruptRecord(f"magic {magic:#010x} is no message")
+        raise CorruptRecord(f"magic {magic:#010x} is not a message's magic")
     if size < FIXED_SIZE or size > len(view):
-        raise CorruptRecord(f"record size {size} with {len(view)} bytes at hand")
+        raise CorruptRecord(f"record size {size} with {len(view)} bytes available")
     sys_flag = int.from_bytes(view[SYS_FLAG_AT : SYS_FLAG_AT + 4], "big")
     head = HEADS[bool(sys_flag & BORN_HOST_V6), bool(sys_flag & STORE_HOST_V6)]
     if size < head.size:

@@ -48,7 +48,7 @@ def long_requests_side_by_side(patch: pytest.MonkeyPatch) -> None:
         original(self, *args)
         self._steps = trio.CapacityLimiter(1000)  # type: ignore[assignment]
         self._begun.default_factory = lambda: trio.CapacityLimiter(1000)
-        self._works.default_factory = lambda: trio.CapacityLimiter(1000)  # type: ignore[assignment, return-value]
+        self._active.default_factory = lambda: trio.CapacityLimiter(1000)  # type: ignore[assignment, return-value]
 
     patch.setattr(Hub, "__init__", init)
 
@@ -71,7 +71,7 @@ def the_newest_gives_its_memory_back(patch: pytest.MonkeyPatch) -> None:
 
 
 def large_frames_are_read_however_little_memory_is_left(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Budget, "go_on", lambda self, conn, to_come, now: True)
+    patch.setattr(Budget, "may_read", lambda self, conn, to_come, now: True)
 
 
 def a_turn_is_never_lost(patch: pytest.MonkeyPatch) -> None:

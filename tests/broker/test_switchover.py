@@ -300,7 +300,7 @@ async def test_a_master_that_was_replaced_while_it_was_cut_off_takes_nothing_mor
         assert answer.code == ResponseCode.SERVICE_NOT_AVAILABLE
         assert f"replaced, the master of a is at {three.lab.address('a1')}" in str(answer.remark)
         said = [record.getMessage() for record in caplog.records]
-        assert f"broker a at {three.lab.address('a')} is not its master any more, which is at {three.lab.address('a1')}" in said
+        assert f"broker a at {three.lab.address('a')} is no longer the master: the new master is at {three.lab.address('a1')}" in said
         assert any(text.startswith("this broker takes over as the master of a: its log ends at ") for text in said)
         assert (await put(new)).code == NO_SLAVE
         end = three.lab.brokers["a"].store.max_phy

@@ -17,7 +17,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from remoting.helpers import Echo, request, serving
 from trmq.remoting import Budget, Connection
 from trmq.remoting.delay_histogram import LoopDelay
-from trmq.remoting.hub import ENDS_AT_ONCE, LOOK_EVERY, close_by_turns
+from trmq.remoting.hub import CHECK_EVERY, ENDS_AT_ONCE, close_by_turns
 from trmq.wire.command import encode_response
 
 MIB = 1 << 20
@@ -137,7 +137,7 @@ def test_all_large_frames_come_to_their_end_whatever_the_order(count: int, seed:
         else:
             assert budget.hold(who, got[who]) == []
         for other in [other for other in got if other == who or not may[other]]:
-            may[other] = budget.go_on(other, size - got[other], now)
+            may[other] = budget.may_read(other, size - got[other], now)
     assert budget.bytes_held == 0
 
 
@@ -320,4 +320,4 @@ async def test_thousands_of_small_requests_are_handled_some_in_each_long_round(
         await client.send(b"".join(request(number) for number in range(500)))
         assert [answer.opaque for answer in await client.answers(500)] == list(range(500))
         trio.lowlevel.remove_instrument(rounds)
-    assert (max(b - a for a, b in itertools.pairwise(handled_in_round)) <= LOOK_EVERY) == (late and unfinished > 0)
+    assert (max(b - a for a, b in itertools.pairwise(handled_in_round)) <= CHECK_EVERY) == (late and unfinished > 0)

@@ -121,7 +121,7 @@ def test_a_text_that_is_much_longer_than_it_needs_to_be_is_refused(place: int) -
 
 def test_json_that_is_none_is_read_up_to_a_size_only(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trmq.wire.registration.DIALECT_BYTES_MAX", 100_000)
-    with pytest.raises(RemoteProtocolError, match="no standard JSON"):
+    with pytest.raises(RemoteProtocolError, match="not standard JSON"):
         decode_registration(b"{a:[" + b"{0:0}," * 20_000 + b"{}]}", compressed=False)
 
 
@@ -225,7 +225,7 @@ def test_deflated_attributes_fill_neither_the_memory_nor_the_time() -> None:
     """Regression: a body of 1 MB expanded to 700 MB. One of 100 KB in fastjson's dialect blocked other registrations for 30 s."""
     with pytest.raises(RemoteProtocolError, match="at most 500000 attributes"):
         decode_registration(deflated(b"{%b}" % b",".join(b'"%d":""' % n for n in range(1000)), 501), compressed=True)
-    with pytest.raises(RemoteProtocolError, match="is no topic"):
+    with pytest.raises(RemoteProtocolError, match="is not a topic"):
         decode_registration(deflated(b'{a:""}', 1), compressed=True)
 
 

@@ -370,7 +370,7 @@ async def test_a_broker_whose_request_waits_in_line_is_not_taken_for_silent(auto
         await at.ask(RequestCode.REGISTER_BROKER, fields, body)
         (conn,) = at.server.registry.links
         assert isinstance(conn, Connection)
-        async with hub_of(conn)._works[code]:
+        async with hub_of(conn)._active[code]:
             await at.client.oneway(at.address, code, fields, body)
             for _ in range(35):
                 await at.client.oneway(at.address, RequestCode.BROKER_HEARTBEAT, FULL)

@@ -1,4 +1,4 @@
-"""Configuration in RocketMQ's own keys, checked: `load_broker`, `load_namesrv`, and the two frozen classes they fill."""
+"""Configuration with RocketMQ's keys. `load_broker` and `load_namesrv` check the values and fill two frozen classes."""
 
 from .broker import BrokerConfig
 from .load import KeyBarred, Loaded, changed, load_broker, load_namesrv, pairs, properties_text

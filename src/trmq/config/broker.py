@@ -1,6 +1,6 @@
-"""`BrokerConfig`: every key of a broker that trmq honours, with Apache's default where it makes sense here.
+"""`BrokerConfig`: all broker keys that trmq supports, mostly with Apache's defaults.
 
-Times ending in nothing are milliseconds unless the key says otherwise (Apache's names are kept), sizes are bytes.
+The keys have Apache's names. Times are milliseconds unless the key or its description says otherwise. Sizes are bytes.
 Where trmq differs from Apache 5.4.0 on purpose: `listenPort` is 10911 (the default of every tool, Apache's own is 6888),
 and `bindAddress` is loopback unless `bindAddress` or a reachable `brokerIP1` says otherwise.
 """
@@ -29,14 +29,14 @@ def is_loopback(ip: str) -> bool:
 
 @attrs.frozen(kw_only=True)
 class BrokerConfig:
-    # --- who and where
+    # --- identity and addresses
     broker_cluster_name: str = f.name("DefaultCluster", "cluster the broker belongs to")
     broker_name: str = f.name("", "name of the broker group; empty: the host's name")
     broker_id: int = f.whole(0, "0 is the master of its group", 0, f.LONG_MAX)
-    broker_role: str = f.choice("ASYNC_MASTER", ("ASYNC_MASTER", "SYNC_MASTER", "SLAVE"), "what this member does")
+    broker_role: str = f.choice("ASYNC_MASTER", ("ASYNC_MASTER", "SYNC_MASTER", "SLAVE"), "role of this broker in its group")
     namesrv_addr: str = f.endpoints("", "name servers to register at, host:port separated by ';'; empty: none")
-    broker_ip1: str = f.text("", "address that clients are told; empty: the bound address", key="brokerIP1")
-    broker_ip2: str = f.text("", "address that slaves are told; empty: brokerIP1", key="brokerIP2")
+    broker_ip1: str = f.text("", "address announced to clients; empty: the bound address", key="brokerIP1")
+    broker_ip2: str = f.text("", "address announced to slaves; empty: brokerIP1", key="brokerIP2")
     bind_address: str = f.text("", "address to listen on; empty: loopback, or every address if brokerIP1 is not loopback")
     listen_port: int = f.whole(10911, "port for clients; 0 takes a free one", 0, 65535)
     ha_listen_port: int = f.whole(
@@ -45,7 +45,7 @@ class BrokerConfig:
         0,
         65535,
     )
-    register_name_server_period: int = f.whole(30_000, "ms between registrations (held within 10 000 to 60 000)", 1)
+    register_name_server_period: int = f.whole(30_000, "ms between registrations (limited to the range 10,000 to 60,000)", 1)
     register_broker_timeout_mills: int = f.whole(24_000, "ms a registration may take", 1)
     broker_permission: int = f.whole(READ | WRITE, "4 readable, 2 writable, 6 both", 0, 15)
     region_id: str = f.text("DefaultRegion", "region stamped on messages for tracing")
@@ -59,37 +59,37 @@ class BrokerConfig:
     max_hash_slot_num: int = f.whole(5_000_000, "hash slots of a key-index file", 1)
     max_index_num: int = f.whole(20_000_000, "entries of a key-index file", 2)
     message_index_enable: bool = f.flag(True, "index messages by key")
-    flush_disk_type: str = f.choice("ASYNC_FLUSH", ("ASYNC_FLUSH", "SYNC_FLUSH"), "answer before or after the disk has it")
+    flush_disk_type: str = f.choice("ASYNC_FLUSH", ("ASYNC_FLUSH", "SYNC_FLUSH"), "answer a send before or after its flush")
     flush_interval_commit_log: int = f.whole(500, "ms between flushes under ASYNC_FLUSH", 1)
     sync_flush_timeout: int = f.whole(5_000, "ms a send waits for its flush", 1)
-    max_message_size: int = f.whole(4 << 20, "bytes of a body", 1, 60 << 20)
+    max_message_size: int = f.whole(4 << 20, "maximum bytes of a message body", 1, 60 << 20)
     # --- replication
-    in_sync_replicas: str = f.copies("2", "holders (the master included) that a record needs under SYNC_MASTER before SEND_OK, or all")
-    min_in_sync_replicas: int = f.whole(1, "holders in sync below which a SYNC_MASTER refuses sends", 1)
-    enable_auto_in_sync_replicas: bool = f.flag(False, "ask for no more holders than are in sync, down to minInSyncReplicas")
+    in_sync_replicas: str = f.copies("2", "replicas (the master included) that must have a record before a SYNC_MASTER's SEND_OK, or all")
+    min_in_sync_replicas: int = f.whole(1, "a SYNC_MASTER refuses sends when fewer replicas are in sync", 1)
+    enable_auto_in_sync_replicas: bool = f.flag(False, "require no more replicas than are in sync, down to minInSyncReplicas")
     slave_timeout: int = f.whole(3_000, "ms a send waits for its slaves", 1)
     slave_read_enable: bool = f.flag(True, "a slave serves pulls, and a busy master sends consumers to it")
-    ha_master_address: str = f.endpoint("", "HA address (host:port) of a slave's master; empty: as the name servers say")
-    ha_send_heartbeat_interval: int = f.whole(5_000, "ms without traffic after which an HA peer gives a sign of life", 1)
+    ha_master_address: str = f.endpoint("", "HA address (host:port) of a slave's master; empty: ask the name servers")
+    ha_send_heartbeat_interval: int = f.whole(5_000, "ms without traffic after which an HA peer sends a heartbeat", 1)
     ha_housekeeping_interval: int = f.whole(20_000, "ms of silence after which an HA connection is closed", 1)
     ha_transfer_batch_size: int = f.whole(32_768, "bytes an Apache slave gets at once", 1024, 64 << 20)
-    ha_token_required: bool = f.flag(False, "only slaves that this master admitted may copy its log; Apache's slaves cannot ask for that")
+    ha_token_required: bool = f.flag(False, "only slaves that this master admitted may copy its log; Apache's slaves cannot be admitted")
     ha_max_gap_not_in_sync: int = f.whole(256 << 20, "bytes a slave may be behind and still count as in sync", 1)
     sync_from_last_file: bool = f.flag(False, "an empty slave begins with the last file of the master's log, not with the first")
     # --- retention
     file_reserved_time: int = f.whole(72, "hours a file is kept")
-    delete_when: str = f.hours("04", "hours of the day at which old files go, separated by ';'")
-    disk_max_used_space_ratio: int = f.whole(75, "percent of disk use above which old files go at any hour", 1, 100)
-    disk_space_clean_forcibly_ratio: int = f.whole(85, "percent above which files go before their time", 1, 100)
+    delete_when: str = f.hours("04", "hours of the day at which old files are deleted, separated by ';'")
+    disk_max_used_space_ratio: int = f.whole(75, "percent of disk use above which old files are deleted at any hour", 1, 100)
+    disk_space_clean_forcibly_ratio: int = f.whole(85, "percent above which files are deleted before they expire", 1, 100)
     disk_space_warning_level_ratio: int = f.whole(90, "percent above which sends are refused", 1, 100)
-    clean_file_forcibly_enable: bool = f.flag(True, "delete files before their time when the disk is nearly full")
-    clean_resource_interval: int = f.whole(10_000, "ms between looks for files to delete", 1)
+    clean_file_forcibly_enable: bool = f.flag(True, "delete files before they expire when the disk is nearly full")
+    clean_resource_interval: int = f.whole(10_000, "ms between checks for files to delete", 1)
     # --- topics, groups, offsets
     auto_create_topic_enable: bool = f.flag(True, "create a topic on its first send")
-    auto_create_topic_max: int = f.whole(100_000, "topics from which on none is created by its use any more", 1)
+    auto_create_topic_max: int = f.whole(100_000, "automatic creation stops at this number of topics", 1)
     auto_create_subscription_group: bool = f.flag(True, "create a consumer group on its first use")
     auto_create_subscription_group_max: int = f.whole(
-        10_000, "consumer groups created by their use; beyond, the oldest one without a consumer is forgotten until it is used again", 1
+        10_000, "maximum automatically created groups; above it, the oldest one without a consumer is removed until its next use", 1
     )
     default_topic_queue_nums: int = f.whole(8, "queues of an automatically created topic", 1, 65535)
     store_reply_message_enable: bool = f.flag(True, "keep a copy of each reply to a request in the cluster's reply topic")
@@ -101,18 +101,18 @@ class BrokerConfig:
     flush_consumer_offset_interval: int = f.whole(5_000, "ms between writes of the consumer offsets", 1)
     flush_delay_offset_interval: int = f.whole(10_000, "ms between writes of the delay offsets", 1)
     notify_consumer_ids_changed_enable: bool = f.flag(True, "tell a group's members when it changes")
-    channel_expired_timeout: int = f.whole(120_000, "ms without a heartbeat after which a client is gone", 1)
+    channel_expired_timeout: int = f.whole(120_000, "ms without a heartbeat after which a client is removed", 1)
     # --- pulls and queries
     long_polling_enable: bool = f.flag(True, "hold a pull until a message arrives")
     short_polling_time_mills: int = f.whole(1_000, "ms a pull is held with long polling off", 1)
-    access_message_in_memory_max_ratio: int = f.whole(40, "percent of memory taken to be page cache of the log", 1, 100)
-    max_transfer_bytes_on_message_in_memory: int = f.whole(262_144, "bytes of a pull near the log's end", 1)
-    max_transfer_count_on_message_in_memory: int = f.whole(32, "messages of a pull near the log's end", 1)
-    max_transfer_bytes_on_message_in_disk: int = f.whole(65_536, "bytes of a pull far behind", 1)
-    max_transfer_count_on_message_in_disk: int = f.whole(8, "messages of a pull far behind", 1)
-    default_query_max_num: int = f.whole(32, "messages of a query by key when the asker names no number", 1)
-    max_msgs_num_batch: int = f.whole(64, "messages of a query by key", 1)
-    # --- limits (trmq's own except the first)
+    access_message_in_memory_max_ratio: int = f.whole(40, "percent of memory assumed to be page cache of the log", 1, 100)
+    max_transfer_bytes_on_message_in_memory: int = f.whole(262_144, "maximum bytes of a pull near the log's end", 1)
+    max_transfer_count_on_message_in_memory: int = f.whole(32, "maximum messages of a pull near the log's end", 1)
+    max_transfer_bytes_on_message_in_disk: int = f.whole(65_536, "maximum bytes of a pull far behind", 1)
+    max_transfer_count_on_message_in_disk: int = f.whole(8, "maximum messages of a pull far behind", 1)
+    default_query_max_num: int = f.whole(32, "messages of a query by key when the request gives no number", 1)
+    max_msgs_num_batch: int = f.whole(64, "maximum messages of a query by key", 1)
+    # --- limits (trmq's own; `ServerConfig` has more)
     server_channel_max_idle_time_seconds: int = f.whole(120, "seconds without traffic after which a connection is closed", 1)
     frame_bytes_max: int = f.whole(16 << 20, "bytes of a frame; longer closes the connection", 4096)
     connections_max: int = f.whole(20_000, "connections at a time; fewer if the limit of open files (ulimit -n) is too low for them", 1)
@@ -125,7 +125,7 @@ class BrokerConfig:
     request_body_bytes_max: int = f.whole(1 << 20, "bytes of a request's body that is no message: a heartbeat, a list of topics", 4096)
     requests_in_flight_max: int = f.whole(64, "requests of one connection that wait for a slow answer", 1)
     outbox_bytes_max: int = f.whole(64 << 20, "bytes waiting for a peer that does not read; more closes it", 65_536)
-    holds_max: int = f.whole(100_000, "pulls held at a time", 1)
+    holds_max: int = f.whole(100_000, "maximum pulls held at a time", 1)
     hold_ms_max: int = f.whole(30_000, "ms a pull is held at most, whatever the client asks", 1)
 
     @property
@@ -139,7 +139,7 @@ class BrokerConfig:
 
     @property
     def role_problem(self) -> str | None:
-        """What is wrong with role and id together, None if they fit."""
+        """The error text if role and id do not fit together, else None."""
         if self.is_slave and self.broker_id == 0:
             return "brokerRole=SLAVE needs a brokerId above 0: 0 is the master of the group"
         if not self.is_slave and self.broker_id != 0:
@@ -173,7 +173,7 @@ class BrokerConfig:
         return inside
 
     def resolved(self, host_name: str, ip: str) -> BrokerConfig:
-        """What is left empty filled in from the machine: its name, and `ip`, the address others reach it at."""
+        """Fill the empty keys from the machine: its `host_name`, and `ip`, its address as other machines see it."""
         bind, own = self.bind_address, self.broker_ip1
         if not bind:
             loopback, everywhere = ("::1", "::") if ":" in own else (LOOPBACK, "0.0.0.0")

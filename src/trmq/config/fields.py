@@ -1,7 +1,7 @@
-"""What a configuration value may be: each attribute of a config class carries its key, its reader and what it expects.
+"""The types of configuration values. Each attribute of a config class has a key, a reader and a description.
 
-A reader takes the text of a file, a flag or the environment and returns the value, or raises `ValueError`; `expects` says
-in words what it would have taken, for the one error sentence a user sees. Sizes and times are Java's plain integers.
+A reader converts the text from a file, a flag or the environment, or raises `ValueError`. `expects` describes the valid values for the
+error message. Sizes and times are plain integers, as in Java.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def whole(default: Any, doc: str, low: int = 0, high: int = INT_MAX, *, key: str
 
 
 def copies(default: str, doc: str) -> Any:
-    """A number of copies from 1 on, or `all`; kept as text."""
+    """A number of replicas (at least 1) or `all`, kept as text."""
 
     def read(text: str) -> str:
         if text.lower() == "all":
@@ -161,7 +161,7 @@ def hours(default: str, doc: str) -> Any:
 
 
 def key_of(attribute: attrs.Attribute[Any]) -> str:
-    """The camelCase key under which Apache and the files know an attribute."""
+    """The attribute's camelCase key, as Apache and the files spell it."""
     return attribute.metadata["key"] or re.sub(r"_(\w)", lambda found: found[1].upper(), attribute.name)
 
 

@@ -1,9 +1,8 @@
-"""The keys of Apache RocketMQ 5.4.0 that trmq does not use, in two grades.
+"""The keys of Apache RocketMQ 5.4.0 that trmq does not use. There are two kinds.
 
-`PROMISES` change what a broker promises (safety, what is stored, who may do what). Ignoring one would be a lie, so it is
-refused unless it holds a value under which it promises nothing. All others tune machinery that trmq does not have
-(thread pools, buffers, mmap tricks) or belong to a feature that one of the promises switches on: they are ignored, and
-listed once at start.
+`PROMISES` change a broker's guarantees: safety, stored data or permissions. Ignoring them would mislead the operator, so only harmless
+values are accepted. All other keys tune parts that trmq does not have (thread pools, buffers, mmap), or belong to a feature that one of the
+`PROMISES` switches on. They are ignored, and listed once at the start.
 
 Source: the setters and fields of BrokerConfig, MessageStoreConfig, NettyServerConfig, NettyClientConfig, AuthConfig,
 NamesrvConfig and ControllerConfig of 5.4.0.
@@ -16,27 +15,33 @@ from typing import NamedTuple
 
 class Promise(NamedTuple):
     harmless: tuple[str, ...]
-    """Values (lower case) that may stand in the file, Apache's default among them."""
+    """The accepted values, in lower case. Apache's default is one of them."""
     why: str
 
 
 PROMISES: dict[str, Promise] = {
-    "enableDLegerCommitLog": Promise(("false",), "failover without an operator is not there yet; leave it false"),
-    "enableControllerMode": Promise(("false",), "failover without an operator is not there yet; leave it false"),
-    "enableControllerInNamesrv": Promise(("false",), "the controller is not there yet; leave it false"),
-    "enableSlaveActingMaster": Promise(("false",), "failover without an operator is not there yet; leave it false"),
-    "enableRemoteEscape": Promise(("false",), "failover without an operator is not there yet; leave it false"),
-    "duplicationEnable": Promise(("false",), "replication goes by brokerRole alone; leave it false"),
+    "enableDLegerCommitLog": Promise(("false",), "failover without an operator is not implemented yet; leave it false"),
+    "enableControllerMode": Promise(("false",), "failover without an operator is not implemented yet; leave it false"),
+    "enableControllerInNamesrv": Promise(("false",), "the controller is not implemented yet; leave it false"),
+    "enableSlaveActingMaster": Promise(("false",), "failover without an operator is not implemented yet; leave it false"),
+    "enableRemoteEscape": Promise(("false",), "failover without an operator is not implemented yet; leave it false"),
+    "duplicationEnable": Promise(("false",), "only brokerRole controls replication; leave it false"),
     "isBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
     "isInBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
     "inBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
-    "aclEnable": Promise(("false",), "access control is not there yet, and running without it would leave the broker open"),
-    "authenticationEnabled": Promise(("false",), "access control is not there yet, and running without it would leave the broker open"),
-    "authorizationEnabled": Promise(("false",), "access control is not there yet, and running without it would leave the broker open"),
-    "migrateAuthFromV1Enabled": Promise(("false",), "access control is not there yet, and running without it would leave the broker open"),
-    "useTLS": Promise(("false",), "TLS is not there yet, and plain text is not what was asked for"),
-    "tls.server.mode": Promise(("permissive", "disabled"), "TLS is not there yet, and plain text is not what was asked for"),
-    "tls.enable": Promise(("false",), "TLS is not there yet, and plain text is not what was asked for"),
+    "aclEnable": Promise(("false",), "access control is not implemented yet, and running without it would leave the broker open"),
+    "authenticationEnabled": Promise(
+        ("false",), "access control is not implemented yet, and running without it would leave the broker open"
+    ),
+    "authorizationEnabled": Promise(
+        ("false",), "access control is not implemented yet, and running without it would leave the broker open"
+    ),
+    "migrateAuthFromV1Enabled": Promise(
+        ("false",), "access control is not implemented yet, and running without it would leave the broker open"
+    ),
+    "useTLS": Promise(("false",), "TLS is not implemented yet, and traffic would be unencrypted"),
+    "tls.server.mode": Promise(("permissive", "disabled"), "TLS is not implemented yet, and traffic would be unencrypted"),
+    "tls.enable": Promise(("false",), "TLS is not implemented yet, and traffic would be unencrypted"),
     "socksProxyConfig": Promise(("", "{}"), "connections are made directly"),
     "storeType": Promise(("default",), "the store has one format, Apache's default one, without RocksDB"),
     "configManagerVersion": Promise(("v1",), "the store has one format, Apache's default one, without RocksDB"),
@@ -45,8 +50,8 @@ PROMISES: dict[str, Promise] = {
     "timerRocksDBEnable": Promise(("false",), "the store has one format, Apache's default one, without RocksDB"),
     "transRocksDBEnable": Promise(("false",), "the store has one format, Apache's default one, without RocksDB"),
     "indexRocksDBEnable": Promise(("false",), "the store has one format, Apache's default one, without RocksDB"),
-    "transientStorePoolEnable": Promise(("false",), "an answered message would die with the process"),
-    "readOnlyCommitLogStorePaths": Promise(("", "null"), "the commit log lives in one folder"),
+    "transientStorePoolEnable": Promise(("false",), "a crash of the process would lose acknowledged messages"),
+    "readOnlyCommitLogStorePaths": Promise(("", "null"), "the commit log is kept in one folder"),
     "messageStorePlugIn": Promise(("",), "store plug-ins are Java classes"),
     "enableConsumeQueueExt": Promise(("false",), "extended consume-queue units are not written"),
     "enableLmq": Promise(("false",), "light message queues are not supported"),
@@ -56,9 +61,9 @@ PROMISES: dict[str, Promise] = {
     "enabledAppendPropCRC": Promise(("false",), "the checksum property is not written"),
     "forceVerifyPropCRC": Promise(("false",), "the checksum property is not verified"),
     "maxTopicLength": Promise(("127",), "topic names have at most 127 bytes"),
-    "indexFileWriteEnable": Promise(("true",), "use messageIndexEnable=false to go without the key index"),
-    "indexFileReadEnable": Promise(("true",), "use messageIndexEnable=false to go without the key index"),
-    "enablePropertyFilter": Promise(("false",), "SQL92 filters are not there yet"),
+    "indexFileWriteEnable": Promise(("true",), "use messageIndexEnable=false to switch off the key index"),
+    "indexFileReadEnable": Promise(("true",), "use messageIndexEnable=false to switch off the key index"),
+    "enablePropertyFilter": Promise(("false",), "SQL92 filters are not implemented yet"),
     "rejectPullConsumerEnable": Promise(("false",), "pull consumers are always served"),
     "litePullMessageEnable": Promise(("true",), "lite pull consumers are always served"),
     "disableConsumeIfConsumerReadSlowly": Promise(("false",), "slow consumers are always served"),
@@ -66,8 +71,8 @@ PROMISES: dict[str, Promise] = {
     "startAcceptSendRequestTimeStamp": Promise(("0",), "sends are accepted from the start"),
     "validateSystemTopicWhenUpdateTopic": Promise(("true",), "system topics are always protected"),
     "useServerSideResetOffset": Promise(("true",), "offsets are reset in the broker"),
-    "recallMessageEnable": Promise(("false",), "recalling a message is not there yet"),
-    "defaultMessageRequestMode": Promise(("pull",), "pop consumption is not there yet"),
+    "recallMessageEnable": Promise(("false",), "recalling a message is not implemented yet"),
+    "defaultMessageRequestMode": Promise(("pull",), "pop consumption is not implemented yet"),
     "fetchNameSrvAddrByDnsLookup": Promise(("false",), "list the name servers in namesrvAddr"),
     "fetchNamesrvAddrByAddressServer": Promise(("false",), "list the name servers in namesrvAddr"),
     "metricsExporterType": Promise(("disable", "0"), "metrics are not exported yet, and alerts may depend on them"),

@@ -1,11 +1,11 @@
-"""From text to a checked configuration: flag over environment over file over default, each value with its origin.
+"""Loads and checks a configuration, and records each value's origin. The priority is: flag, environment, file, default.
 
-Nothing is guessed and nothing is dropped in silence. A key is one of: honoured (an attribute of the class); known to
-Apache 5.4.0 and harmless to ignore (collected, to be listed once at start); known and changing what the broker promises
-(refused while it differs from Apache's default, see `keys.py`); or a mistake (refused with the nearest match).
+No key is dropped silently. A supported key sets an attribute of the class. A harmless key of Apache 5.4.0 is ignored, and listed once at
+the start. A key that would change the broker's guarantees is refused unless its value is harmless (see `keys.py`). An unknown key is
+refused, and the error names the nearest match.
 
-Environment: `TRMQ_` and the key, any case, underscores as you like (`TRMQ_BROKER_NAME`, `TRMQ_brokerName`), for a name
-server `TRMQ_NAMESRV_`; and RocketMQ's own `NAMESRV_ADDR`. A variable with the prefix that resembles no key is not ours.
+An environment variable is `TRMQ_` and the key, in any case and with any underscores (`TRMQ_BROKER_NAME`, `TRMQ_brokerName`). A name
+server's prefix is `TRMQ_NAMESRV_`. RocketMQ's `NAMESRV_ADDR` works too. A variable that resembles no key is ignored.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Loaded(Generic[C]):
 
 
 class KeyBarred(ConfigError):
-    """A key that only the file may set, in an admin command."""
+    """An admin command tried to change a key on the black list."""
 
 
 class Setting(NamedTuple):
@@ -123,7 +123,7 @@ def _from_environment(kind: type[C], environment: Mapping[str, str], prefix: str
         plain = name[len(prefix) :].replace("_", "").lower()
         key = folded.get(plain)
         if key is None and plain.startswith("namesrv"):
-            continue  # the name server's
+            continue  # a variable for the name server
         if key is not None:
             yield Setting(key, environment[name], f"environment {name}")
         elif near := difflib.get_close_matches(plain, [k.lower() for k in attributes(kind)], 1, 0.85):
@@ -153,7 +153,7 @@ def refuse_unless_default(setting: Setting) -> None:
 
 
 def unknown(kind: Kind, key: str) -> str:
-    """The sentence for a key that neither trmq nor Apache knows."""
+    """The error text for a key that neither trmq nor Apache knows."""
     folded = _folded(kind)
     near = difflib.get_close_matches(key.lower(), folded, 1, 0.6)
     hint = f"; did you mean {folded[near[0]]}?" if near else ""
@@ -161,11 +161,11 @@ def unknown(kind: Kind, key: str) -> str:
 
 
 CHANGE_CHARS_MAX = 16_384
-"""Twice what all keys take with their values."""
+"""Twice the size of all keys with their values."""
 
 
 def changed(config: C, text: str, origin: str) -> tuple[C, dict[str, str]]:
-    """`config` with the properties of an admin command applied, and what changed (key -> new value as text).
+    """Apply the properties of an admin command. Returns the new configuration and the changes (key -> new value as text).
 
     Keys that are known but not needed change nothing. Raises `KeyBarred` for a key on the black list, `ConfigError` for an
     unknown key or a bad value; then nothing is applied.
@@ -193,10 +193,10 @@ def changed(config: C, text: str, origin: str) -> tuple[C, dict[str, str]]:
 
 
 def pairs(config: BrokerConfig | NamesrvConfig) -> Iterable[tuple[str, str]]:
-    """(key, value as Java prints it) of every honoured key, in the order of the class."""
+    """(key, value as Java prints it) of every supported key, in the order of the class."""
     return [(key, in_java(getattr(config, a.name))) for key, a in attributes(type(config)).items()]
 
 
 def properties_text(config: BrokerConfig | NamesrvConfig) -> str:
-    """The answer to GET_BROKER_CONFIG and GET_NAMESRV_CONFIG: every honoured key, as `key=value` lines."""
+    """The answer to GET_BROKER_CONFIG and GET_NAMESRV_CONFIG: every supported key, as `key=value` lines."""
     return format_properties(pairs(config))

@@ -3,7 +3,7 @@
 Rules (`java.util.Properties`): `#` or `!` starts a comment line; an odd number of backslashes at the end joins the next
 line, whose leading blanks are dropped; the key ends at the first unescaped `=`, `:` or blank; backslash escapes are t, n,
 r, f and uXXXX, any other escaped character stands for itself. Unlike Java, blanks at the end of a value are dropped: no
-key of RocketMQ wants them and they are how a file goes wrong unseen.
+key of RocketMQ needs them, and they cause errors that are hard to see.
 """
 
 from __future__ import annotations

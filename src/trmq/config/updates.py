@@ -1,13 +1,13 @@
-"""What admin commands changed in a running broker or name server (`mqadmin updateBrokerConfig`), kept for its next start.
+"""Keeps the changes by admin commands (`mqadmin updateBrokerConfig`) for the next start of a broker or name server.
 
-Apache writes such changes into the configuration file. Here that file stays the operator's; the changes are kept in the store:
+Apache writes such changes into the configuration file. trmq never writes that file, and keeps the changes in the store:
 
     trmq/updated-config.json    {"fileReservedTime": {"value": "24", "instead": "72", "from": "default"}}
 
 A name server keeps its own in `updated-config.json` in its folder.
 
-**The last change wins.** An update holds against file, environment and flags for as long as they say what they said when it was made. When
-one of them gives the key another value later, or gives it from another place, the update is dropped.
+**The last change wins.** An update overrides file, environment and flags as long as they stay the same for its key. If they later give the
+key another value, or the value comes from another of these sources, the update is dropped.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ PATH = "trmq/updated-config.json"
 
 
 class Update(msgspec.Struct, frozen=True):
-    """A key's value by an admin command; what the configuration said `instead`, and where that came from."""
+    """The `value` that an admin command set. `instead` is the configured value that it replaced, and `source` is the origin of that."""
 
     value: str
     instead: str
@@ -41,19 +41,21 @@ def read_updates(text: bytes | None, path: str = PATH) -> dict[str, Update]:
     try:
         return {} if text is None else msgspec.json.decode(text, type=dict[str, Update])
     except msgspec.DecodeError as error:
-        raise ConfigError(f"{path} in the store cannot be read: {error}; remove it to go on without what admin commands changed") from None
+        raise ConfigError(
+            f"{path} in the store cannot be read: {error}; remove it to start without the changes by admin commands"
+        ) from None
 
 
 def noted(updates: Updates, loaded: Loaded[C], done: Mapping[str, str]) -> dict[str, Update]:
-    """The updates after one more command, which set the keys of `done`. What the configuration says anyway is no update."""
-    found = {**updates, **{key: Update(value, *_said(loaded, key)) for key, value in done.items()}}
+    """Add the changes `done` by one command to `updates`. A value that equals the configured one is left out."""
+    found = {**updates, **{key: Update(value, *_configured(loaded, key)) for key, value in done.items()}}
     return {key: update for key, update in found.items() if update.value != update.instead}
 
 
 def updated(loaded: Loaded[C], updates: Updates, path: str = PATH) -> tuple[Loaded[C], dict[str, Update]]:
-    """The configuration with the updates that hold, and those. Raises `ConfigError` for a value that no longer fits its key."""
+    """Apply the updates that are still valid. Returns the configuration and these updates. Raises `ConfigError` for a bad value."""
     known = {key: update for key, update in updates.items() if key in loaded.origins}
-    valid = {key: update for key, update in known.items() if _said(loaded, key) == (update.instead, update.source)}
+    valid = {key: update for key, update in known.items() if _configured(loaded, key) == (update.instead, update.source)}
     values, origins = {}, dict(loaded.origins)
     for key, update in valid.items():
         attribute = attributes(type(loaded.config))[key]
@@ -62,8 +64,8 @@ def updated(loaded: Loaded[C], updates: Updates, path: str = PATH) -> tuple[Load
     return attrs.evolve(loaded, config=attrs.evolve(loaded.config, **values), origins=origins), valid
 
 
-def _said(loaded: Loaded[C], key: str) -> tuple[str, str]:
-    """(value, kind of place) of a key: default, file, environment or flag. A line's number may change without meaning anything."""
+def _configured(loaded: Loaded[C], key: str) -> tuple[str, str]:
+    """A key's value and source: default, file, environment or flag. The line number is left out, because lines may move."""
     origin = loaded.origins[key]
     kind = origin if origin in ("default", "flag") else "environment" if origin.startswith("environment ") else "file"
     return in_java(getattr(loaded.config, attributes(type(loaded.config))[key].name)), kind

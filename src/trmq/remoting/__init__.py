@@ -1,4 +1,4 @@
-"""Connections that carry commands: a server, a client pool, and the read loop that both share. The Trio face of `wire`."""
+"""Connections that carry the commands of `wire` over Trio: a server, a client pool, and their shared read loop."""
 
 from trmq.remoting.budget import Budget
 from trmq.remoting.client import RemotingClient, parse_address

@@ -1,18 +1,18 @@
-"""What all peers of a server may cost together: connections, and the memory of what is on its way.
+"""Limits for all peers of a server together: the number of connections, and the memory of their buffers.
 
-A limit for each peer says nothing about ten thousand of them. So memory is counted in one place, for every port of a server: frames that
-have begun and are not complete, requests that wait, and answers that a peer has not taken yet.
+A limit per peer does not protect against ten thousand peers. So one budget counts the memory of all ports: incomplete frames, waiting
+requests, and answers that a peer has not read yet.
 
-A hundred clients that each send 4 MB at one moment are no enemies, so large frames are held back before memory is short. From three
-quarters of it on (less with very many connections) they go on by turns, and the server does not read from the others. What those with a
-turn still lack fits into an eighth, so they can finish. A turn is lost when next to nothing comes for a moment, and so is the room that
-is kept for the next read of a frame without one: a frame that is never completed delays the next one by no more than that.
+A hundred clients may each send 4 MB at the same time, so the server pauses large frames before memory runs out. Above three quarters of the
+budget (less with very many connections), it reads a large frame only if the frame has a *turn*. The missing bytes of all frames with a turn
+fit into an eighth of the budget, so these frames can finish. A frame that stalls for `TURN_S` loses its turn, or the memory reserved for
+its next read. So it delays the next frame by no more than that.
 
-When all is used up nevertheless, the connection that has held some for the longest time is closed, unless it was the server that did not
-read from it. A client that sends and reads holds memory for moments; whoever hoards it is the oldest.
+If the budget is still exceeded, the server closes the connection that has held memory for the longest time. A healthy client holds memory
+only for moments. Connections that the server itself has paused are closed last.
 
-The same with places: when all are taken, a new connection gets the place of the oldest one that has never said anything, and is refused
-if there is none. A client that has been served is never touched.
+At the connection limit, a new connection replaces the oldest one that has never sent a request. If there is none, the new connection is
+refused. A client that has been served is never replaced.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ C = TypeVar("C")
 LARGE_FRAME_BYTES = 64 * 1024
 """Smaller frames never wait for a turn."""
 READ_BYTES = 256 * 1024
-"""What the next read of a frame may bring before its connection can be held back."""
+"""The maximum size of one read. A connection can be paused only between reads."""
 AHEAD_BYTES_MIN = 32 * 1024
 TURN_S = 1.0
 TURN_BYTES = 64 * 1024
-"""So much must come in that time, or a turn is lost. At this pace the largest message takes the minute that a frame may take."""
+"""A frame must grow this much in `TURN_S` to keep its turn. At this rate the largest message takes a minute, the frame timeout."""
 
 
 class Budget(Generic[C]):
@@ -39,45 +39,45 @@ class Budget(Generic[C]):
         self.connections_max = connections_max
         self.bytes_held = 0
         self.ahead_bytes = READ_BYTES
-        """What a read may bring of frames that have not begun. Nobody can be held back before that, so all share a quarter."""
+        """How many bytes of new frames one read may bring. They cannot be paused, so all connections share a quarter of the budget."""
         self.firsts: dict[C, int] = {}
-        """Of each port: who has waited longest for a turn, and the bytes that its frame lacks."""
-        self._places: set[C] = set()
-        self._held: dict[C, int] = {}  # in the order in which they began to hold something
-        self._held_back: dict[C, int] = {}  # the same of those that wait for a turn
-        self._in_hand: set[C] = set()  # of these, whose requests are complete: their memory comes back by itself
-        self._reading: dict[C, float] = {}  # large frames that go on without a turn, and when they moved last: in that order
-        self._lacked: dict[C, int] = {}  # of all that go on: bytes that were still to come when they moved last
-        self._turns: dict[C, tuple[int, float]] = {}  # bytes that are still to come, and when they moved last: in that order
-        self._to_come = 0  # of all turns together
+        """For each port: the connection that has waited longest for a turn, and the missing bytes of its frame."""
+        self._connections: set[C] = set()
+        self._held: dict[C, int] = {}  # bytes by connection, the oldest first
+        self._paused: dict[C, int] = {}  # bytes of the connections that wait for the server
+        self._complete: set[C] = set()  # paused with complete requests: their memory is freed without the peer's help
+        self._reading: dict[C, float] = {}  # large frames without a turn, by the time of their last progress
+        self._lacked: dict[C, int] = {}  # missing bytes of each frame that is being read, at its last progress
+        self._turns: dict[C, tuple[int, float]] = {}  # (missing bytes, time of the last progress), ordered by that time
+        self._to_come = 0  # missing bytes of all frames with a turn
         self._waiting: list[Callable[[], None]] = []
-        self._silent: dict[C, None] = {}  # connections that have said nothing yet, in the order in which they came
+        self._silent: dict[C, None] = {}  # connections that have sent no request yet, the oldest first
 
     # --- memory
 
     def hold(self, conn: C, size: int) -> list[C]:
-        """`conn` holds `size` bytes now. Returns the connections to close, which hold nothing any more: `conn` may be one of them."""
-        mine = self._held_back if conn in self._held_back else self._held
+        """Record that `conn` holds `size` bytes. Returns the connections to close, already released. `conn` may be one of them."""
+        mine = self._paused if conn in self._paused else self._held
         self.bytes_held += size - mine.get(conn, 0)
         mine[conn] = size
         closing = []
-        while self.bytes_held > self.bytes_max and (self._held or self._held_back):
-            oldest = next(iter(self._held)) if self._held else next(reversed(self._held_back))
+        while self.bytes_held > self.bytes_max and (self._held or self._paused):
+            oldest = next(iter(self._held)) if self._held else next(reversed(self._paused))
             self.release(oldest)
             closing.append(oldest)
         return closing
 
     def release(self, conn: C) -> None:
-        """`conn` holds nothing any more; what it holds next is new."""
-        self.bytes_held -= self._held.pop(conn, 0) + self._held_back.pop(conn, 0)
+        """Record that `conn` holds no memory. Its age starts again with the next `hold`."""
+        self.bytes_held -= self._held.pop(conn, 0) + self._paused.pop(conn, 0)
         self._reading.pop(conn, None)
         self._lacked.pop(conn, None)
-        self._in_hand.discard(conn)
+        self._complete.discard(conn)
         self._end_turn(conn)
         self._tell()
 
     def renew(self, conn: C) -> None:
-        """The peer of `conn` has taken something: what it holds is young again. A turn that it has, or waits for, stays its own."""
+        """Reset the age of `conn`, because its peer has read some bytes. It keeps its turn, or its position in the line for one."""
         if conn in self._held:
             self._held[conn] = self._held.pop(conn)
         self._tell()
@@ -87,8 +87,8 @@ class Budget(Generic[C]):
         for tell in waiting:
             tell()
 
-    def go_on(self, conn: C, to_come: int, now: float) -> bool:
-        """Whether to read more from `conn`, whose large frame lacks `to_come` bytes; else ask again, `when_released` or after `TURN_S`."""
+    def may_read(self, conn: C, to_come: int, now: float) -> bool:
+        """Whether to read more of a large frame that lacks `to_come` bytes. If not, ask again `when_released` or after `TURN_S`."""
         moved = conn not in self._lacked or self._lacked[conn] - to_come >= TURN_BYTES
         if moved:
             self._lacked[conn] = to_come
@@ -108,7 +108,7 @@ class Budget(Generic[C]):
                 self._end_turn(next(iter(self._turns)))
             if not self._has_room(conn, to_come):
                 del self._lacked[conn]
-                self.hold_back(conn)
+                self.pause(conn)
                 return False
         self._end_turn(conn)
         self._turns[conn] = (to_come, now)
@@ -117,74 +117,74 @@ class Budget(Generic[C]):
         return True
 
     def serve_firsts(self, now: float) -> None:
-        """Let the `firsts` go on for which there is room. Before anybody else asks: who ends a frame begins its next in the same step."""
+        """Give turns to the `firsts` that fit. Call this before `may_read`: a connection may end one frame and begin the next at once."""
         for conn, to_come in list(self.firsts.items()):
-            if self.go_on(conn, to_come, now):
+            if self.may_read(conn, to_come, now):
                 del self.firsts[conn]
                 self._tell()
 
     def _has_room(self, conn: C, to_come: int) -> bool:
-        """For one more turn. The only one may take it from those who hoard; if that is not enough, requests in hand are waited for."""
+        """Whether one more turn fits. A single turn may close stalled connections. If that frees too little, it waits for handlers."""
         if self._turns:
             return self._to_come + to_come <= min(self.bytes_max // 8, self.bytes_max - self.bytes_held)
-        return not self._in_hand or sum(self._held_back.values()) + self._held.get(conn, 0) + to_come <= self.bytes_max
+        return not self._complete or sum(self._paused.values()) + self._held.get(conn, 0) + to_come <= self.bytes_max
 
-    def take_in_hand(self, conn: C) -> None:
-        """As `hold_back`, for requests that are complete."""
-        self.hold_back(conn)
-        self._in_hand.add(conn)
+    def pause_complete(self, conn: C) -> None:
+        """Pause a connection whose complete requests wait to be handled."""
+        self.pause(conn)
+        self._complete.add(conn)
 
-    def hold_back(self, conn: C) -> None:
-        """What `conn` holds waits for the server, and not for its peer: no reason to close it."""
-        self._held_back[conn] = self._held_back.get(conn, 0) + self._held.pop(conn, 0)
+    def pause(self, conn: C) -> None:
+        """Record that `conn` waits for the server, not for its peer. So its age is no reason to close it."""
+        self._paused[conn] = self._paused.get(conn, 0) + self._held.pop(conn, 0)
 
     @property
     def _free_bytes(self) -> int:
-        """Up to here large frames need no turn. Every connection may bring the beginning of one before it is held back."""
-        beginnings = len(self._places) * READ_BYTES
+        """Below this use, large frames need no turn. It leaves room for one read on every connection."""
+        beginnings = len(self._connections) * READ_BYTES
         return max(self.bytes_max // 4, min(self.bytes_max * 3 // 4, self.bytes_max * 7 // 8 - beginnings))
 
     def waits_for_peer(self, conn: C) -> None:
-        """The end of `hold_back`."""
-        if conn in self._held_back:
-            self._held[conn] = self._held_back.pop(conn)
-            self._in_hand.discard(conn)
+        """End the `pause` of `conn`."""
+        if conn in self._paused:
+            self._held[conn] = self._paused.pop(conn)
+            self._complete.discard(conn)
 
     def _end_turn(self, conn: C) -> None:
         self._to_come -= self._turns.pop(conn, (0, 0.0))[0]
 
     def when_released(self, tell: Callable[[], None]) -> None:
-        """Call `tell` once, when some memory has been given back, or one of the `firsts` may go on."""
+        """Call `tell` once, when memory is released or one of the `firsts` gets a turn."""
         self._waiting.append(tell)
 
-    # --- places
+    # --- connections
 
     @property
     def full(self) -> bool:
         """Whether a new connection has to be refused."""
-        return len(self._places) >= self.connections_max and not self._silent
+        return len(self._connections) >= self.connections_max and not self._silent
 
     def enter(self, conn: C) -> list[C]:
-        """Give `conn` a place, unless `full`. Returns the connection to close, if it got the place of another."""
+        """Count a new connection. The budget must not be `full`. Returns the connection that it replaces, if any."""
         given_up = []
-        if len(self._places) >= self.connections_max:
+        if len(self._connections) >= self.connections_max:
             given_up.append(next(iter(self._silent)))
             self.leave(given_up[0])
-        self._places.add(conn)
+        self._connections.add(conn)
         self._share()
         self._silent[conn] = None
         return given_up
 
     def spoke(self, conn: C) -> None:
-        """`conn` has sent a whole request: its place is its own."""
+        """Record that `conn` has sent a complete request, so that no new connection replaces it."""
         self._silent.pop(conn, None)
 
     def leave(self, conn: C) -> None:
-        self._places.discard(conn)
+        self._connections.discard(conn)
         self._share()
         self._silent.pop(conn, None)
         self.firsts.pop(conn, None)
         self.release(conn)
 
     def _share(self) -> None:
-        self.ahead_bytes = max(AHEAD_BYTES_MIN, min(READ_BYTES, self.bytes_max // 4 // max(1, len(self._places))))
+        self.ahead_bytes = max(AHEAD_BYTES_MIN, min(READ_BYTES, self.bytes_max // 4 // max(1, len(self._connections))))

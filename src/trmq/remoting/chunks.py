@@ -1,4 +1,4 @@
-"""Frames as writes: small ones are joined, since a write costs more than a copy of them."""
+"""Groups frames into writes. Small frames are joined, because a write costs more than a copy."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ CHUNK_BYTES = 256 * 1024
 
 
 def pieces(frames: list[Buffer]) -> Iterator[Buffer]:
-    """The same bytes in writes of at most CHUNK_BYTES."""
+    """The frames as writes of at most `CHUNK_BYTES`."""
     for chunk in joined(frames):
         if len(chunk) <= CHUNK_BYTES:
             yield chunk
@@ -21,7 +21,7 @@ def pieces(frames: list[Buffer]) -> Iterator[Buffer]:
 
 
 def joined(frames: list[Buffer]) -> list[Buffer]:
-    """The same bytes in writes of about CHUNK_BYTES, where large frames stay as they are."""
+    """The frames as writes of about `CHUNK_BYTES`. Large frames are not split."""
     chunks: list[Buffer] = []
     gathered: list[Buffer] = []
     size = 0

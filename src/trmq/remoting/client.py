@@ -1,8 +1,7 @@
-"""The calling side: at most one connection per address, dialled when needed, by one task for all who wait for it.
+"""The client's connection pool: at most one connection per address. One task opens it on first use, for all callers.
 
-A connection that ends is forgotten and dialled again at the next use; whoever must announce itself on a new connection
-(heartbeats, registrations) learns of the end by `on_closed` at once. A request is never repeated here: only its caller knows
-whether that is safe.
+After a connection has ended, the next request opens a new one. `on_closed` reports the end at once, so that the owner can repeat its
+heartbeat or registration. The pool never retries a request, because only the caller knows whether that is safe.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ Fields = Header | Mapping[str, str] | None
 
 @lru_cache(maxsize=1024)
 def parse_address(text: str) -> Address:
-    """ "host:port" or "[ipv6]:port" in parts. Raises `ConfigError`."""
+    """Split "host:port" or "[ipv6]:port". Raises `ConfigError`."""
     ip, _, port = text.strip().rpartition(":")
     ip = ip.removeprefix("[").removesuffix("]")
     if not ip or not port.isascii() or not port.isdigit() or len(port) > 5 or int(port) > 65535:
@@ -43,7 +42,7 @@ class _Peer:
     """An address that is connected or being dialled."""
 
     def __init__(self) -> None:
-        self.settled = trio.Event()  # dialling has ended, one way or the other
+        self.settled = trio.Event()  # dialling has succeeded or failed
         self.ended = trio.Event()
         self.scope = trio.CancelScope()
         self.reset = False
@@ -52,14 +51,14 @@ class _Peer:
 
 
 class _Requests:
-    """The service of a client's connections: what the other side asks of us, and word of the end."""
+    """The `Service` of a client: handles requests from the server, and reports closed connections."""
 
     def __init__(self, on_request: Callable[[Connection, Command], Answer] | None, closed: Callable[[Connection], None]) -> None:
         self._on_request = on_request
         self.closed = closed
 
     def handle(self, conn: Connection, command: Command) -> Answer:
-        """Answers are posted, so that the reader never waits for the transport: a server's does, and each would wait for the other."""
+        """Post the answer. A server's reader waits for a full transport. If this reader did too, they could deadlock."""
         try:
             answer = self._answer(conn, command)
         except AssertionError:
@@ -81,7 +80,7 @@ class _Requests:
         raise AssertionError("a client's handler deferred an answer")
 
     def disk_failed(self, error: DiskFailed) -> None:
-        """Whoever asked is told; the program has its own ways to learn of its disk."""
+        """Do nothing: the requester gets an error answer, and the application handles its own disk."""
 
     def opened(self, conn: Connection) -> None: ...
 
@@ -107,7 +106,7 @@ class RemotingClient:
         self._hub = Hub(host, limits or Limits(header_bytes_max=ANSWER_HEADER_BYTES_MAX), nursery)
         self._scope = trio.CancelScope()
         self._peers: dict[Address, _Peer] = {}
-        self._ending: dict[_Peer, None] = {}  # those that were reset
+        self._ending: dict[_Peer, None] = {}  # abandoned peers whose tasks still run
         self._running = False
         self._closed = False
 
@@ -128,7 +127,7 @@ class RemotingClient:
     async def request(
         self, address: Address | str, code: int, fields: Fields = None, body: Buffer = b"", *, timeout: float = 3.0
     ) -> Command:
-        """Send a request and wait for its answer, of whatever code; dials first if needed. `timeout` in seconds, for both.
+        """Send a request and wait for its answer, with any code. Connects first if needed. `timeout` (seconds) covers both.
 
         Raises `RequestTimeout`, or `ConnectionLost`: definite if no byte of the request left this host.
         """
@@ -137,7 +136,7 @@ class RemotingClient:
         return await conn.request(code, fields, body, timeout=max(0.0, deadline - trio.current_time()))
 
     async def oneway(self, address: Address | str, code: int, fields: Fields = None, body: Buffer = b"", *, timeout: float = 3.0) -> None:
-        """Send a request that gets no answer; waits only while too much is on its way already. Raises `ConnectionLost` (definite)."""
+        """Send a request that gets no answer. Waits while the outbox is full. Raises `ConnectionLost` (definite)."""
         conn = await self.connection(address, timeout=timeout)
         await conn.oneway_in_turn(code, fields, body)
 
@@ -163,7 +162,7 @@ class RemotingClient:
 
     def _start_dialling(self, address: Address, peer: _Peer | None) -> _Peer:
         if peer is not None and peer.conn is not None and not peer.conn.closed:
-            self._ended(peer.conn)  # it is about to be told, and could not be once there is another one
+            self._ended(peer.conn)  # report its end now: `_ended` ignores a connection that was replaced
         peer = self._peers[address] = _Peer()
         self._nursery.start_soon(self._hold, address, peer)
         if not self._running:
@@ -194,7 +193,7 @@ class RemotingClient:
             peer.conn.state["dialled"] = address
             peer.settled.set()
             await ConnectionReader(self._hub, peer.conn, self._service).run()
-        except OSError as error:  # from ends(): gone already
+        except OSError as error:  # from ends(): the peer has already disconnected
             peer.error = str(error)
         finally:
             if peer.reset:
@@ -202,7 +201,7 @@ class RemotingClient:
             await trio.aclose_forcefully(stream)
 
     def _ended(self, conn: Connection) -> None:
-        """Before whoever waits on the connection learns of its end, so that a new one is announced first."""
+        """Call `on_closed` before the waiting requests fail, so that the owner's heartbeat comes before their retries."""
         peer = self._peers.get(conn.state["dialled"])
         if not self._closed and self._on_closed is not None and peer is not None and peer.conn is conn:
             self._on_closed(conn.state["dialled"])
@@ -220,13 +219,13 @@ class RemotingClient:
                 return stream
             if trio.current_time() - limit.deadline < LATE:
                 peer.error = f"no connection within {self._connect_timeout:g} s"
-                return None  # else the program was busy with itself, and did not look
+                return None  # else the event loop was too busy to notice a connection, so try again
 
     def abandon(self, address: Address | str) -> None:
-        """Give up a connection whose peer is silent, and dial anew for the next request. Requests under way on it get `ConnectionLost`.
+        """Reset the connection to a silent peer. Its pending requests get `ConnectionLost`, and the next request connects again.
 
-        What it has not delivered is dropped: a cut network would bring it later, after what was said on the next connection, and an old
-        offset would replace a newer one.
+        Undelivered data is dropped. After a network partition it could arrive later than the data of the next connection, and an old offset
+        would replace a newer one.
         """
         peer = self._peers.pop(parse_address(address) if isinstance(address, str) else address, None)
         if peer is not None:
@@ -235,14 +234,14 @@ class RemotingClient:
             self._ending[peer] = None
 
     async def close(self, address: Address | str) -> None:
-        """Close the connection to `address`, if any; requests under way on it get `ConnectionLost`."""
+        """Close the connection to `address`, if any; its pending requests get `ConnectionLost`."""
         peer = self._peers.get(parse_address(address) if isinstance(address, str) else address)
         if peer is not None:
             peer.scope.cancel()
             await peer.ended.wait()
 
     async def aclose(self) -> None:
-        """Close all connections and end all tasks; requests under way get `ConnectionLost`, later ones too."""
+        """Close all connections and end all tasks. Pending and later requests get `ConnectionLost`."""
         self._closed = True
         peers = [*self._peers.values(), *self._ending]
         for peer in peers:

@@ -29,7 +29,7 @@ from trmq.wire.frame import FrameDecoder
 from trmq.wire.headers import Header
 
 log = logging.getLogger("trmq.remoting")
-OVER_BUDGET = "incomplete requests and unread answers of all connections exceed %d bytes, and it has held some for longest"
+OVER_BUDGET = "incomplete requests and unread answers of all connections exceed %d bytes, and its buffers are the oldest"
 
 
 @attrs.define(eq=False, repr=False)
@@ -54,21 +54,21 @@ class Connection:
     scope: trio.CancelScope = attrs.Factory(trio.CancelScope)  # the reader runs in it
     closed: bool = False
     reason: str = ""
-    used: bool = True  # since the hub looked last
-    heard: int = 0  # signs of life: bytes were received, or taken by a full transport. If it stands still, the peer is silent
+    used: bool = True  # since the hub's last idle check
+    heard: int = 0  # counts reads, and writes that a full transport accepted. If it does not grow, the peer is silent
     idle_since: float = 0.0
     partial_since: float = 0.0  # when the incomplete frame in the decoder began; 0: there is none
     marked: bool = False  # in the hub's list of outboxes to empty
-    in_hand: int = 0  # bytes of the requests that are being answered
-    counted: int = 0  # bytes that the budget knows of
+    request_bytes: int = 0  # bytes of the requests that are being answered
+    counted: int = 0  # bytes reported to the budget
     _outbox: list[Buffer] = attrs.Factory(list)
     _outbox_bytes: int = 0
-    _unsent: int = 0  # bytes of the frames that a writer has, besides the outbox: they stay whole until the last is sent
+    _unsent: int = 0  # bytes of the frames that a writer holds: they stay in memory until the last one is sent
     _sending: bool = False  # a task is inside the stream's send_all, or was interrupted there
-    _drained: Broadcast | None = None  # made when needed, like the next: an idle connection must cost little
-    _line: trio.lowlevel.ParkingLot | None = None  # of requests that wait for room in the outbox
+    _drained: Broadcast | None = None  # created on first use, like `_line`: an idle connection must cost little
+    _line: trio.lowlevel.ParkingLot | None = None  # requests that wait for room in the outbox
     _posted: int = 0  # frames ever posted
-    _taken: int = 0  # of these, handed to the transport
+    _taken: int = 0  # posted frames that were handed to the transport
     _requests: dict[int, Pending] = attrs.Factory(dict)
     _next_opaque: int = 0
 
@@ -78,8 +78,8 @@ class Connection:
     # --- writing
 
     async def write_answers(self, ready: list[Buffer]) -> None:
-        """The reader writes the posted frames and then these. No checkpoint if the transport takes all at once; else it waits for that."""
-        if self._sending:  # the peer does not take its answers: go after them, and let it store no more meanwhile
+        """Write the posted frames, then the reader's answers. Waits (a checkpoint) only if the transport does not take all at once."""
+        if self._sending:  # the transport is full: queue the answers, and read no more requests meanwhile
             if ready:
                 self._outbox.extend(ready)
                 self._outbox_bytes += sum(map(len, ready))
@@ -97,8 +97,8 @@ class Connection:
     def post(self, frame: Buffer, *, soon: bool = True) -> None:
         """Queue a frame for the peer, in order with the other posted ones. No checkpoint; on a closed connection nothing happens.
 
-        Without `soon` nobody is woken for it: the caller calls `flush_now` before it waits for anything.
-        Closes the connection when the peer lets more than `outbox_bytes_max` pile up.
+        With `soon=False` the hub is not woken: the caller must call `flush_now` before it waits. Closes the connection when the outbox
+        exceeds `outbox_bytes_max`.
         """
         if self.closed:
             return
@@ -118,10 +118,10 @@ class Connection:
             self._admit()
 
     def account(self) -> None:
-        """Tell the budget of all connections what this one holds: requests, also an incomplete one, and what its peer has not taken."""
-        if self.closed:  # a writer began after the end, and nobody would ever give back what it counts
+        """Report this connection's memory to the budget: complete and incomplete requests, and unsent frames."""
+        if self.closed:  # a writer started after the end, and its bytes would never be released
             return
-        self.counted = self.in_hand + self.decoder.pending + self._outbox_bytes + self._unsent + self.jobs.size
+        self.counted = self.request_bytes + self.decoder.pending + self._outbox_bytes + self._unsent + self.jobs.size
         if not self.counted:
             self._budget.release(self)
             return
@@ -129,16 +129,16 @@ class Connection:
             oldest.give_up(OVER_BUDGET % self._budget.bytes_max)
 
     def give_up(self, reason: str) -> None:
-        """Close the connection for the memory that it holds, and free that at once."""
+        """Close the connection because the budget is exceeded, and free its memory at once."""
         self.close_soon(reason)
         self.decoder.give_up(reason)
         self._outbox.clear()
         self._outbox_bytes = 0
 
     async def _room(self) -> None:
-        """Wait in line while the outbox is so full that more should not be added. Always a checkpoint.
+        """Wait in line while the outbox is above `outbox_bytes_high`. Always a checkpoint.
 
-        Whoever returns from here posts at once, and nothing may fail in between: that `post` lets the next in line in, if there is room.
+        The caller must then `post` at once, and must not fail before it. That `post` wakes the next task in line, if there is room.
         """
         await trio.lowlevel.checkpoint()
         if (self._line or self._outbox_bytes > self._limits.outbox_bytes_high) and not self.closed:
@@ -147,7 +147,7 @@ class Connection:
             await self._line.park()
 
     def _admit(self) -> None:
-        """Let the first in line add its frame, if there is room."""
+        """Wake the first task in line, if the outbox has room."""
         if self._line and self._outbox_bytes <= self._limits.outbox_bytes_high:
             self._line.unpark()
 
@@ -160,7 +160,7 @@ class Connection:
         return frames
 
     def flush_now(self) -> None:
-        """Hand the outbox to the transport; what it does not take at once gets a writer task. Never raises."""
+        """Hand the outbox to the transport. If that is full, a writer task sends the rest. Never raises."""
         self.marked = False
         if self._sending or self.closed or not self._outbox:
             return
@@ -176,7 +176,7 @@ class Connection:
             self._drained.notify_all()
 
     def _send_now(self, frames: list[Buffer]) -> list[Buffer]:
-        """Send without waiting; the frames (the first one cut) that the transport did not take."""
+        """Send without waiting. Returns the bytes that the transport did not take."""
         chunks = frames if len(frames) == 1 else joined(frames)
         for number, chunk in enumerate(chunks):
             sent = self._host.send_now(self.stream, chunk)
@@ -193,19 +193,19 @@ class Connection:
             self._break(f"connection broken: {error}")
 
     async def _write_rest(self, rest: list[Buffer]) -> None:
-        """Wait until the transport has taken `rest` and all that is posted meanwhile."""
-        first = self._unsent  # the caller keeps these
+        """Send `rest`, and all frames that are posted meanwhile."""
+        first = self._unsent  # the caller keeps these bytes in memory
         try:
             while rest:
                 for piece in pieces(rest):
                     self.account()
                     await self.stream.send_all(piece)
                     self.used = True
-                    self.heard += 1  # the transport was full: it takes more because the peer's machine took something
+                    self.heard += 1  # the transport was full, so the peer's machine has received data
                     self._budget.renew(self)
                 rest = self._take()
                 self._unsent = first + sum(map(len, rest))
-            self._sending = False  # only now: whatever followed half a frame, the peer would take for its rest
+            self._sending = False  # not after an error: the peer would read the next frame as the rest of an incomplete one
         finally:
             self._unsent = 0
             if not self.closed:
@@ -213,10 +213,10 @@ class Connection:
             if self._drained is not None:
                 self._drained.notify_all()
 
-    # --- requests of ours
+    # --- outgoing requests
 
     async def request(self, code: int, fields: Header | Mapping[str, str] | None = None, body: Buffer = b"", *, timeout: float) -> Command:
-        """Send a request and wait for its answer, of whatever code. `timeout` in seconds.
+        """Send a request and wait for its answer, with any code. `timeout` in seconds.
 
         Raises `RequestTimeout` or `ConnectionLost`, definite if no byte of the request left this host.
         """
@@ -224,12 +224,12 @@ class Connection:
         opaque = self._opaque()
         frame = encode_request(code, opaque, fields, body)
         with trio.move_on_after(timeout) as limit:
-            if self._line or self._outbox_bytes > self._limits.outbox_bytes_high:  # no checkpoint otherwise: the answer's is one
+            if self._line or self._outbox_bytes > self._limits.outbox_bytes_high:  # else no checkpoint is needed here
                 await self._room()
             if not self.closed:
                 self.post(frame)
                 pending = self._requests[opaque] = Pending(self._posted)
-                if len(self._requests) == 1:  # alone: save the hop to the hub; else share its write
+                if len(self._requests) == 1:  # a single request saves the switch to the hub; several share one write
                     self.flush_now()
                 try:
                     await pending.event.wait()
@@ -238,7 +238,7 @@ class Connection:
                     raise
                 finally:
                     del self._requests[opaque]
-        if pending is not None and pending.answer is not None:  # the value decides, also when it came at the last moment
+        if pending is not None and pending.answer is not None:  # also accept an answer that came at the deadline
             return pending.answer
         if self.closed:
             unsent = pending is None or pending.number > self._taken
@@ -250,7 +250,7 @@ class Connection:
         self.post(encode_request(code, self._opaque(), fields, body, oneway=True))
 
     async def oneway_in_turn(self, code: int, fields: Header | Mapping[str, str] | None = None, body: Buffer = b"") -> None:
-        """The same, but waits while too much is on its way already."""
+        """Send a request that gets no answer. Waits while the outbox is full."""
         frame = encode_request(code, self._opaque(), fields, body, oneway=True)
         await self._room()
         self.post(frame)
@@ -261,18 +261,18 @@ class Connection:
 
     def answered(self, command: Command) -> None:
         pending = self._requests.get(command.opaque)
-        if pending is not None:  # else it comes too late, nobody waits any more
+        if pending is not None:  # else the request has timed out or was cancelled
             pending.answer = command
             pending.event.set()
 
-    # --- the end
+    # --- closing
 
     @property
     def _peer_text(self) -> str:
         return f"{self.peer[0]}:{self.peer[1]}"
 
     def close_soon(self, reason: str, level: int = logging.WARNING) -> None:
-        """Close the connection; what the transport does not take at once is lost. Logged in one line with `reason`."""
+        """Close the connection and log `reason`. Frames that the transport does not take at once are lost."""
         if self.closed or self.reason:
             return
         log.log(level, "closing the connection from %s to %s: %s", self._peer_text, self.local[1], reason)
@@ -286,7 +286,7 @@ class Connection:
         """The reader has ended: free all memory and wake all tasks that wait."""
         if not self._sending and self._outbox:
             taken = self._taken
-            try:  # a goodbye, if the transport takes it
+            try:  # send the last frames, if the transport takes them
                 self._send_now(self._take())
             except trio.BrokenResourceError:
                 self._taken = taken

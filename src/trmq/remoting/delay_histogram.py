@@ -1,25 +1,25 @@
-"""How long the event loop lets others wait: a histogram that is always on.
+"""A histogram of the event loop's delay. It is always on.
 
-A round of the loop runs every task that can go on. Whatever comes in meanwhile (a send, a heartbeat, an acknowledgement) is looked at
-after the round, so no round may be long. The length of each is counted in classes of powers of two. That and Trio's call of an instrument
-take some two microseconds a round.
+A *round* of the loop runs every task that is ready. Input that arrives meanwhile (a send, a heartbeat, an acknowledgement) waits for the
+next round, so rounds must be short. The histogram counts their durations in buckets of powers of two. Together with Trio's call of the
+instrument, that costs about two microseconds per round.
 """
 
 from __future__ import annotations
 
 import trio
 
-CLASSES = 40
+BUCKETS = 40
 SHORT, SHORT_S = 10, 1024e-6
-"""The class of all rounds that are too short to matter, and what they stay below: most are, and they should cost little."""
+"""The bucket for all rounds below `SHORT_S`. Most rounds are that short, so they have a fast path."""
 _here: trio.lowlevel.RunVar[LoopDelay] = trio.lowlevel.RunVar("trmq.loop_delay")
 
 
 class LoopDelay(trio.abc.Instrument):
-    """Rounds of one event loop by their length: class n has those of less than 2ⁿ µs that are in no lower one."""
+    """Counts the rounds of one event loop by duration. The upper bound of bucket n is 2ⁿ µs."""
 
     def __init__(self) -> None:
-        self.counts = [0] * CLASSES
+        self.counts = [0] * BUCKETS
         self.longest_s = 0.0
         self._now = trio.lowlevel.current_clock().current_time
         self._began = self._now()
@@ -39,12 +39,12 @@ class LoopDelay(trio.abc.Instrument):
         return self._now() - self._began
 
     def add(self, seconds: float) -> None:
-        self.counts[min(int(seconds * 1_000_000).bit_length(), CLASSES - 1)] += 1
+        self.counts[min(int(seconds * 1_000_000).bit_length(), BUCKETS - 1)] += 1
         if seconds > self.longest_s:
             self.longest_s = seconds
 
     def quantile_ms(self, share: float) -> float:
-        """So many rounds (a share, 0 to 1) were at most about this long: the upper end of the class, and never more than the longest."""
+        """The duration that `share` (0 to 1) of the rounds did not exceed: the bucket's upper bound, at most the longest round."""
         left = sum(self.counts) * share
         for number, count in enumerate(self.counts):
             left -= count
@@ -54,7 +54,7 @@ class LoopDelay(trio.abc.Instrument):
 
 
 def loop_delay() -> LoopDelay:
-    """The histogram of the event loop that this runs in; it begins with the first call."""
+    """The histogram of the current event loop. The first call starts it."""
     try:
         return _here.get()
     except LookupError:

@@ -1,8 +1,7 @@
-"""What the connections of one server or client share: the task that empties outboxes, the one that ends idle and dripping peers, and turns.
+"""`Hub`: the tasks and the scheduling that all connections of one server or client share.
 
-Both tasks exist once, however many connections there are: an idle connection costs its reader and nothing else. Turns are taken for what
-many connections may want at one moment and what takes long: then each round of the event loop does a part of it, and the messages of
-others go on.
+One task empties the outboxes, and one closes idle and stalled connections. So an idle connection costs only its reader. Connections take
+turns for expensive work. Each round of the event loop does only a part of that work, so other messages keep flowing.
 """
 
 from __future__ import annotations
@@ -25,21 +24,21 @@ from trmq.wire.frame import FrameDecoder
 ENDS_AT_ONCE = 16
 """Connections that end in one round of the event loop: each takes a fifth of a millisecond."""
 BEGUN_MAX = 8
-"""Works of one request code that are beyond their first step: each may wait for the disk with megabytes of its answer."""
+"""Requests of one code that may be past their first step. Each may hold megabytes of its answer while it waits for the disk."""
 ROUND_S = 0.01
-"""When a round of the event loop has lasted so long, what is left of long rows of requests is done in the next."""
-LOOK_EVERY, LOOK_BYTES = 16, 64 * 1024
-"""Requests of one read between two looks at the clock, and bytes of answers: there may be thousands, and others must get a turn between."""
+"""After a round of the event loop has lasted this long, the rest of a large batch of requests waits for the next round."""
+CHECK_EVERY, CHECK_BYTES = 16, 64 * 1024
+"""The reader checks the round's duration after this many requests, or bytes of answers. One read may bring thousands of requests."""
 DECODED_AT_ONCE = 500
-"""Requests of one read: as objects they take ten times the room."""
+"""Requests that are decoded together. As objects they take ten times the memory."""
 SMALL_READ_BYTES = 16 * 1024
-"""What is decoded at once, however long the round has lasted."""
+"""A read up to this size is decoded at once, even in a long round."""
 UNFINISHED_MAX = 1000
-"""Reads of which something is left at the same time. Each takes some memory, and a little of every round: more are finished at once."""
+"""Reads that may wait for the next round. Each costs memory and time in every round, so further reads are finished at once."""
 ROUNDS_MAX = 100
-"""What came with a read waits for no more rounds than these."""
-BEGINNERS_MAX = 32
-"""Works that look for a round with time left for their first step. The others wait in line, which costs the rounds nothing."""
+"""A read waits at most this many rounds to be decoded."""
+FIRST_STEPS_MAX = 32
+"""Requests that check each round for time to do their first step. Further requests wait in line, which costs no time."""
 FLUSHES_AT_ONCE = 256
 """Outboxes that are emptied in one round."""
 
@@ -49,20 +48,20 @@ class Hub:
         self.host = host
         self.limits = limits
         self.budget: Budget[Connection] = budget or Budget()
-        self.nursery = nursery  # of writers and jobs
+        self.nursery = nursery  # for writers and jobs
         self.connections: dict[Connection, None] = {}  # an ordered set
         self.delay: LoopDelay | None = None
-        """A server's: how long the round lasts."""
+        """Measures the current round. Only servers have it."""
         self._unfinished = 0
         self._marked: list[Connection] = []
         self._any_marked = Signal()
         self._ends = trio.CapacityLimiter(ENDS_AT_ONCE)
-        self._beginners = trio.CapacityLimiter(BEGINNERS_MAX)
-        self._works: defaultdict[int, trio.Lock] = defaultdict(trio.Lock)  # by request code
+        self._first_steps = trio.CapacityLimiter(FIRST_STEPS_MAX)
+        self._active: defaultdict[int, trio.Lock] = defaultdict(trio.Lock)  # by request code
         self._steps = trio.Lock()
         self._begun: defaultdict[int, trio.CapacityLimiter] = defaultdict(lambda: trio.CapacityLimiter(BEGUN_MAX))
-        self._large = trio.Lock()  # of large frames that are complete
-        self._line = trio.Lock()  # of large frames that wait for memory
+        self._large = trio.Lock()  # for large frames that are complete
+        self._line = trio.Lock()  # for large frames that wait for memory
 
     def connection(self, stream: trio.abc.Stream, local: Address, peer: Address) -> Connection:
         """A connection that shares this hub. A `ConnectionReader` must run for it."""
@@ -70,20 +69,21 @@ class Hub:
         return Connection(stream, local, peer, decoder, self.host, self.limits, self.budget, self.nursery, self.mark)
 
     async def take_steps(self, steps: Steps, code: int) -> Answer:
-        """Do all the steps and return the answer. Others get their turn after each; of the works of one request code one goes on at a time,
-        and these take turns, one step in a round.
+        """Run all steps of a handler and return its answer. Other tasks run after each step. After the first step, one request per code is
+        active at a time, and the active requests share one step per round.
 
-        Nobody gets one between the last step and a `Deferred`'s `finish`: what another connection commits, or fails to, would decide over
-        what this one has gathered."""
+        There is no checkpoint between the last step and the `finish` of a `Deferred`. Else the commit of another connection, or its
+        failure, would include the messages of this request.
+        """
         if self.is_late:
-            async with self._beginners:
+            async with self._first_steps:
                 await self.turn_to_decode()
         try:
             wait = next(steps)
         except StopIteration as end:
             if not isinstance(end.value, Deferred):
                 await trio.lowlevel.checkpoint()
-            return end.value  # type: ignore[no-any-return]  # the type of StopIteration says nothing about it
+            return end.value  # StopIteration.value has no type
         if wait is not None:
             await wait()
         return await self._take_later_steps(steps, code)
@@ -91,7 +91,7 @@ class Hub:
     async def _take_later_steps(self, steps: Steps, code: int) -> Answer:
         async with self._begun[code]:
             while True:
-                async with self._works[code]:
+                async with self._active[code]:
                     wait = None
                     while wait is None:
                         try:
@@ -99,15 +99,15 @@ class Hub:
                                 wait = next(steps)
                         except StopIteration as end:
                             return end.value  # type: ignore[no-any-return]  # as above
-                await wait()  # for the disk: another work goes on meanwhile
+                await wait()  # for the disk: another request continues meanwhile
 
     @property
     def is_late(self) -> bool:
-        """Whether others have waited long enough in this round, and there is room for one more to go on in the next."""
+        """Whether this round is too long, and one more read may wait for the next round."""
         return self.delay is not None and self._unfinished < UNFINISHED_MAX and self.delay.so_far() > ROUND_S
 
     async def next_round(self) -> None:
-        """Go on there with what is left of a read."""
+        """Wait for the next round with the rest of a read."""
         self._unfinished += 1
         try:
             await trio.lowlevel.checkpoint()
@@ -115,7 +115,7 @@ class Hub:
             self._unfinished -= 1
 
     async def turn_to_decode(self) -> None:
-        """Wait for a round that has not lasted long yet: the smallest requests come in thousands with one read, and from many at once."""
+        """Wait for a round that has time left. Many connections may each bring thousands of small requests in one read."""
         for _ in range(ROUNDS_MAX):
             if not self.is_late:
                 return
@@ -128,18 +128,18 @@ class Hub:
 
     async def turn_to_handle(self, conn: Connection) -> None:
         """Wait until no other large request is handled in the same round of the event loop: a message of 4 MB takes some milliseconds."""
-        self.budget.take_in_hand(conn)
+        self.budget.pause_complete(conn)
         conn.account()
         async with self._large:
             await trio.lowlevel.checkpoint()
 
     async def turn_to_read(self, conn: Connection, to_come: int) -> None:
-        """Wait, if memory is short, until the rest of a large frame may be read, of which `to_come` bytes are missing. The time that passes
-        is not the peer's."""
+        """If memory is short, wait until the `to_come` missing bytes of a large frame may be read. The frame timeout starts again after the
+        wait."""
         budget = self.budget
         if budget.firsts:
             budget.serve_firsts(trio.current_time())
-        if budget.go_on(conn, to_come, trio.current_time()):
+        if budget.may_read(conn, to_come, trio.current_time()):
             return
         conn.partial_since = 0.0
         async with self._line:
@@ -155,9 +155,9 @@ class Hub:
         conn.used = True
 
     def keep_waiting(self, conn: Connection, size: int) -> None:
-        """Requests of `size` bytes may have to wait for a turn or for the disk. Unless they are small, they count meanwhile."""
+        """Count requests of `size` bytes in the budget while they wait for a turn or for the disk. Small ones are not counted."""
         if size > SMALL_READ_BYTES:
-            self.budget.take_in_hand(conn)
+            self.budget.pause_complete(conn)
             conn.account()
 
     def mark(self, conn: Connection) -> None:
@@ -182,21 +182,21 @@ class Hub:
                     await trio.lowlevel.checkpoint()
 
     async def _reap(self) -> None:
-        """Look at all connections now and then: cheaper than a deadline that moves with each message, exact to an eighth."""
+        """Close idle and stalled connections. Eight scans per timeout cost less than a deadline that moves with each message."""
         limits = self.limits
         while True:
             await trio.sleep(min(limits.idle_timeout, limits.frame_timeout) / 8)
             now = trio.current_time()
             ended = 0
             for conn in list(self.connections):
-                if ended == ENDS_AT_ONCE:  # ten thousand may have been silent for equally long
+                if ended == ENDS_AT_ONCE:  # ten thousand connections may time out together
                     ended = 0
                     await trio.lowlevel.checkpoint()
                 if conn.used:
                     conn.used = False
                     conn.idle_since = now
                 elif now - conn.idle_since >= limits.idle_timeout:
-                    conn.close_soon(f"idle for {limits.idle_timeout:g} s", logging.INFO)  # nothing is wrong with that
+                    conn.close_soon(f"idle for {limits.idle_timeout:g} s", logging.INFO)  # this is normal, so no warning
                     ended += 1
                 if conn.partial_since and now - conn.partial_since >= limits.frame_timeout:
                     conn.close_soon(f"a frame was not complete after {limits.frame_timeout:g} s")
@@ -204,7 +204,7 @@ class Hub:
 
 
 async def close_by_turns(connections: Iterable[Connection], reason: str) -> None:
-    """Close some of them in each round of the event loop."""
+    """Close the connections, a few in each round of the event loop."""
     for number, conn in enumerate(connections, 1):
         conn.close_soon(reason)
         if not number % ENDS_AT_ONCE:

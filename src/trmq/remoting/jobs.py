@@ -8,7 +8,7 @@ from trmq.signals import Broadcast
 
 
 class Jobs:
-    """`len` says how many are waiting."""
+    """The waiting handlers of one connection. `len` counts them."""
 
     __slots__ = ("_ended", "_scopes", "size")
 
@@ -35,7 +35,7 @@ class Jobs:
             self._ended.notify_all()
 
     async def fewer_than(self, count: int) -> None:
-        """Return when fewer jobs wait. That may be so already, because the reader writes its answers before it calls this."""
+        """Wait until fewer than `count` jobs are left. That may be true already, because the reader writes its answers first."""
         while len(self) >= count:
             self._ended = self._ended or Broadcast()
             await self._ended.wait()

@@ -20,13 +20,13 @@ from trmq.errors import DiskFailed
 from trmq.host import Buffer, Held
 from trmq.remoting.budget import LARGE_FRAME_BYTES, READ_BYTES
 from trmq.remoting.connection import Connection
-from trmq.remoting.hub import LOOK_BYTES, LOOK_EVERY, SMALL_READ_BYTES, Hub
+from trmq.remoting.hub import CHECK_BYTES, CHECK_EVERY, SMALL_READ_BYTES, Hub
 from trmq.remoting.service import Answer, Deferred, Job, Service, Steps, failure
 from trmq.wire.codes import FLAG_ONEWAY, FLAG_RESPONSE, ResponseCode
 from trmq.wire.command import Command, encode_response
 
 FREE_JOB_BYTES = 8 * 1024
-"""The budget does not count so much of a job's request. Else a consumer that always has a pull waiting for the disk would seem to hoard."""
+"""The budget ignores this much of a job's request. Else a consumer that always has a pull waiting for the disk would seem stalled."""
 
 
 class ConnectionReader:
@@ -68,7 +68,7 @@ class ConnectionReader:
             conn.used = True
             conn.heard += 1
             if decoder.size > LARGE_FRAME_BYTES and decoder.pending + len(data) >= decoder.size:
-                conn.in_hand = len(data)
+                conn.request_bytes = len(data)
                 await hub.turn_to_handle(conn)
             if len(data) > SMALL_READ_BYTES or decoder.more:
                 await hub.turn_to_decode()
@@ -77,9 +77,9 @@ class ConnectionReader:
             del data
             if commands:
                 conn.partial_since = 0.0
-                conn.in_hand = size - decoder.pending
+                conn.request_bytes = size - decoder.pending
                 await self._handle(commands)
-                conn.in_hand = 0
+                conn.request_bytes = 0
             del commands
             if decoder.failed is not None:
                 conn.close_soon(str(decoder.failed))
@@ -87,7 +87,7 @@ class ConnectionReader:
             if decoder.pending:
                 if not conn.partial_since:
                     conn.partial_since = trio.current_time()
-                    budget.release(conn)  # another frame: what is held is young again
+                    budget.release(conn)  # a new frame: reset the connection's age in the budget
                 conn.account()
                 if decoder.size > LARGE_FRAME_BYTES:
                     await hub.turn_to_read(conn, decoder.size - decoder.pending)
@@ -105,7 +105,7 @@ class ConnectionReader:
             self._spoke = True
             self._hub.budget.spoke(conn)
         for number, command in enumerate(commands, 1):
-            if (size > LOOK_BYTES or not number % LOOK_EVERY) and (size > hub.limits.batch_bytes_max or hub.is_late):
+            if (size > CHECK_BYTES or not number % CHECK_EVERY) and (size > hub.limits.batch_bytes_max or hub.is_late):
                 ready, deferred = await self._deliver(ready, deferred)
                 size = 0
                 await hub.next_round()
@@ -118,7 +118,7 @@ class ConnectionReader:
                 raise
             except Held as held:
                 ready, deferred = await self._deliver(ready, deferred)
-                hub.keep_waiting(conn, conn.in_hand)
+                hub.keep_waiting(conn, conn.request_bytes)
                 answer = await self._handle_after(held, command)
             except Exception as error:
                 answer = self.failed(command, error)
@@ -153,7 +153,7 @@ class ConnectionReader:
     async def _take_steps(self, steps: Steps, command: Command) -> None:
         """Do the work of a handler in its steps, and write its answer."""
         answer: Answer
-        self._hub.keep_waiting(self._conn, self._conn.in_hand)
+        self._hub.keep_waiting(self._conn, self._conn.request_bytes)
         try:
             answer = await self._hub.take_steps(steps, command.code)
         except AssertionError:

@@ -1,4 +1,4 @@
-"""The listening side: one reader per accepted connection, everything else shared (see `Hub`)."""
+"""The server: one reader task per accepted connection. All other tasks are shared (see `Hub`)."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ from trmq.remoting.service import Service
 log = logging.getLogger("trmq.remoting")
 
 OWN_CONNECTIONS = 64
-"""Kept back for slaves and for connections to name servers and brokers."""
-AT_WORK_SHARE = 8
-"""This part of the memory is for what nobody counts: the request at hand, of which there are two copies for a moment, and gaps."""
+"""File descriptors reserved for slaves, and for connections to name servers and brokers."""
+UNCOUNTED_SHARE = 8
+"""One eighth of the memory is reserved for uncounted uses: fragmentation, and the second copy of the current request."""
 
 
 def server_budget(host: Host, *, connections_max: int, bytes_max: int) -> Budget[Connection]:
-    """What the peers of all ports of a process may cost together. What files and connections of our own need is given to no peer."""
+    """The budget for all ports of a process. It reserves descriptors for the process's own files and connections."""
     room = host.open_files_max() - host.disk.files_max - OWN_CONNECTIONS
-    return Budget(connections_max=max(1, min(connections_max, room)), bytes_max=bytes_max - bytes_max // AT_WORK_SHARE)
+    return Budget(connections_max=max(1, min(connections_max, room)), bytes_max=bytes_max - bytes_max // UNCOUNTED_SHARE)
 
 
 async def serve_remoting(
@@ -42,7 +42,7 @@ async def serve_remoting(
     """Listen on `address` and serve every connection until cancelled; `task_status.started` gets the bound address.
 
     Several ports may share a `budget`. A connection that fails ends alone; a bug in the service (an AssertionError) ends the server.
-    Raises `ConfigError` if the port cannot be had.
+    Raises `ConfigError` if the port cannot be bound.
     """
     limits, budget = limits or Limits(), budget or Budget()
     delay = loop_delay()
@@ -53,7 +53,7 @@ async def serve_remoting(
     async def serve_one(stream: trio.abc.Stream) -> None:
         nonlocal full
         if budget.full:
-            if not full:  # once, not for each of a flood
+            if not full:  # log once, not for each refused connection
                 log.warning("there are %d connections, the limit: port %d closes new ones at once", budget.connections_max, bound[1])
             full = True
             return
@@ -61,10 +61,10 @@ async def serve_remoting(
         try:
             local, peer = host.ends(stream)
         except (OSError, ConnectionLost):
-            return  # gone before it was accepted
+            return  # the peer has already disconnected
         conn = hub.connection(stream, local, peer)
         for silent in budget.enter(conn):
-            silent.close_soon(f"there are {budget.connections_max} connections, the limit, and it has said nothing yet")
+            silent.close_soon(f"there are {budget.connections_max} connections, the limit, and it has sent no request yet")
         await ConnectionReader(hub, conn, service).run()
 
     async with trio.open_nursery() as nursery:

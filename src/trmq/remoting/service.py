@@ -17,8 +17,8 @@ log = logging.getLogger("trmq.remoting")
 
 
 class Deferred(msgspec.Struct, gc=False, eq=False):
-    """Base of answers that may only be given when the read batch is finished (a stored message). One is made for each message, and a
-    struct takes a third of the time of a class with an `__init__`."""
+    """The base class of answers that are given at the end of the read batch, as for a stored message. Each message needs one, and a struct
+    is created three times as fast as a class with an `__init__`."""
 
 
 class Job:
@@ -31,11 +31,11 @@ class Job:
 
 
 Wait: TypeAlias = Callable[[], Awaitable[None]]
-"""Something to wait for."""
+"""A function that a handler in steps yields to wait, usually for the disk."""
 
 Steps: TypeAlias = Generator[Any, None, "bytes | Deferred | Job | None"]
-"""A handler whose work may be long: at each `yield` other connections get their turn, and in the end it gives an answer. It may yield a
-`Wait`, and goes on afterwards; else it yields nothing."""
+"""A handler that works in steps and returns its answer at the end. Other connections run at each `yield`. It yields None, or a `Wait` that
+must finish before the next step."""
 
 Answer: TypeAlias = bytes | Deferred | Job | Steps | None
 """The result of a handler.
@@ -56,11 +56,11 @@ class Service(Protocol):
         ...
 
     def finish(self, conn: Connection, deferred: list[Any], /) -> Iterable[bytes]:
-        """End of each read batch that deferred answers, before anything of it is written. The frames that are ready now."""
+        """Finish the deferred answers of a read batch, before any answer is written. Returns the frames that are ready now."""
         ...
 
     def disk_failed(self, error: DiskFailed, /) -> None:
-        """The disk failed under a request of any kind. Its sender is told; a server must stop."""
+        """The disk failed during a request. The requester gets an error answer, and a server must stop."""
         ...
 
     def opened(self, conn: Connection, /) -> None: ...
@@ -68,7 +68,7 @@ class Service(Protocol):
 
 
 def failure(command: Command, error: Exception) -> bytes | None:
-    """The answer that tells a peer about an error of its request; None for a one-way one."""
+    """The error answer to a failed request. None for a one-way request."""
     if isinstance(error, RemoteProtocolError):
         code = error.response_code
     elif isinstance(error, RemoteRefused):

@@ -1,4 +1,4 @@
-"""Where topics live: the name server, how a producer picks a queue, how consumers share them."""
+"""Routing: the name server, a producer's choice of a queue, and the division of queues among consumers."""
 
 from .service import NameServer
 

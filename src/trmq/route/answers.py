@@ -1,6 +1,6 @@
-"""Encoded routes, kept until something that they show changes.
+"""A cache of encoded routes. A route is dropped when its content changes.
 
-With a thousand brokers an answer has 200 KB, and each of two thousand topics has its own. So they have a limit together.
+With a thousand brokers a route has 200 KB, and there may be thousands of topics. So the cache has a size limit.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ from trmq.wire.bodies.route import TopicRouteData
 
 BYTES_MAX = 128 * 1024 * 1024
 COUNT_MAX = 20_000
-"""All may have to be forgotten in one step, which takes a microsecond for each."""
+"""One step may have to drop all routes, at a microsecond each."""
 _encode, _encode_sorted = msgspec.json.Encoder().encode, msgspec.json.Encoder(order="sorted").encode
 
 
 class Answers:
-    """By topic and form (`quoted`: of the integer keys); the oldest leave when there is no room."""
+    """Routes by topic and JSON form (`quoted`: integer keys have quotes). A full cache drops its oldest routes."""
 
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
         self._bytes_max = bytes_max
         self._bytes = 0
-        self._texts: OrderedDict[tuple[str, bool], bytes] = OrderedDict()  # a dict would search for its oldest
+        self._texts: OrderedDict[tuple[str, bool], bytes] = OrderedDict()  # a plain dict is slow to find its oldest entry
 
     def __len__(self) -> int:
         return len(self._texts)
@@ -34,7 +34,7 @@ class Answers:
         return self._texts.get((topic, quoted))
 
     def put(self, topic: str, found: TopicRouteData, quoted: bool) -> bytes:
-        """Encode a route that is not there, and keep it."""
+        """Encode and cache a route that is not cached yet."""
         text = self._texts[topic, quoted] = encode_route(found, quoted_keys=quoted)
         self._bytes += len(text)
         while self._bytes > self._bytes_max or len(self._texts) > COUNT_MAX:
@@ -46,7 +46,7 @@ class Answers:
         self._drop((topic, False))
 
     def forget_all(self, topics: Collection[str] | None = None) -> None:
-        """Forget those of `topics`, or all."""
+        """Drop the routes of `topics`, or all routes."""
         if topics is None or len(topics) > len(self._texts):
             for key in [key for key in self._texts if topics is None or key[0] in topics]:
                 self._drop(key)
@@ -59,7 +59,7 @@ class Answers:
 
 
 def encode_route(found: TopicRouteData, *, quoted_keys: bool) -> bytes:
-    """As `encode_body`, but many times faster for many brokers."""
+    """Encode a route. With many brokers this is many times faster than `encode_body`."""
     groups = [
         _Group(_addresses(one.broker_addrs, quoted_keys), one.broker_name, one.cluster, one.enable_acting_master, one.zone_name)
         for one in found.broker_datas

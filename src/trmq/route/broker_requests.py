@@ -80,7 +80,9 @@ class BrokerRequests:
 
     def _registered(self, command: Command, member: BrokerMember, done: Registered, *, new: bool) -> Steps:
         if member.broker_id == MASTER_ID and done.master_address is not None:
-            log.info("broker %s at %s is not its master any more, which is at %s", member.broker_name, member.address, done.master_address)
+            log.info(
+                "broker %s at %s is no longer the master: the new master is at %s", member.broker_name, member.address, done.master_address
+            )
         elif new:
             log.info("broker %s (id %d) at %s registered", member.broker_name, member.broker_id, member.address)
         told = headers.RegisterBrokerResponse(ha_server_addr=done.ha_address, master_addr=done.master_address)
@@ -97,7 +99,7 @@ class BrokerRequests:
     def _remove(self, member: BrokerMember) -> fastjson.Steps[None]:
         if not self._registry.are_small([(member.cluster, member.address)]):
             yield
-        while self._registry.thin_out(member):
+        while self._registry.drop_some_topics(member):
             yield
         self._tell(self._registry.unregister([member]))
 
@@ -130,7 +132,7 @@ class BrokerRequests:
                 return encode_response(command, ResponseCode.SYSTEM_BUSY, remark=refused)
             unknown = self._registry.register_topic(header.topic, found.queue_datas)
             if unknown:
-                log.warning("topic %s was registered for brokers nobody knows: %s", header.topic, ", ".join(unknown))
+                log.warning("topic %s was registered for unknown brokers: %s", header.topic, ", ".join(unknown))
         return encode_response(command, ResponseCode.SUCCESS)
 
 

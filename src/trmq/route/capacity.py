@@ -1,4 +1,4 @@
-"""How much a name server keeps. Anybody may register brokers, and nothing tells a false one from a true one."""
+"""Limits for the name server's tables. Any peer may register brokers, and the name server cannot recognise a fake one."""
 
 from __future__ import annotations
 
@@ -13,28 +13,28 @@ from .values import BrokerMember, RegistryStatistics, name_bytes
 
 BROKERS_MAX = 10_000
 MEMBERS_MAX = 1_000
-"""Of a group: when one leaves, the others are looked at."""
+"""Members of one group. When a member leaves, the registry checks all others."""
 TOPICS_MAX = 1_000_000
-"""By name; each takes half a KiB."""
+"""Distinct topic names. Each takes half a KiB."""
 QUEUES_MAX = 3_000_000
-"""Topics of each broker, which take a fifth of that."""
+"""(topic, broker) pairs. Each takes a tenth of a KiB."""
 MAPPINGS_MAX = 5_000
-"""Static topics of each broker."""
+"""(static topic, broker) pairs."""
 SPREAD_MAX = 256
-"""Brokers of one static topic: its route repeats what each of them says."""
+"""Brokers of one static topic. Its route repeats the mapping of each broker."""
 NAME_CHARS_MAX = 1_000
 OWN_BYTES_MAX = 1_200
-"""A broker's own names and addresses together, as JSON: a route repeats those of all its brokers, and is made in one step."""
+"""The names and addresses of one broker, as JSON. A route repeats them for all its brokers, and is built in one step."""
 GROUPS_BYTES_MAX = 2 * 1024 * 1024
-"""The same of all groups together. One with two slaves takes 200 bytes, or 500 with long host names."""
+"""The names and addresses of all groups. A group with two slaves takes 200 bytes, or 500 with long host names."""
 USUAL_BYTES = 256
-"""Of zone and address for slaves. Beyond that limit a known broker may still change them, but not to longer ones than this."""
+"""When `GROUPS_BYTES_MAX` is reached, a known broker may still change its zone and HA address, up to this size."""
 NAMES_BYTES_MAX = 256 * 1024 * 1024
-"""Of the topics of each broker, with its own name: ninety characters each when there are `QUEUES_MAX`."""
+"""The names of all (topic, broker) pairs: ninety characters each at `QUEUES_MAX`."""
 
 
 def topic_refusal(registry: Registry, topic: str, brokers: Iterable[str] = ()) -> str | None:
-    """The same of a single topic, which these brokers are said to have."""
+    """The reason to refuse `topic` on these brokers, or None if there is room."""
     if len(topic) > NAME_CHARS_MAX:
         return f"a topic's name may have {NAME_CHARS_MAX} characters, this one has {len(topic)}"
     known = registry.statistics()
@@ -45,9 +45,10 @@ def topic_refusal(registry: Registry, topic: str, brokers: Iterable[str] = ()) -
 
 
 def refusal(registry: Registry, member: BrokerMember, texts: Iterable[str | None], body: TopicConfigSerializeWrapper) -> str | None:
-    """Why a broker is not taken in, or not with these topics; None if there is room. `texts`: what it says of itself besides.
+    """The reason to refuse a broker or its topics, or None if there is room. `texts` are its HA address and its zone.
 
-    What is known already is taken again however full the tables are."""
+    Known brokers and topics are accepted again, even if the tables are full.
+    """
     besides = list(filter(None, texts))
     known = registry.statistics()
     return (
@@ -86,7 +87,7 @@ def _topics_refusal(registry: Registry, known: RegistryStatistics, member: Broke
     topics, mappings = body.topic_config_table, body.topic_queue_mapping_info_map
     new = [name_bytes(name, member.broker_name) for name in topics if member.broker_name not in registry.queues.topics.get(name, ())]
     if known.topics + sum(name not in registry.queues.topics for name in topics) > TOPICS_MAX or known.queues + len(new) > QUEUES_MAX:
-        return f"this name server knows {known.topics} topics, {known.queues} with those of each broker, and no room for {len(new)} more"
+        return f"this name server knows {known.topics} topics ({known.queues} counted per broker) and has no room for {len(new)} more"
     if known.mappings + sum(member.broker_name not in registry.queues.mappings.get(name, ()) for name in mappings) > MAPPINGS_MAX:
         return f"this name server knows {known.mappings} static topics and has no room for more"
     if any(len(brokers := registry.queues.mappings.get(name, ())) >= SPREAD_MAX and member.broker_name not in brokers for name in mappings):

@@ -18,10 +18,10 @@ from trmq.wire.codes import ResponseCode
 
 ORDER_TOPICS = "ORDER_TOPIC_CONFIG"
 CHARS_MAX, NAMESPACES_MAX = 4 * 1024 * 1024, 1_000
-"""Of keys and values as they stand in the file, which is written whole after each change, and how many namespaces there may be."""
+"""Limits for the keys and values in the file, and for the number of namespaces. Each change rewrites the whole file."""
 NAMESPACE_CHARS_MAX = 1_000
 ENTRY_CHARS = 64
-"""What an entry counts besides."""
+"""The overhead that is counted for each entry."""
 
 
 @attrs.define
@@ -41,8 +41,8 @@ class KeyValues:
         return None if found is None else dict(found)
 
     def body(self, namespace: str) -> fastjson.Steps[bytes]:
-        """A namespace as the body of an answer; empty if nothing was ever put there. A large table is copied only after the first step,
-        where thousands of requests may wait for their turn."""
+        """A namespace as the body of an answer, or b"" if it does not exist. Thousands of requests may wait after their first step, so a
+        large table is copied only in the second."""
         if self._size > MEMBERS_MAX * ENTRY_CHARS:
             yield
         found = self.namespace(namespace)
@@ -65,12 +65,12 @@ class KeyValues:
             self._size -= _size(key, value)
 
     def to_json(self) -> bytes:
-        """In the order of arrival: to sort a full table would be a long step."""
+        """The file's content, in insertion order. Sorting a full table would block the event loop."""
         return msgspec.json.format(msgspec.json.encode({"configTable": self._table}), indent=2)
 
     @classmethod
     def from_json(cls, data: bytes, file: str) -> KeyValues:
-        """Raises `ConfigError` naming the file when it is not what `to_json` or Apache writes."""
+        """Read the format of `to_json` and of Apache. Raises `ConfigError`, with the file's name, for other content."""
         try:
             found = msgspec.convert(fastjson.loads(data), _File)
         except (ValueError, TypeError, RemoteProtocolError) as error:

@@ -1,8 +1,7 @@
-"""Brokers that were slow or failed, and for how long a producer leaves them alone.
+"""Tracks slow and failed brokers, so that a producer avoids them for some time.
 
-Every send reports how long it took; a slow one makes its broker unavailable for a while taken from a table, a failed one
-counts as a ten-second send. The while is only ever extended: a quick answer to a message sent earlier does not bring a
-broker back. Nothing here knows a clock: `now_ms` is handed in, monotonic, in milliseconds.
+Every send reports its latency. A slow send makes its broker unavailable for a time from `LEVELS`. A failed send counts as ten seconds. That
+time is never shortened, not even by a quick answer to an earlier message. The caller passes `now_ms`, from a monotonic clock.
 
 Source: `MQFaultStrategy` (table, isolation), `LatencyFaultToleranceImpl.FaultItem` of the client, 5.4.0.
 """
@@ -17,7 +16,7 @@ ISOLATED_LATENCY_MS = 10_000
 
 
 def unavailable_ms(latency_ms: float) -> int:
-    """For how long a broker is left alone after a send that took `latency_ms`."""
+    """How long a producer avoids a broker after a send that took `latency_ms`."""
     return next((pause for least, pause in LEVELS if latency_ms >= least), 0)
 
 
@@ -30,12 +29,12 @@ class _Fault:
 
 @attrs.define
 class LatencyFaults:
-    """What one client knows of its brokers' moods, by broker name. Brokers it has no item for are available and reachable."""
+    """One client's record of slow and failed brokers, by broker name. A broker without an entry is available and reachable."""
 
     _faults: dict[str, _Fault] = attrs.field(factory=dict)
 
     def report(self, broker_name: str, latency_ms: float, now_ms: float, *, isolate: bool = False, reachable: bool = True) -> None:
-        """Account for a send. `isolate`: it failed, whatever time it took. `reachable`: there was an answer."""
+        """Record a send. `isolate`: it failed, at any latency. `reachable`: the broker answered."""
         pause = unavailable_ms(ISOLATED_LATENCY_MS if isolate else latency_ms)
         fault = self._faults.setdefault(broker_name, _Fault(latency_ms, now_ms, reachable))
         fault.latency_ms = latency_ms

@@ -1,4 +1,4 @@
-"""What looks at every topic of every broker: in steps, since these may be millions."""
+"""Operations on all topics of all brokers. They work in steps, because there may be millions."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TOPICS_A_STEP, BROKERS_A_STEP = 10_000, 100
 
 
 def by_flags(topics: Mapping[str, Mapping[str, QueueData]], wanted: Callable[[list[int]], bool]) -> Steps[TopicList]:
-    """The topics whose flags, one from each broker, are as `wanted`."""
+    """The topics for which `wanted` accepts the list of flags, one from each broker."""
     found, looks = [], 0
     for topic in list(topics):
         flags = [queue.topic_sys_flag for queue in topics.get(topic, {}).values()]
@@ -45,7 +45,7 @@ def system_topics(clusters: Mapping[str, dict[str, None]], groups: Mapping[str, 
 
 
 def add_sorted(found: dict[str, None], topics: list[str]) -> Steps[None]:
-    """Add those that are not there, in order."""
+    """Add the missing `topics` to `found`, sorted."""
     runs = []
     for first in range(0, len(topics), TOPICS_A_STEP):
         runs.append(sorted([topic for topic in topics[first : first + TOPICS_A_STEP] if topic not in found]))
@@ -57,7 +57,7 @@ def add_sorted(found: dict[str, None], topics: list[str]) -> Steps[None]:
 
 
 def encode_list(found: TopicList, frame_bytes_max: int = FRAME_BYTES_MAX) -> Steps[bytes]:
-    """As `encode_body`. Raises `RemoteProtocolError` if it fits neither such a frame nor the usual one of clients."""
+    """Encode a topic list in steps. Raises `RemoteProtocolError` if it exceeds both `frame_bytes_max` and the default frame limit."""
     pieces, size = [encode_body(TopicList([], found.broker_addr)).removesuffix(b"]}")], 0
     for first in range(0, len(found.topic_list), NAMES_A_STEP):
         if first:
@@ -71,7 +71,7 @@ def encode_list(found: TopicList, frame_bytes_max: int = FRAME_BYTES_MAX) -> Ste
 
 
 def first_brokers(brokers: Iterable[T], topics: Callable[[T], int]) -> list[T]:
-    """The first of them, up to where they have so many topics that to remove them takes some milliseconds."""
+    """The first brokers, as many as one step can remove with their topics in a few milliseconds."""
     found, count = [], 0
     for broker in brokers:
         found.append(broker)

@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 
 NOTICE_TIMEOUT_S, NOTICES_MAX = 0.3, 10_000
 NOTICE_LIMITS = Limits(frame_bytes_max=4096, outbox_bytes_max=64 * 1024)
-"""Anybody may register an address to be dialled, and no budget counts these connections. A broker says nothing on them."""
+"""Any peer may register an address, and no budget counts the connections to it. A real broker sends nothing on them."""
 
 
 class Notifier:

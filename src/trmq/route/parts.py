@@ -1,4 +1,4 @@
-"""A registration with many topics is read in steps and taken as several with some each, so that clients are answered in between."""
+"""Reads a large registration in steps and splits it into parts, so that the name server can answer clients in between."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ ZLIB_MARK = b"\x78"
 
 
 def read_topics(command: Command, compressed: bool) -> Steps[TopicConfigSerializeWrapper]:
-    """The topics of a registration. Some brokers deflate the body without saying so; its first byte tells."""
+    """The topics of a registration. Some brokers compress the body without setting the flag, so the first byte is checked too."""
     if not command.body:
         return RegisterBrokerBody().topic_config_serialize_wrapper
     data, deflated = command.body, compressed or command.body[:1] == ZLIB_MARK
@@ -33,10 +33,10 @@ def read_topics(command: Command, compressed: bool) -> Steps[TopicConfigSerializ
 def registration_parts(
     registry: Registry, member: BrokerMember, body: TopicConfigSerializeWrapper
 ) -> Iterator[TopicConfigSerializeWrapper]:
-    """To be registered one after the other.
+    """Split a registration into parts, to be registered in order.
 
-    Each has another data version, so that its topics are taken, and the last one has that of the broker: if they do not all come, the next
-    registration is taken in full. There is one part only where a registration drops the topics that it does not list.
+    Each part has a different data version, so that the registry accepts its topics. Only the last part has the broker's version. So after
+    an interruption, the next registration is applied in full. A registration that deletes unlisted topics is not split.
     """
     table = body.topic_config_table
     if len(table) <= TOPICS_A_PART or (registry.config.delete_topic_with_broker_registration and len(table) < PART):

@@ -28,23 +28,23 @@ class QueueTable:
     topics_of: dict[str, set[str]] = attrs.field(factory=dict, init=False)
     """broker name -> its topics: the inverse of `topics`."""
     mappings: dict[str, dict[str, Any]] = attrs.field(factory=dict, init=False)
-    """static topic -> broker name -> mapping, handed through as it came."""
+    """static topic -> broker name -> mapping, as the broker sent it."""
     answers: Answers = attrs.field(factory=Answers, init=False)
     names_bytes: int = attrs.field(default=0, init=False)
-    """The `name_bytes` of all in `topics`."""
+    """The sum of `name_bytes` over `topics`."""
 
     def wipe_write_perm(self, broker_name: str) -> Steps[int]:
-        """Take WRITE from every topic of a broker; how many there were."""
+        """Remove WRITE from every topic of a broker. Returns the number of topics."""
         return self._set_perms(broker_name, lambda perm: perm & ~WRITE)
 
     def add_write_perm(self, broker_name: str) -> Steps[int]:
-        """Give READ and WRITE to every topic of a broker; how many there were."""
+        """Give READ and WRITE to every topic of a broker. Returns the number of topics."""
         return self._set_perms(broker_name, lambda perm: READ | WRITE)
 
     def _set_perms(self, broker_name: str, change: Callable[[int], int]) -> Steps[int]:
         topics = list(self.topics_of.get(broker_name, ()))
         for number, topic in enumerate(topics, 1):
-            if queue := self.topics.get(topic, {}).get(broker_name):  # it may leave between two steps
+            if queue := self.topics.get(topic, {}).get(broker_name):  # the topic may be removed between two steps
                 self.put(topic, msgspec.structs.replace(queue, perm=change(queue.perm)))
             if not number % PERMS_A_STEP:
                 yield
@@ -89,7 +89,7 @@ class QueueTable:
         self.answers.forget(topic)
 
     def drop_all(self, broker_name: str) -> None:
-        """As `drop` for each of its topics, of which there may be a hundred thousand."""
+        """Drop all topics of a broker. This is faster than a `drop` for each, and there may be a hundred thousand."""
         gone = self.topics_of.pop(broker_name, set())
         self.names_bytes -= sum(name_bytes(topic, broker_name) for topic in gone)
         self.answers.forget_all(gone)

@@ -1,9 +1,8 @@
 """How the members of a consumer group share the queues of a topic, without talking to each other.
 
-Every member runs the same function over the same sorted queues and the same sorted member ids and takes what falls to it, so
-the shares fit together as long as all see the same two lists. A strategy is `(queues, members, me) -> my queues`, where both
-lists are sorted and without repetition; who is not in `members` owns nothing (it gives up what it has: its heartbeat has not
-arrived yet, or it left).
+Every member runs the same strategy on the same queues and member ids. So the shares fit together as long as all members see the same two
+lists. A strategy is `(queues, members, me) -> my queues`. Both lists are sorted and have no duplicates. A consumer that is not in `members`
+gives up all its queues: it has left, or its heartbeat has not arrived yet.
 
 Source: `org.apache.rocketmq.client.consumer.rebalance` and `common.consistenthash`, 5.4.0. Upholds P-REB-1.
 """
@@ -19,7 +18,7 @@ from typing import TypeAlias, TypeVar
 from trmq.message import MessageQueue
 
 Q = TypeVar("Q")
-"""A queue, or its place among all."""
+"""A queue, or its index in the list of queues."""
 Strategy: TypeAlias = Callable[[Sequence[MessageQueue], Sequence[str], str], list[MessageQueue]]
 
 VIRTUAL_NODES = 10
@@ -27,7 +26,7 @@ ROOM_SEPARATOR = "@"
 
 
 def average(queues: Sequence[Q], members: Sequence[str], me: str) -> list[Q]:
-    """Contiguous ranges, the first members one longer if it does not come out even. The default of every client.
+    """Each member gets a contiguous range. With a remainder, the first members get one more queue. The default of every client.
 
     Source: `AllocateMessageQueueAveragely`.
     """
@@ -40,12 +39,12 @@ def average(queues: Sequence[Q], members: Sequence[str], me: str) -> list[Q]:
 
 
 def circular(queues: Sequence[Q], members: Sequence[str], me: str) -> list[Q]:
-    """Dealt out one by one, as cards are. Source: `AllocateMessageQueueAveragelyByCircle`."""
+    """Assign the queues round-robin. Source: `AllocateMessageQueueAveragelyByCircle`."""
     return list(queues[members.index(me) :: len(members)]) if me in members else []
 
 
 def by_config(mine: Collection[MessageQueue]) -> Strategy:
-    """Exactly the queues of `mine` that exist. Owned once only if the members' lists are a partition: nobody checks that.
+    """Take the queues of `mine` that exist. Nothing checks that each queue is in the list of exactly one member.
 
     Source: `AllocateMessageQueueByConfig`.
     """
@@ -57,9 +56,9 @@ def by_config(mine: Collection[MessageQueue]) -> Strategy:
 
 
 def by_machine_room(rooms: Collection[str]) -> Strategy:
-    """Queues of the given machine rooms only, where a broker is named `room@name`; equal shares, the rest dealt out in turn.
+    """Share only the queues of the given machine rooms (brokers are named `room@name`): equal ranges, and the remainder round-robin.
 
-    Queues elsewhere are owned by nobody of the group. Source: `AllocateMessageQueueByMachineRoom`.
+    No member gets the queues of other rooms. Source: `AllocateMessageQueueByMachineRoom`.
     """
 
     def strategy(queues: Sequence[MessageQueue], members: Sequence[str], me: str) -> list[MessageQueue]:
@@ -82,7 +81,7 @@ def _room(broker_name: str) -> str | None:
 
 
 def nearby(inner: Strategy, broker_room: Callable[[MessageQueue], str], member_room: Callable[[str], str]) -> Strategy:
-    """Each room's queues among the members of that room by `inner`; rooms without members are shared by all.
+    """`inner` divides each machine room's queues among the members in that room. All members share a room that has none.
 
     Source: `AllocateMachineRoomNearby`.
     """
@@ -107,7 +106,7 @@ def nearby(inner: Strategy, broker_room: Callable[[MessageQueue], str], member_r
 
 
 def consistent_hash(queues: Sequence[MessageQueue], members: Sequence[str], me: str) -> list[MessageQueue]:
-    """Queues to the next point of a ring that holds ten points per member: few move when one member comes or goes.
+    """Assign each queue to the next point on a hash ring with ten points per member. Few queues move when a member joins or leaves.
 
     Source: `AllocateMessageQueueConsistentHash`, `ConsistentHashRouter`.
     """
@@ -119,7 +118,7 @@ def consistent_hash(queues: Sequence[MessageQueue], members: Sequence[str], me: 
 
 @lru_cache(maxsize=16)
 def _ring(members: tuple[str, ...], virtual_nodes: int) -> tuple[list[int], list[str]]:
-    """Sorted points and their owners; of two equal points the later member's stays, as in Java's map."""
+    """The sorted points and their owners. If two points are equal, the later member wins, as in Java's map."""
     ring = {_point(f"{member}-{replica}"): member for member in members for replica in range(virtual_nodes)}
     points = sorted(ring)
     return points, [ring[point] for point in points]
@@ -135,4 +134,4 @@ def _point(key: str) -> int:
 
 
 STRATEGIES: dict[str, Strategy] = {"AVG": average, "AVG_BY_CIRCLE": circular, "CONSISTENT_HASH": consistent_hash}
-"""Strategies that need nothing else, under the names clients put into QUERY_ASSIGNMENT."""
+"""The strategies without parameters, by the names that clients use in QUERY_ASSIGNMENT."""

@@ -1,21 +1,20 @@
-"""What a name server knows: brokers, their members, their topics. Plain data in, plain data out.
+"""The name server's tables of broker groups, members and topics. No I/O.
 
-The tables are filled by registrations and emptied by heartbeats that stay away, connections that end and unregistrations;
-nothing is stored. Rules that hold here:
+A registration adds a broker. Missing heartbeats, a closed connection or an unregistration remove it. Nothing is stored on disk. Rules:
 
 - A broker *group* (one broker name) contributes once to a topic, however many members it has; members appear as addresses.
-- Topics are taken from a master, or from the lowest member present of a group without one.
-- A broker's topics are looked at again only when its data version (all three members) differs from the one we know, so that
-  a wiped write permission survives the registrations of a broker that has nothing new to say.
-- A member that comes with an older state version than the live one under its id is fenced: told where the master is, and forgotten. A
-  store's state version rises when it turns from a slave's into a master's (Apache's: a controller's epoch); of equals the last one wins.
+- A group's topics come from its master. Without a master, they come from the member with the lowest id.
+- A broker's known topics are updated only when its data version changes (any of the three fields). So a wiped write permission survives the
+  periodic registrations.
+- A member with an older state version than the live member with its id is fenced: it gets the master's address and is removed. The state
+  version rises when a slave's store becomes a master's (in Apache, it is the controller's epoch). On a tie the last one wins.
 
-Routes are asked for far more often than they change, so an encoded answer is kept per topic and dropped when anything it
-shows changes. `now` is monotonic, in seconds. `link` stands for the connection a broker registered through (any hashable).
+Routes are read far more often than they change, so each topic's encoded route is cached. `now` is monotonic, in seconds. `link` is any
+hashable value for the connection through which a broker registered.
 
 Source: `RouteInfoManager` of the name server, read against 5.4.0; ref:name-server#3 to #7. Different on
-purpose: a refused first registration leaves no trace of the group, a lost connection takes all brokers that registered
-through it (Java: the first), and liveness is judged at the deadline instead of at the next five-second scan.
+purpose: a refused first registration leaves no trace of the group, a lost connection removes all brokers that registered
+through it (Java: the first), and liveness is checked at the deadline instead of at the next five-second scan.
 """
 
 from __future__ import annotations
@@ -47,11 +46,11 @@ from .values import BrokerMember, Key, LiveBroker, Notice, Registered, RegistryS
 from .views import MASTER_ID, show_acting_masters
 
 ALWAYS_THERE = SELF_TEST_TOPIC
-"""Every broker has it. So a registration without it names only what changed."""
+"""Every broker has this topic. So a registration without it is incremental."""
 FEW = 200
-"""Brokers and their topics that are forgotten in a fraction of a millisecond."""
+"""This many brokers and topics are removed in a fraction of a millisecond."""
 PART = 10_000
-"""With so many topics a trmq broker registers several times, a part each."""
+"""A trmq broker splits its registration into parts of this many topics."""
 
 
 @attrs.define(eq=False)
@@ -63,19 +62,19 @@ class Registry:
 
     config: NamesrvConfig = attrs.field(factory=NamesrvConfig)
     order_conf: Callable[[str], str | None] = lambda topic: None
-    """The order configuration of a topic; asked only if `orderMessageEnable` wants it shown."""
+    """Returns the order configuration of a topic. Called only with `orderMessageEnable`."""
     queues: QueueTable = attrs.field(factory=QueueTable, init=False)
     _groups: dict[str, BrokerData] = attrs.field(factory=dict, init=False)
     _clusters: dict[str, dict[str, None]] = attrs.field(factory=dict, init=False)
     """cluster -> broker names, in order of arrival."""
     _clusters_of: dict[str, dict[str, None]] = attrs.field(factory=dict, init=False)
-    """broker name -> clusters that its members say they are in, mostly one: the inverse of `_clusters`."""
+    """broker name -> the clusters of its members, usually one: the inverse of `_clusters`."""
     _live: dict[Key, LiveBroker] = attrs.field(factory=dict, init=False)
     _links: dict[Hashable, set[Key]] = attrs.field(factory=dict, init=False)
     groups_bytes: dict[str, int] = attrs.field(factory=dict, init=False)
     """broker name -> its `group_bytes`."""
     later: Callable[[str, Steps[None]], object] = lambda broker_name, steps: run(steps)
-    """Has steps done, the first at once. They take the place of those that are left for the same group."""
+    """Runs the first step at once and the rest later. They replace any unfinished steps for the same group."""
 
     # ------------------------------------------------------------------------------------------------- registration
     def register(
@@ -91,10 +90,10 @@ class Registry:
         zone: str | None = None,
         whole: bool = True,
     ) -> Registered:
-        """Take in a broker and, if they count, its topics. `acting_master` None marks a broker older than 5.0; `whole`: no part."""
+        """Register a broker and, by the rules above, its topics. `acting_master` is None before 5.0. `whole`: `body` was not split."""
         group = self._groups.get(member.broker_name)
         if not self.has_id(member) and len(body.topic_config_table) == 1:
-            # An increment that came before the first full registration: taken in, the broker would be known by one topic only.
+            # An incremental registration came before the first full one. The broker would be known with only one topic.
             return Registered("register broker failed: the first registration must list all topics of the broker, at least two")
         if former := self.former(member):
             self.unregister([former])  # nothing else would ever remove it
@@ -133,12 +132,12 @@ class Registry:
         return Registered(*self._master_of(member), notice=notice)
 
     def former(self, member: BrokerMember) -> BrokerMember | None:
-        """Who it was, if it comes back under another name."""
+        """The earlier member at this address, if it had another broker name."""
         known = self._live.get((member.cluster, member.address))
         return known.member if known is not None and known.member.broker_name != member.broker_name else None
 
     def _master_of(self, member: BrokerMember) -> tuple[str | None, str | None, str | None]:
-        """What a member is told: no refusal, and where the living master of its group is, for clients and for slaves."""
+        """The first fields of `Registered`: no refusal, and the address and HA address of the group's live master."""
         address = self._groups[member.broker_name].broker_addrs.get(MASTER_ID, "")
         live = self._live.get((member.cluster, address))
         return (None, None, None) if live is None else (None, address, live.ha_address)
@@ -180,7 +179,7 @@ class Registry:
             self._links.setdefault(link, set()).add(key)
 
     def register_topic(self, topic: str, queues: Iterable[QueueData]) -> list[str]:
-        """Add queues to a topic (request 217); those of unknown brokers are left out and returned by broker name."""
+        """Add queues to a topic (request 217). Skips the queues of unknown brokers, and returns the names of these brokers."""
         unknown = []
         for queue in queues:
             if queue.broker_name in self._groups:
@@ -191,7 +190,7 @@ class Registry:
 
     # ----------------------------------------------------------------------------------------------------- liveness
     def heartbeat(self, cluster: str, address: str, now: float) -> bool:
-        """A sign of life. False for an address nobody registered: a heartbeat does not bring a broker back."""
+        """Record a heartbeat. Returns False for an unknown address: a heartbeat does not register a broker."""
         live = self._live.get((cluster, address))
         if live is not None:
             live.refreshed = now
@@ -202,43 +201,43 @@ class Registry:
         return live.version if live else None
 
     def version_changed(self, member: BrokerMember, version: DataVersion) -> bool:
-        """Whether the broker's topics differ from what we have: equality of all three members decides."""
+        """Whether `version` differs from the broker's known data version, in any of its three fields."""
         return self.known_version(member.cluster, member.address) != version
 
     def next_expiry(self) -> float | None:
-        """The first moment at which some broker will have been silent too long; None if there is no broker."""
+        """The earliest time at which a broker times out, or None if there is no broker."""
         return min((live.refreshed + live.timeout for live in self._live.values()), default=None)
 
     def expire(self, now: float) -> tuple[list[LiveBroker], list[Notice]]:
-        """Remove whoever has been silent for its timeout, or some of them; what they were is returned, so that their links can be cut."""
+        """Remove brokers that have timed out, as many as fit into one step. Returns them, so that the caller closes their links."""
         return self._leave(live for live in self._live.values() if live.refreshed + live.timeout <= now)
 
     def link_lost(self, link: Hashable) -> tuple[list[LiveBroker], list[Notice]]:
-        """Remove the brokers that registered last through `link`, or some of them: as long as it is among the `links` there are more."""
+        """Remove brokers that last registered through `link`, as many as fit into one step. Call again while `link` is in `links`."""
         return self._leave(self._live[key] for key in sorted(self._links.get(link, ())))
 
-    def _leave(self, lives: Iterable[LiveBroker]) -> tuple[list[LiveBroker], list[Notice]]:
+    def _leave(self, brokers: Iterable[LiveBroker]) -> tuple[list[LiveBroker], list[Notice]]:
         gone = []
-        for live in first_brokers(lives, lambda live: len(self.queues.topics_of.get(live.member.broker_name, ()))):
-            if self.thin_out(live.member):
+        for live in first_brokers(brokers, lambda live: len(self.queues.topics_of.get(live.member.broker_name, ()))):
+            if self.drop_some_topics(live.member):
                 break
             gone.append(live)
         return gone, self.unregister(live.member for live in gone)
 
-    def thin_out(self, member: BrokerMember) -> bool:
-        """Of a broker that is about to leave: forget some of its topics, if they are too many for one step."""
+    def drop_some_topics(self, member: BrokerMember) -> bool:
+        """Drop some topics of a leaving broker, if it has too many for one step. Returns whether it dropped any."""
         name, group = member.broker_name, self._groups.get(member.broker_name)
         topics = self.queues.topics_of.get(name, set())
         if len(topics) <= TOPICS_A_STEP or group is None or list(group.broker_addrs.values()) != [member.address]:
             return False
-        if live := self._live.get((member.cluster, member.address)):  # should it stay after all, it has to name them again
+        if live := self._live.get((member.cluster, member.address)):  # if it stays, it must register all topics again
             live.version = msgspec.structs.replace(live.version, counter=-1)
         for topic in list(islice(topics, TOPICS_A_STEP)):
             self.queues.drop(topic, name)
         return True
 
     def are_small(self, brokers: Iterable[Key]) -> bool:
-        """Whether they may leave without waiting for a turn, though many others leave in the same round of the event loop."""
+        """Whether these brokers are small enough to be removed at once, even if many others leave in the same round."""
         return (
             sum(1 + len(self.queues.topics_of.get(self._live[key].member.broker_name, ())) for key in brokers if key in self._live) <= FEW
         )
@@ -248,7 +247,7 @@ class Registry:
         return self._links
 
     def unregister(self, members: Iterable[BrokerMember]) -> list[Notice]:
-        """Remove members; groups without members, clusters without groups and topics without queues go with them."""
+        """Remove members. Also removes groups without members, clusters without groups, and topics without queues."""
         notices = {}
         for member in members:
             live = self._live.get((member.cluster, member.address))
@@ -267,7 +266,7 @@ class Registry:
                 if not any((member.cluster, address) in self._live for address in group.broker_addrs.values()):
                     self._leave_cluster(member.broker_name, member.cluster)
                 self._changed_group(member.broker_name, before)
-                self.later(group.broker_name, self._freeze_headless(group))
+                self.later(group.broker_name, self._make_read_only(group))
             else:
                 notices.pop(member.broker_name, None)
                 self._remove_group(member.broker_name)
@@ -275,8 +274,8 @@ class Registry:
             return []
         return [Notice.of(group, offline, None) for group, offline in notices.values()]
 
-    def _freeze_headless(self, group: BrokerData) -> Steps[None]:
-        """Ends early when a master is back, or the last member is gone."""
+    def _make_read_only(self, group: BrokerData) -> Steps[None]:
+        """Make the topics of a group read-only while it has an acting master. Stops when a master returns or the last member leaves."""
         steps = self.queues.wipe_write_perm(group.broker_name)
         while group.enable_acting_master and group.broker_addrs and MASTER_ID not in group.broker_addrs and step(steps):
             yield
@@ -295,14 +294,14 @@ class Registry:
                 table.pop(key, None)
 
     def delete_topic(self, topic: str, cluster: str | None = None) -> None:
-        """Forget a topic, or its queues on one cluster's brokers. A broker that still has it brings it back."""
+        """Remove a topic, or its queues in one cluster. A broker that still has the topic will register it again."""
         names = list(self.queues.topics.get(topic, ())) if cluster is None else list(self._clusters.get(cluster, ()))
         for name in names:
             self.queues.drop(topic, name)
 
     # ------------------------------------------------------------------------------------------------------ routes
     def route(self, topic: str) -> TopicRouteData | None:
-        """Where `topic` lives, or None. The answer shares no mutable part with the tables."""
+        """The route of `topic`, or None. The answer shares no mutable part with the tables."""
         queues = self.queues.topics.get(topic)
         groups = [self._groups[name] for name in queues or () if name in self._groups]
         if not queues or not groups:
@@ -319,7 +318,7 @@ class Registry:
         return found
 
     def answer(self, topic: str, *, quoted_keys: bool) -> bytes | None:
-        """The body of a route answer in one of the two JSON forms, kept until something in it changes."""
+        """The body of a route answer in one of the two JSON forms, cached until the route changes."""
         body = self.queues.answers.get(topic, quoted_keys)
         if body is None and topic in self.queues.topics:
             found = self.route(topic)
@@ -328,7 +327,7 @@ class Registry:
         return body
 
     def forget_answers(self, topics: Collection[str] | None = None) -> None:
-        """Drop kept answers: of `topics`, or all (after a change of the configuration)."""
+        """Drop the cached routes of `topics`, or all routes (after a change of the configuration)."""
         self.queues.answers.forget_all(topics)
 
     # ------------------------------------------------------------------------------------------------------- lists
@@ -337,11 +336,11 @@ class Registry:
         return ClusterInfo(groups, {cluster: list(names) for cluster, names in self._clusters.items()})
 
     def has_id(self, member: BrokerMember) -> bool:
-        """Whether somebody in its group has its id."""
+        """Whether the member's id is in use in its group."""
         return member.broker_name in self._groups and member.broker_id in self._groups[member.broker_name].broker_addrs
 
     def has_members(self, broker_name: str, count: int) -> bool:
-        """Whether a group has so many."""
+        """Whether a group has at least `count` members."""
         group = self._groups.get(broker_name)
         return group is not None and len(group.broker_addrs) >= count
 

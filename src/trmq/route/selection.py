@@ -1,11 +1,11 @@
-"""Which queue a message goes to: the producer's view of a route, and whose turn it is.
+"""Queue selection: a producer's view of a route, and its choice of a queue for each message.
 
-A producer goes round its queues, one step per send, and after a failure looks for a queue on another broker than the one
-that failed. With latency faults switched on (`latency.py`) brokers that were slow are passed over first, unreachable ones
-next; when nothing else is left the turn decides alone, since a message that is not tried is surely not sent.
+A producer uses its queues round-robin. After a failure it looks for a queue on another broker. With latency faults switched on
+(`latency.py`), it prefers available brokers, then reachable ones. If there are none, it takes the next queue anyway, because an attempt may
+still succeed.
 
-An order configuration (`broker-a:4;broker-b:4`) replaces the route's queues as they stand, without a look at permissions: a
-queue that came and went with its broker would change where every sharding key goes.
+An order configuration (`broker-a:4;broker-b:4`) replaces the route's queues and ignores permissions. If queues disappeared with their
+broker, the queue of every sharding key would change.
 
 Source: `MQClientInstance.topicRouteData2TopicPublishInfo`, `topicRouteData2TopicSubscribeInfo`, `TopicPublishInfo`,
 `MQFaultStrategy` of the client, 5.4.0. Upholds P-Q-1, P-Q-2.
@@ -26,10 +26,10 @@ from trmq.wire.codes import ResponseCode
 from .views import MASTER_ID
 
 QUEUES_MAX = 1 << 18
-"""Of one topic on all brokers: each becomes an object, and a route may say any number."""
+"""Queues of one topic on all brokers. Each becomes an object, and a route may claim any number."""
 
 BrokerTest: TypeAlias = Callable[[str], bool]
-"""Says of a broker name whether it may be chosen."""
+"""Whether the broker with this name may be chosen."""
 
 
 @attrs.frozen
@@ -41,7 +41,7 @@ class PublishInfo:
 
 
 def publish_info(topic: str, route: TopicRouteData) -> PublishInfo:
-    """Queues to write to: of brokers with WRITE permission and a master, ids below `write_queue_nums`."""
+    """The writable queues: the first `write_queue_nums` of each broker group that has a master and WRITE permission."""
     if route.order_topic_conf:
         return PublishInfo(_order_queues(topic, route.order_topic_conf), ordered=True)
     masters = {group.broker_name for group in route.broker_datas if MASTER_ID in group.broker_addrs}
@@ -51,7 +51,7 @@ def publish_info(topic: str, route: TopicRouteData) -> PublishInfo:
 
 
 def _queues(topic: str, counts: list[tuple[str, int]]) -> tuple[MessageQueue, ...]:
-    """So many of each broker. Raises `RemoteProtocolError` for too many."""
+    """The queues for these (broker name, count) pairs. Raises `RemoteProtocolError` for too many."""
     if sum(max(0, count) for _, count in counts) > QUEUES_MAX:
         raise RemoteProtocolError(f"the route of topic {topic} has more than {QUEUES_MAX} queues", ResponseCode.SYSTEM_ERROR)
     return tuple(MessageQueue(topic, name, i) for name, count in counts for i in range(count))
@@ -67,14 +67,14 @@ def _order_queues(topic: str, conf: str) -> tuple[MessageQueue, ...]:
 
 
 def subscribe_queues(topic: str, route: TopicRouteData) -> tuple[MessageQueue, ...]:
-    """Queues to read from, sorted: of brokers with READ permission, master or not, ids below `read_queue_nums`."""
+    """The readable queues, sorted: the first `read_queue_nums` of each broker group with READ permission, also without a master."""
     found = _queues(topic, [(data.broker_name, data.read_queue_nums) for data in route.queue_datas if data.perm & READ])
     return tuple(sorted(found))
 
 
 @attrs.define
 class RoundRobin:
-    """One producer's turn at one topic. `turn` starts anywhere (dice of the host) so that producers do not march in step."""
+    """One producer's position in the queues of one topic. `turn` starts at a random value, so that producers spread their load."""
 
     turn: int = 0
 
@@ -83,8 +83,8 @@ class RoundRobin:
     ) -> MessageQueue | None:
         """The next queue, or None if there is none.
 
-        `last_broker` is the broker that just failed; it is taken again only if no other broker has a queue. `preferences`
-        are tried from the strictest on, each together with avoiding `last_broker`: what is the first to find a queue decides.
+        `last_broker` has just failed, and is chosen only if no other broker has a queue. `preferences` are tried in order, the strictest
+        first. The first one that accepts a queue of another broker decides.
         """
         if not queues:
             return None

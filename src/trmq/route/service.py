@@ -1,11 +1,10 @@
 """The name server: the registry behind the remoting protocol, with a clock, a disk and connections.
 
-A handler never waits: a request for a route is answered before anything else is looked at, so the tables need no lock. What may be large
-is done in steps, and between them others are answered. What waits are three things only: writing the KV configuration (an answer that
-leaves once the file is durable), telling members of a group about a new lowest id, and the watch over silent brokers, which sleeps until
-the first of their deadlines.
+Handlers are synchronous, so the tables need no lock. A route request is answered at once. Large requests run in steps, and other requests
+are answered in between. Only three things wait: the write of a configuration file, the notices about a new lowest broker id, and the
+liveness watch, which sleeps until the next broker times out.
 
-When its disk fails the name server stops, as a broker does; a broken request is answered and costs its sender nothing else.
+The name server stops when its disk fails, as a broker does. An invalid request gets an error answer, and its connection stays open.
 
 Source: `DefaultRequestProcessor`, `ClientRequestProcessor` of the name server, 5.4.0; ref:name-server#3 to #7.
 """
@@ -43,17 +42,17 @@ log = logging.getLogger(__name__)
 
 FAQ = "https://rocketmq.apache.org/docs/bestPractice/06FAQ"
 AT_ONCE = frozenset({RequestCode.GET_ROUTEINFO_BY_TOPIC, RequestCode.BROKER_HEARTBEAT})
-"""What clients and brokers ask for all the time, and what costs little whatever the tables hold."""
+"""Requests that do not run in steps. They are frequent, and cheap at any table size."""
 
 
 class NameServer:
-    """One name server. `folder` is where its two files live, relative to the host's disk ("" is the disk's root); `origins` says where
-    each key of `config` comes from (`Loaded.origins`), as far as that is known."""
+    """One name server. `folder` holds its two files, relative to the disk's root. `origins` gives the source of each key of `config`, if
+    known (`Loaded.origins`)."""
 
     def __init__(self, host: Host, config: NamesrvConfig | None = None, folder: str = "", origins: Mapping[str, str] | None = None) -> None:
         self._host = host
         self.budget: Budget[Connection] | None = None
-        """What clients and brokers may cost, if other servers of the process share it."""
+        """Set this to share one budget with other servers of the process."""
         self.registry: Registry = Registry(config or NamesrvConfig(), lambda topic: self.kv.get(ORDER_TOPICS, topic))
         self._configuration = ConfigRequests(host.disk, self.registry, folder, origins)
         self._notifier = Notifier(host)
@@ -73,8 +72,8 @@ class NameServer:
         return self._configuration.kv
 
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until cancelled. `task_status.started` gets the bound address. Raises `ConfigError` for a damaged file,
-        `OSError` when the port is taken, `DiskFailed` when a configuration could not be written."""
+        """Serve until cancelled. `task_status.started` gets the bound address. Raises `ConfigError` for a damaged file
+        or a port in use, and `DiskFailed` when a configuration could not be written."""
         self._configuration.load()
         self._ready_at = trio.current_time() + self.config.wait_seconds_for_service
         limits = Limits(
@@ -92,7 +91,7 @@ class NameServer:
             address = await nursery.start(serve_remoting, self._host, self, (config.bind_address, config.listen_port), limits, budget)
             task_status.started(address)
 
-    # ------------------------------------------------------------------------------------- what remoting asks of us
+    # ---------------------------------------------------------------------------------------- the `Service` protocol
     def handle(self, conn: Connection, command: Command) -> Answer:
         handler = self._handlers.get(command.code)
         if handler is None:
@@ -100,7 +99,7 @@ class NameServer:
         return handler(conn, command) if command.code in AT_ONCE else self._in_steps(handler, conn, command)
 
     def _in_steps(self, handler: Callable[[Connection, Command], Answer], conn: Connection, command: Command) -> Steps:
-        """Handle a request after which others get their turn, since it may be as large as a broker or a table makes it."""
+        """Handle a request in steps, because a large body or table may make it slow."""
         size_max = self.config.request_body_bytes_max
         if len(command.body) > size_max and command.code != RequestCode.REGISTER_BROKER:
             remark = f"the body has {len(command.body)} bytes, requests of type {command.code} may have {size_max} (requestBodyBytesMax)"
@@ -147,7 +146,7 @@ class NameServer:
         return _route_answer(command, header.topic, body)
 
     def _cluster_info(self, conn: Connection, command: Command) -> Steps:
-        yield  # thousands may wait for their turn here: not each with a copy of the table
+        yield  # thousands of requests may wait here, so copy the table afterwards
         body = yield from encode_in_steps(self.registry.cluster_info(), quoted_keys=command.version >= VERSION_STANDARD_JSON)
         return _ok(command, body)
 

@@ -1,4 +1,4 @@
-"""`Settings`: the configuration of a running name server, as it was started and as admin commands changed it.
+"""`Settings`: the configuration of a running name server, including the changes by admin commands.
 
 The changes are kept for the next start, see `trmq.config.updates`.
 """
@@ -33,7 +33,7 @@ UPDATABLE = frozenset(
 
 
 class Settings:
-    """`config` is what is in force. `origins` says where each key of the first one comes from, as far as that is known."""
+    """`config` is the current configuration. `origins` gives the source of each key at the start, if known."""
 
     def __init__(self, config: NamesrvConfig, origins: Mapping[str, str] | None) -> None:
         self.config = config
@@ -46,11 +46,11 @@ class Settings:
         self.config = loaded.config
 
     def change(self, body: bytes) -> dict[str, str]:
-        """Apply the `key=value` lines of an admin command, all or none; returns what they set. Raises `RemoteProtocolError`."""
+        """Apply the `key=value` lines of an admin command, all or none. Returns the new values. Raises `RemoteProtocolError`."""
         try:
             after, done = changed(self.config, body.decode(), "UPDATE_NAMESRV_CONFIG")
         except UnicodeDecodeError as error:
-            raise RemoteProtocolError(f"the body is no UTF-8 text: {error.reason}", ResponseCode.INVALID_PARAMETER) from None
+            raise RemoteProtocolError(f"the body is not UTF-8 text: {error.reason}", ResponseCode.INVALID_PARAMETER) from None
         except ConfigError as error:
             code = ResponseCode.NO_PERMISSION if isinstance(error, KeyBarred) else ResponseCode.INVALID_PARAMETER
             raise RemoteProtocolError(str(error), code) from None
@@ -63,5 +63,5 @@ class Settings:
         return done
 
     def kept(self) -> bytes:
-        """What the next start needs to know."""
+        """The changes as JSON, for the next start."""
         return msgspec.json.encode(self._updates)

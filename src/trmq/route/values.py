@@ -1,4 +1,4 @@
-"""What the registry is told and answers."""
+"""The registry's arguments and results."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class BrokerMember(NamedTuple):
 
 
 Key: TypeAlias = tuple[str, str]
-"""(cluster, address): what liveness is kept under."""
+"""(cluster, address): identifies a live broker."""
 
 
 @attrs.define(eq=False)
@@ -36,7 +36,7 @@ class LiveBroker:
 
 @attrs.frozen
 class Notice:
-    """A group's lowest broker id changed; `recipients` are the addresses to be told (request 905)."""
+    """A group's lowest broker id has changed. `recipients` are the addresses that get request 905."""
 
     min_broker_id: int
     min_broker_address: str
@@ -54,8 +54,8 @@ class Notice:
 
 @attrs.frozen
 class Registered:
-    """The outcome of a registration. Whoever is not the master learns where that is; `refused` says why nothing was registered. `replaced`
-    is the connection of an older master whose place was taken."""
+    """The result of a registration. A member that is not the master gets the master's addresses. `refused` says why nothing was registered.
+    `replaced` is the connection of an older master that this member replaces."""
 
     refused: str | None = None
     master_address: str | None = None
@@ -66,7 +66,7 @@ class Registered:
 
 @attrs.frozen
 class RegistryStatistics:
-    """What a name server knows. `queues` counts a topic on each broker, `mappings` a static topic."""
+    """The sizes of the name server's tables. `queues` counts (topic, broker) pairs, and `mappings` counts those of static topics."""
 
     clusters: int
     broker_names: int
@@ -77,10 +77,10 @@ class RegistryStatistics:
 
 
 def name_bytes(topic: str, broker_name: str) -> int:
-    """What their characters take at most. Each topic of each broker may have its own copy of both."""
+    """An upper bound for the bytes of both names. Each (topic, broker) pair may have its own copy of them."""
     return (len(topic) + len(broker_name)) * (1 if topic.isascii() and broker_name.isascii() else 4)
 
 
 def group_bytes(group: BrokerData, clusters: Iterable[str]) -> int:
-    """About what a route, or the cluster info, says of a group whose members are in these `clusters`."""
+    """The approximate size of a group in a route or in the cluster info, if its members are in these `clusters`."""
     return len(msgspec.json.encode((group, dict.fromkeys(clusters, group.broker_name))))

@@ -1,4 +1,4 @@
-"""Other ways to show a route: with an acting master in the master's place, or cut down to one zone."""
+"""Variants of a route: with acting masters shown as masters, or limited to one zone."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ MASTER_ID = 0
 
 
 def show_acting_masters(found: TopicRouteData) -> None:
-    """Present the lowest member of each headless, unwritable group under the master's id, for clients that know no better."""
+    """Show the lowest member of each read-only group without a master under id 0, for clients that know no acting masters."""
     perms = {queue.broker_name: queue.perm for queue in found.queue_datas}
     for group in found.broker_datas:
-        headless = group.broker_addrs and MASTER_ID not in group.broker_addrs
-        if headless and group.enable_acting_master and not perms.get(group.broker_name, WRITE) & WRITE:
+        masterless = group.broker_addrs and MASTER_ID not in group.broker_addrs
+        if masterless and group.enable_acting_master and not perms.get(group.broker_name, WRITE) & WRITE:
             group.broker_addrs[MASTER_ID] = group.broker_addrs.pop(min(group.broker_addrs))
 
 

@@ -1,6 +1,6 @@
-"""Brokers leave the name server's tables: their connection has ended, or they were silent for too long.
+"""Removes a broker from the name server's tables when its connection ends or its heartbeats stop.
 
-Thousands may do so at one moment, each with thousands of topics. Then some of them go in each round of the event loop.
+Thousands of brokers may leave at once, each with thousands of topics. Then each round of the event loop removes only some of them.
 """
 
 from __future__ import annotations
@@ -23,35 +23,35 @@ log = logging.getLogger(__name__)
 
 
 class LivenessWatch:
-    """`tell` hears of groups that have another lowest member then. `run` must be running."""
+    """`tell` gets a notice for each group whose lowest member has changed. `run` must be running."""
 
     def __init__(self, registry: Registry, tell: Callable[[Iterable[Notice]], None]) -> None:
         self._registry = registry
         self._tell = tell
-        self._sooner = Signal()
+        self._wake = Signal()
         self._until = -math.inf
         self._ended: list[Connection] = []
-        """Connections whose brokers are not all forgotten yet."""
+        """Closed connections whose brokers are not all removed yet."""
         self._left: dict[str, Steps[None]] = {}
         self._unheard: set[Connection] = set()
-        registry.later = self._go_on
+        registry.later = self._take_step
 
-    def _go_on(self, broker_name: str, steps: Steps[None]) -> None:
+    def _take_step(self, broker_name: str, steps: Steps[None]) -> None:
         if step(steps):
             self._left[broker_name] = steps
-            self._sooner.set()
+            self._wake.set()
 
     def ended(self, conn: Connection) -> None:
-        """Forget the brokers that registered through it: small ones at once, others in their turn."""
+        """Remove the brokers that registered through `conn`: small ones at once, large ones in steps."""
         if self._registry.are_small(self._registry.links.get(conn, ())):
             self._forget(conn)
         if conn in self._registry.links:
             self._ended.append(conn)
-            self._sooner.set()
+            self._wake.set()
 
     @contextmanager
     def not_listening(self, conn: Connection) -> Iterator[None]:
-        """A request of `conn` is done in steps, perhaps after many others. Heartbeats wait behind it: that is no silence of its brokers."""
+        """Keep the brokers of `conn` alive while its request runs in steps, because their heartbeats wait behind that request."""
         self._unheard.add(conn)
         try:
             yield
@@ -59,9 +59,9 @@ class LivenessWatch:
             self._unheard.discard(conn)
 
     def until(self, expiry: float) -> None:
-        """Some broker may have been silent for too long then."""
+        """Make the watch wake no later than `expiry`, when a broker may time out."""
         if expiry < self._until:
-            self._sooner.set()
+            self._wake.set()
 
     def _forget(self, conn: Connection) -> None:
         gone, notices = self._registry.link_lost(conn)
@@ -70,9 +70,9 @@ class LivenessWatch:
         self._tell(notices)
 
     async def run(self) -> None:
-        """Remove brokers at the moment their silence lasted too long."""
+        """Remove each broker when it times out."""
         while True:
-            self._sooner.clear()
+            self._wake.clear()
             while self._ended:
                 await trio.lowlevel.checkpoint()
                 self._forget(self._ended[-1])
@@ -80,11 +80,11 @@ class LivenessWatch:
                     self._ended.pop()
             while self._left:
                 await trio.lowlevel.checkpoint()
-                self._go_on(*self._left.popitem())
+                self._take_step(*self._left.popitem())
             expiry = self._registry.next_expiry()
             self._until = math.inf if expiry is None else expiry
             with trio.move_on_at(self._until):
-                await self._sooner.wait()
+                await self._wake.wait()
             now = trio.current_time()
             for link in self._registry.links.keys() & self._unheard:
                 for cluster, address in self._registry.links[link]:

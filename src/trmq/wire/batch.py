@@ -2,7 +2,7 @@
 
     totalSize 4 | magic 4 (0) | bodyCRC 4 (0) | flag 4 | bodyLen 4, body | propertiesLen 2, properties
 
-Magic and CRC are written as zero and not looked at when read, as in Java. The broker stores each part as a record of its own.
+Magic and CRC are written as zero and ignored when read, as in Java. The broker stores each part as a record of its own.
 Source: ref:protocol#8.5; `MessageDecoder#encodeMessage`, `#decodeMessage`.
 """
 
@@ -19,9 +19,9 @@ from .codes import ResponseCode
 _HEAD = struct.Struct(">iiiii")
 _PROPERTIES = struct.Struct(">h")
 FIXED_SIZE = 22
-"""Bytes of a part beside its body and properties."""
+"""Bytes of a part without its body and properties."""
 PARTS_MAX = 1 << 16
-"""Parts of one batch; 4 MiB of empty messages would be more."""
+"""The maximum parts of one batch. More empty messages than this would fit into 4 MiB."""
 
 
 Part = tuple[int, bytes, bytes]
@@ -45,7 +45,7 @@ def decode_batch(body: bytes | memoryview, parts_max: int = PARTS_MAX) -> list[P
 
 
 def batch_parts(body: bytes | memoryview, parts_max: int) -> Iterator[Part]:
-    """`decode_batch`, one part at a time: an error comes after the parts before it."""
+    """Yield the parts of a batch one by one. A damaged part raises only after the parts before it were yielded."""
     data, at, end, count = bytes(body), 0, len(body), 0
     head, properties_head = _HEAD.unpack_from, _PROPERTIES.unpack_from
     while count < parts_max and at + FIXED_SIZE <= end:

@@ -1,4 +1,4 @@
-"""Numbers of the remoting protocol: request codes, response codes, languages, the version we speak as.
+"""Numbers of the remoting protocol: request codes, response codes, languages, versions.
 
 Source: ref:protocol#5, #9, #11;
 `RequestCode`, `ResponseCode`, `RemotingSysResponseCode`, `LanguageCode`, `MQVersion` of 5.4.0.
@@ -12,13 +12,13 @@ VERSION = 493
 """MQVersion ordinal of V5_4_0: goes into every answer, since clients read the broker's abilities from it (ref:protocol#T3)."""
 
 VERSION_REGISTER_BODY = 37
-"""From here on REGISTER_BROKER carries a RegisterBrokerBody (V3_0_11)."""
+"""From this version on, REGISTER_BROKER carries a RegisterBrokerBody (V3_0_11)."""
 VERSION_MAX_RECONSUME_TIMES = 121
-"""From here on a consumer's own maxReconsumeTimes is honoured (V3_4_9)."""
+"""From this version on, a consumer's own maxReconsumeTimes is honoured (V3_4_9)."""
 VERSION_STANDARD_JSON = 401
-"""From here on a client reads routes with quoted integer keys (V4_9_4); older ones need them bare."""
+"""From this version on, a client reads routes with quoted integer keys (V4_9_4); older ones need them bare."""
 VERSION_TOPIC_QUEUE_MAPPING = 413
-"""From here on a compressed registration ends with a queue-mapping part (V5_0_0)."""
+"""From this version on, a compressed registration ends with a queue-mapping part (V5_0_0)."""
 
 JSON = 0
 ROCKETMQ = 1
@@ -46,7 +46,7 @@ LANGUAGES: dict[str, int] = {
 
 
 class RequestCode(IntEnum):
-    """What a request asks for. Codes above 32767 do not fit a binary header (ref:protocol#T9)."""
+    """The type of a request. Codes above 32767 do not fit a binary header (ref:protocol#T9)."""
 
     SEND_MESSAGE = 10
     PULL_MESSAGE = 11
@@ -197,9 +197,9 @@ class RequestCode(IntEnum):
     POP_MESSAGE = 200050
     ACK_MESSAGE = 200051
     PEEK_MESSAGE = 200052
-    TRMQ_JOIN = 31001  # ours: a slave asks its master whether it may follow; Apache does not know it
-    TRMQ_METADATA_CHANGED = 31002  # ours: a master tells its slave which table changed
-    TRMQ_CHANGE_ROLE = 31003  # ours: an operator promotes or demotes a running broker
+    TRMQ_JOIN = 31001  # trmq only: a slave asks its master for permission to replicate
+    TRMQ_METADATA_CHANGED = 31002  # trmq only: a master tells its slave which table changed
+    TRMQ_CHANGE_ROLE = 31003  # trmq only: an operator promotes or demotes a running broker
     CHANGE_MESSAGE_INVISIBLETIME = 200053
     NOTIFICATION = 200054
     POLLING_INFO = 200055
@@ -208,7 +208,7 @@ class RequestCode(IntEnum):
 
 
 class ResponseCode(IntEnum):
-    """How a request ended."""
+    """The result of a request."""
 
     RPC_TIME_OUT = -1006
     RPC_SEND_TO_CHANNEL_FAILED = -1004

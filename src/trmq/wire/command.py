@@ -1,13 +1,13 @@
-"""A command: one request or response, with its header's fields still in the form they came in.
+"""`Command`: one request or response. The fields of its header are decoded on demand.
 
 **Shape.** Frame = length 4 | serialize type 1 | header length 3 | header | body. A JSON header is one object (ref:protocol#2), a binary one
-a fixed part of 21 bytes with remark and fields (ref:protocol#3). Both say the same things.
+a fixed part of 21 bytes with remark and fields (ref:protocol#3). Both carry the same information.
 
-A broker reads millions of these, so decoding has two stages: the outer object once (`extFields` stays raw text), then, in the handler
-that knows what it wants, the fields into a typed struct, numbers converted on the way. What strict typing refuses (bare numbers and
-booleans, nulls, a language nobody knows) is tried again by a slower and more tolerant path, as Java is tolerant there.
+A broker reads millions of commands, so decoding has two stages. The first decodes the outer object and keeps `extFields` as raw text. Then
+the handler converts the fields into a typed struct. If strict decoding fails (bare numbers and booleans, nulls, an unknown language), a
+slower path tries again, because Java accepts such headers.
 
-The two answers sent most are formatted as text, not assembled from objects. Members are in the order in which Java writes them.
+The two most frequent answers are formatted directly as text. Their members are in Java's order.
 
 Source: `RemotingCommand`, `RocketMQSerializable`; ref:protocol#1 to #4, #T3 to #T9.
 """
@@ -32,25 +32,25 @@ H = TypeVar("H", bound=Header)
 _NO_RAW = msgspec.Raw()
 _PREFIX = struct.Struct(">II")
 _FIXED = struct.Struct(">hBhiii")
-"""Binary header up to and with the remark length: code, language, version, opaque, flag, remark length."""
+"""The start of a binary header: code, language, version, opaque, flag, remark length."""
 _KEY = struct.Struct(">h")
 _VALUE = struct.Struct(">i")
 
 FIELDS_MAX = 100
-"""Of a binary header. The longest that anybody sends has about thirty. A field of ten bytes takes 180 in memory."""
+"""Fields of a binary header. Real clients send at most about thirty. A field of ten bytes takes 180 bytes of memory."""
 TYPED_BYTES_MAX = 2048
-"""Longer extFields are read as texts first, so that a field is converted once however often it is there: see `exponents`."""
+"""Longer extFields are first read as strings, so that a repeated field is converted only once. See `exponents`."""
 TEXT_BYTES = 64
-"""What a text takes in memory besides its characters."""
+"""The memory overhead of a string."""
 
 _quote = msgspec.json.Encoder().encode
 _any_value = msgspec.json.Decoder(float_hook=str).decode
 _any_object = msgspec.json.Decoder(dict[str, Any], float_hook=str).decode
-"""Fractions stay texts: to read a header full of `1e308` would take half a second."""
+"""Floats stay strings, because converting a header full of `1e308` would take half a second."""
 
 
 class Command(msgspec.Struct, gc=False, rename={"raw": "extFields", "fields": " fields", "body": " body", "serialize": " serialize"}):
-    """One decoded frame. Ends, offsets and times in its fields are what the header type says."""
+    """One decoded frame. The header type defines the meaning of its fields."""
 
     code: Int32
     opaque: Int32
@@ -59,9 +59,9 @@ class Command(msgspec.Struct, gc=False, rename={"raw": "extFields", "fields": " 
     version: Int32 = 0
     remark: str | None = None
     raw: msgspec.Raw = _NO_RAW
-    """The extFields of a JSON header as they came, until somebody asks; private to this module."""
+    """The undecoded extFields of a JSON header. Private to this module."""
     fields: dict[str, str] | None = None
-    """The extFields as a dict, once somebody asked (or given by who makes a command by hand)."""
+    """The extFields as a dict. Set by the first use of `ext`, or by the command's creator."""
     body: bytes = b""
     serialize: int = JSON
 
@@ -75,13 +75,13 @@ class Command(msgspec.Struct, gc=False, rename={"raw": "extFields", "fields": " 
 
     @property
     def ext(self) -> dict[str, str]:
-        """The header's extFields, {} when absent. Raises `RemoteProtocolError` if they are no object."""
+        """The header's extFields, {} when absent. Raises `RemoteProtocolError` if they are not an object."""
         if self.fields is None:
             self.fields = _tolerant_fields(self.raw)
         return self.fields
 
     def keep(self) -> int:
-        """Let go of the header's text around the fields, since this command stays for a while. About how many bytes it takes then."""
+        """Prepare the command for a long wait: free the header's text around the fields. Returns its approximate size in bytes."""
         self.raw = self.raw.copy()
         texts = [self.remark or "", *self.fields, *self.fields.values()] if self.fields else [self.remark or ""]
         return len(self.body) + len(self.raw) + sum(map(len, texts)) + TEXT_BYTES * len(texts)
@@ -95,7 +95,7 @@ class Command(msgspec.Struct, gc=False, rename={"raw": "extFields", "fields": " 
                 found: H = header_decoder(kind).decode(self.raw)
                 return found
             except (ValueError, RecursionError):
-                pass  # ask the tolerant path, which also words the complaint
+                pass  # try the tolerant path, which also writes the error text
         return _tolerant_header(self.ext, kind)
 
 
@@ -118,8 +118,8 @@ def _tolerant_header(ext: dict[str, str], kind: type[H]) -> H:
     try:
         return msgspec.convert(ext, kind, strict=False)
     except ValueError as error:
-        complaint = _plain(error, kind)  # its text only: an error that is kept holds this frame, which holds the error
-    try:  # Java's binary form writes null and "" alike, and some clients fill what they don't use with ""
+        complaint = _plain(error, kind)  # only the text: the error and this stack frame would form a reference cycle
+    try:  # Java's binary form writes null as "", and some clients send "" for unused fields
         return msgspec.convert({name: value for name, value in ext.items() if value}, kind, strict=False)
     except ValueError:
         pass
@@ -127,7 +127,7 @@ def _tolerant_header(ext: dict[str, str], kind: type[H]) -> H:
 
 
 def _plain(error: Exception, kind: type[Header]) -> str:
-    """The complaint, with a one-letter wire name followed by what it stands for."""
+    """The error's text. For a field with a one-letter wire name, it adds the full name."""
     text = str(error)
     for attribute, wire_name in header_fields(kind):
         if len(wire_name) == 1 and (f"field `{wire_name}`" in text or text.endswith(f"$.{wire_name}`")):
@@ -138,11 +138,11 @@ def _plain(error: Exception, kind: type[Header]) -> str:
 # ------------------------------------------------------------------------------------------------------------------ decoding
 
 decode_header = msgspec.json.Decoder(Command).decode
-"""The command of a JSON header, without its body. Raises `ValueError` or `RecursionError` for one that is not as strict typing wants it."""
+"""Decodes a JSON header into a command without a body. Raises `ValueError` or `RecursionError` if the types do not match exactly."""
 
 
 def decode_odd_header(header: bytes, complaint: str) -> Command:
-    """The same for such a one, of which there is this `complaint`. Raises `RemoteProtocolError` (fatal) if it is none."""
+    """Decode a JSON header that `decode_header` refused with `complaint`. Raises `RemoteProtocolError` (fatal) if that fails too."""
     try:
         found = _any_object(header)
         language, remark = found.get("language"), found.get("remark")
@@ -154,7 +154,7 @@ def decode_odd_header(header: bytes, complaint: str) -> Command:
         command.raw = msgspec.Raw(_quote(ext)) if ext is not None else _NO_RAW
         return command
     except (ValueError, RecursionError):
-        raise RemoteProtocolError(f"the JSON header is no command: {complaint}", ResponseCode.SYSTEM_ERROR, fatal=True) from None
+        raise RemoteProtocolError(f"the JSON header is not a command: {complaint}", ResponseCode.SYSTEM_ERROR, fatal=True) from None
 
 
 _OUTER_NAMES = ("code", "opaque", "flag", "language", "version", "remark")
@@ -190,7 +190,7 @@ def _binary_fields(header: bytes, at: int, end: int) -> dict[str, str]:
         if at == end:
             return fields
         if end - at < 6:
-            raise _bad_binary(f"extFields end with {end - at} bytes that are no field")
+            raise _bad_binary(f"extFields end with {end - at} bytes that are not a field")
         (key_size,) = key_size_at(header, at)
         value_at = at + key_size + 6
         if key_size < 0 or value_at > end:
@@ -267,7 +267,7 @@ def encode_request(
     language: str = "PYTHON",
     version: int = VERSION,
 ) -> bytes:
-    """A request frame. extFields are always there, since brokers read them unguarded. Raises `LocalProtocolError` for a code that
+    """A request frame. extFields are always present: brokers do not check for null. Raises `LocalProtocolError` for a code that
     a binary header cannot carry."""
     flag = FLAG_ONEWAY if oneway else 0
     if serialize == JSON:
@@ -335,7 +335,7 @@ def pull_answer(
 ) -> bytes:
     """The answer to a pull: `slices` are whole records, `size` bytes together, copied once. `remark` is the store status ("FOUND").
 
-    `suggest` is the broker id to pull from next; `next_offset` is what the client adopts, also with codes 19, 20, 21 (ref:protocol#T5).
+    `suggest` is the broker id to pull from next; `next_offset` is the client's next offset, also with codes 19, 20, 21 (ref:protocol#T5).
     """
     if request.serialize != JSON:
         header = _binary_header(

@@ -1,7 +1,7 @@
-"""Where an integer belongs, msgspec takes `1e-325` for 0, also between quotes, and needs ten microseconds to see it.
+"""Protection against slow numbers. msgspec reads `1e-325` as the integer 0, also in quotes, and needs ten microseconds for it.
 
-To count such words is not enough for a refusal: they may be names, of which a stored table has any number. Only the type knows. So a text
-with many is first read with its exponents made positive. Names stay names then, and the first such integer is too large, which ends it.
+A text cannot be refused just because it has many such words: they may be names in a stored table. So it is first decoded with its exponents
+made positive. Names are still valid then. But the first such integer is too large, and the decoder stops with an error.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from .fastjson import Steps
 
 FEW = 500
-"""So many are read in five milliseconds."""
+"""This many slow numbers are read in five milliseconds."""
 STEP_BYTES = 1 << 20
 _ALIKE = bytes.maketrans(b"123456789E", b"000000000e")
 _AS_FRACTION = bytes.maketrans(b"123456789eE", b"000000000..")
@@ -17,7 +17,7 @@ _WITHOUT_MINUS = {b"e-": b"e0", b"E-": b"E0", b"u0065-": b"u00650", b"u0045-": b
 
 
 def trial_text(data: bytes | bytearray | memoryview | str) -> Steps[bytes | None]:
-    """What has to be read before `data`; None if that has few negative exponents, and few escapes that could hide one."""
+    """The text to decode before `data`. None if `data` has few negative exponents, and few escapes that could hide one."""
     if len(data) <= FEW * len("1e-325,"):
         return None
     text, count = data.encode(errors="replace") if isinstance(data, str) else bytes(data), 0

@@ -1,12 +1,12 @@
 """JSON in the dialect of Apache's fastjson: bare integer keys, objects as keys, no spaces, members in alphabetical order.
 
-Reading: standard JSON goes through msgspec; only what that refuses is read again by a tolerant parser that also takes bare integer and
-name keys, objects as keys, single quotes and a comma too many. That one is written in Python and takes up to half a second for each MiB,
-so it works in steps: a server lets others go first between them. A bare integer key becomes an int, a quoted one stays a text (the typed
-bodies make an int of it), an object key becomes a `MessageQueue` if it looks like one and an `ObjectKey` otherwise.
+Reading: msgspec reads standard JSON. If it fails, a tolerant parser also accepts unquoted keys, objects as keys, single quotes and trailing
+commas. That parser is written in Python and takes up to half a second per MiB, so it works in steps. A bare integer key becomes an int. A
+quoted one stays a string, which the typed bodies convert. An object key becomes a `MessageQueue` if it has those members, and an
+`ObjectKey` otherwise.
 
-Writing: `quoted_keys` says how integer keys leave. Old clients take `brokerAddrs` apart by hand and need them bare, strict parsers
-need them quoted (ref:protocol#T1, #T2); map keys that are queues are always object literals. Members that are None are left out.
+Writing: `quoted_keys` decides whether integer keys get quotes. Old clients parse `brokerAddrs` by hand and need them bare. Strict parsers
+need them quoted (ref:protocol#T1, #T2). Queues as keys are always objects. Members that are None are left out.
 
 Source: ref:protocol#10.
 """
@@ -28,15 +28,15 @@ from .codes import ResponseCode
 T = TypeVar("T")
 
 DEPTH_MAX = 64
-"""Nesting that is still read; real bodies have at most eight levels."""
+"""The deepest accepted nesting. Real bodies have at most eight levels."""
 KEY_TOKENS_MAX = 32
-"""Of an object that is a key, which is converted in one step. A message queue has eight."""
+"""Tokens of an object that is used as a key. It is converted in one step. A message queue has eight."""
 
 
 @attrs.frozen
 class ObjectKey:
-    """An object in key position that is no message queue: its members, sorted by name. They are hashed as a text, since numbers could
-    be chosen to have one hash."""
+    """An object key that is not a message queue: its members, sorted by name. They are hashed as text, because an attacker could choose
+    numbers with the same hash."""
 
     members: tuple[tuple[str, Any], ...] = attrs.field(eq=repr)
 
@@ -44,11 +44,11 @@ class ObjectKey:
 _QUEUE_MEMBERS = {"brokerName", "queueId", "topic"}
 
 read_standard = msgspec.json.Decoder(float_hook=float).decode
-"""The value of standard JSON; raises `ValueError` for other. Python reads the fractions: msgspec takes twenty times as long for `1e308`."""
+"""Decodes standard JSON, or raises `ValueError`. Python converts the floats, because msgspec is twenty times slower for `1e308`."""
 
 
 def loads(data: bytes | bytearray | memoryview | str) -> Any:
-    """The value of a JSON text. Raises `RemoteProtocolError` (INVALID_PARAMETER) with the place where it cannot be read."""
+    """The value of a JSON text. Raises `RemoteProtocolError` (INVALID_PARAMETER) with the position of the error."""
     try:
         return read_standard(data)
     except (ValueError, RecursionError):
@@ -57,7 +57,7 @@ def loads(data: bytes | bytearray | memoryview | str) -> Any:
 
 
 Steps: TypeAlias = Generator[None, None, T]
-"""Work in short steps: whoever runs it may do something else at each `yield`; the value comes at the end."""
+"""Work in short steps. The caller may do other work at each `yield`. The generator returns the result."""
 
 
 def run(steps: Steps[T]) -> T:
@@ -71,16 +71,16 @@ def run(steps: Steps[T]) -> T:
 
 
 def step(steps: Steps[Any]) -> bool:
-    """Do the next one; whether there are more."""
+    """Do the next step. Returns whether there are more."""
     return next(steps, True) is None
 
 
 STEP_TOKENS, STEP_CHARS = 1000, 64 * 1024
-"""Tokens between two `yield`s, and characters if these are long: about a millisecond."""
+"""A step ends after this many tokens or characters: about a millisecond."""
 ESCAPES_MAX = 500_000
-"""Of one text, which is read in one step. Between single quotes a double one counts, too."""
+"""Escapes in one string, which is read in one step. Inside single quotes, a double quote counts as an escape."""
 INTEGERS = range(-(1 << 63), 1 << 64)
-"""What Java's numbers reach. Larger ones could be chosen to have one hash, and a table of them would take hours to fill."""
+"""The range of 64-bit numbers. An attacker could choose larger ones with the same hash, and filling a dict would take hours."""
 
 _TOKEN = re.compile(
     r"""[ \t\r\n]*+(?:
@@ -90,18 +90,18 @@ _TOKEN = re.compile(
         | (?s:.) | \Z)""".replace("ESCAPES", str(ESCAPES_MAX)),
     re.VERBOSE,
 )
-"""A word and the colon or comma behind it; no word: the end, or what does not belong there. Each repetition is possessive, so that a text
-without an end is looked at once, and not once for each of its characters."""
+"""Matches a token and the colon or comma after it. A match without a token is the end, or an invalid character. All repetitions are
+possessive, so an unterminated string is scanned only once."""
 _WORDS = {"true": True, "false": False, "null": None, "NaN": None, "Infinity": None}
 _CLOSERS = {"}": dict, "]": list}
 _NO_KEY: Any = object()
 
 
 def read_in_steps(data: bytes | bytearray | memoryview | str, enums: Mapping[str, Sequence[str]] | None = None) -> Steps[Any]:
-    """As `loads`, for a text in the dialect, and never long at a time.
+    """Parse a text in fastjson's dialect, in short steps.
 
-    With `enums` (member -> the names of its enum in their order) an enum that was written as its place gets its name, and null members are
-    left out: what the types of `bodies` need.
+    `enums` maps a member to the names of its enum, in order. If it is given, ordinals become names and null members are left out, as the
+    types in `bodies` require.
     """
     try:
         text = data if isinstance(data, str) else bytes(data).decode()
@@ -112,7 +112,7 @@ def read_in_steps(data: bytes | bytearray | memoryview | str, enums: Mapping[str
     here: Any = document
     key = _NO_KEY
     key_began = 0  # the token that opened the object which is being read as a key
-    ready = True  # for a key or a value; else only the end of a container may come
+    ready = True  # a key or a value may come next; else only the end of a container
     step_end = STEP_CHARS
     for number, token in enumerate(_TOKEN.finditer(text), 1):
         word, mark = token.groups()
@@ -220,7 +220,7 @@ _quote = msgspec.json.Encoder().encode
 
 
 class Written:
-    """A value that is only kept and repeated, as its text in both forms: as objects it may take forty times the room."""
+    """A value that is only stored and sent again, kept as JSON text in both forms. As objects it may take forty times the memory."""
 
     __slots__ = ("bare", "quoted")
 
@@ -230,7 +230,7 @@ class Written:
 
 
 def dumps(value: Any, *, quoted_keys: bool) -> bytes:
-    """`value` as JSON text. Takes what msgspec takes (structs too) and message queues, also as map keys.
+    """`value` as JSON text. Accepts plain values, msgspec structs and message queues, also as map keys.
 
     Raises `LocalProtocolError` for a value that has no JSON form.
     """

@@ -1,8 +1,8 @@
-"""Cutting a byte stream into frames, without rescanning and without quadratic copying.
+"""Splits a byte stream into frames, without rescanning and without quadratic copying.
 
-`FrameDecoder` keeps at most one incomplete frame and knows how many bytes it still needs; until they are there, new bytes are only
-appended. One read may complete many frames. Limits hold as soon as the first eight bytes are known, so a peer cannot make us wait for
-a frame that we would refuse. After a fatal error the stream has no meaning any more: `failed` says why, and further bytes are ignored.
+`FrameDecoder` keeps at most one incomplete frame, and only appends bytes until that frame is complete. One read may complete many frames.
+The limits are checked after the first eight bytes, so the decoder never waits for a frame that it would refuse. After a fatal error,
+`failed` gives the reason and further bytes are ignored.
 
 Source: ref:protocol#1; `NettyDecoder`, `RemotingCommand#decode`.
 """
@@ -20,42 +20,42 @@ from .command import Command, decode_binary_header, decode_header, decode_odd_he
 FRAME_BYTES_MAX = 16 * 1024 * 1024
 """Largest value of the length field, i.e. without its own four bytes; as in Java."""
 HEADER_BYTES_MAX = 256 * 1024
-"""Of a request: properties of 32767 bytes, each escaped as six characters, and some room. What a handler does with a field takes up to a
-millisecond for each KiB."""
+"""The limit for a request's header: 32767 bytes of properties, each escaped as six characters, plus a margin. A handler needs up to a
+millisecond per KiB of a field."""
 ANSWER_HEADER_BYTES_MAX = 1024 * 1024
-"""The answer to a batch names each of its messages there."""
+"""The limit for an answer's header. The answer to a batch lists the id of each message."""
 USUAL_FIELDS = 20
-"""A binary header with more counts as several of `commands_max`: as objects, tiny fields take eighteen times the room."""
+"""A binary header with more fields counts as several commands. As objects, tiny fields take eighteen times the memory."""
 BLOCK_BYTES = 64 * 1024
-"""The beginning of a frame is kept in blocks of this size. In one piece it would be moved each time it grows, and the gaps that many such
-pieces leave behind fit none of them: half as much memory again was seen."""
+"""An incomplete frame is kept in blocks of this size. A single growing buffer would be moved again and again and fragment the heap. That
+was measured to cost 50 % more memory."""
 
 _START = struct.Struct(">II").unpack_from
-"""Frame length, and serialize type and header length in one."""
+"""Reads two numbers: the frame length, and the serialize type combined with the header length."""
 
 
 class FrameDecoder:
-    """Bytes in, commands out. `failed` is None while the stream makes sense."""
+    """Decodes bytes into commands. `failed` is None while the stream is valid."""
 
     def __init__(
         self, frame_bytes_max: int = FRAME_BYTES_MAX, header_bytes_max: int = ANSWER_HEADER_BYTES_MAX, commands_max: int = 1 << 62
     ) -> None:
         self.commands_max = commands_max
         self.more = False
-        """There were more than `commands_max`: the others come with the next call, which may bring no data."""
+        """The last call stopped at `commands_max`. The next call returns more commands, even without new data."""
         self.frame_bytes_max = frame_bytes_max
         self.header_bytes_max = header_bytes_max
         self.failed: RemoteProtocolError | None = None
         self.pending = 0
-        """Bytes of the frame that has begun and is not complete."""
+        """The received bytes of the incomplete frame."""
         self.size = 8
-        """Bytes of that frame when it is complete, as far as it is known: before that another look is not worth while."""
+        """The full size of that frame, or 8 while it is unknown. Decoding waits for this many bytes."""
         self._blocks: list[bytes] = []
-        self._tail = bytearray()  # behind the blocks, less than one
+        self._tail = bytearray()  # the bytes after the last full block
 
     @property
     def begun(self) -> bytes:
-        """The frame that has begun and is not complete."""
+        """The bytes of the incomplete frame."""
         return b"".join((*self._blocks, self._tail))
 
     def give_up(self, reason: str) -> None:
@@ -84,7 +84,7 @@ class FrameDecoder:
         try:
             at = self._cut(data, commands)
         except RemoteProtocolError as error:
-            self.failed = error.with_traceback(None)  # whose frames hold this decoder: a circle
+            self.failed = error.with_traceback(None)  # the traceback and this decoder would form a reference cycle
             return commands
         if at < len(data):
             self._keep(memoryview(data)[at:])
@@ -138,7 +138,7 @@ class FrameDecoder:
         return at
 
     def _refusal(self, start: bytes) -> RemoteProtocolError:
-        """One sentence about a frame that begins like this; the first rule that it breaks."""
+        """The error for a frame with this `start`. It names the first rule that the frame breaks."""
         length = int.from_bytes(start[:4], "big", signed=True)
         header_size = int.from_bytes(start[5:8], "big")
         if start[:2] == b"\x16\x03":

@@ -1,4 +1,4 @@
-"""Names of topics and groups: what is allowed, what is reserved, what is derived.
+"""Names of topics and groups: validation, reserved names and derived names.
 
 Source: ref:protocol#7, #12; `TopicValidator`, `Validators`, `MixAll`, `KeyBuilder`.
 """
@@ -94,7 +94,7 @@ def _check(what: str, name: str, longest: int) -> str | None:
 
 
 def is_system_topic(name: str) -> bool:
-    """Topics that the system uses for itself: not to be deleted, not listed as a user's."""
+    """Whether the topic belongs to the system. Such a topic cannot be deleted, and is not listed as a user's topic."""
     return name in SYSTEM_TOPICS or name.startswith(SYSTEM_TOPIC_PREFIX)
 
 
@@ -104,10 +104,10 @@ def is_system_group(name: str) -> bool:
 
 
 def retry_topic(group: str) -> str:
-    """Where messages go that the group wants again later."""
+    """The topic for the messages that the group will retry."""
     return RETRY_PREFIX + group
 
 
 def dlq_topic(group: str) -> str:
-    """Where messages go that the group could not consume at all."""
+    """The group's dead-letter topic."""
     return DLQ_PREFIX + group

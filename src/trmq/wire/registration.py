@@ -28,36 +28,36 @@ from .fastjson import Steps, dumps, read_standard, run
 
 T = TypeVar("T")
 INFLATED_BYTES_MAX = 64 * 1024 * 1024
-"""What a compressed body may become: more than the topics that a broker may have."""
+"""The limit for a decompressed body. It is enough for `TOPICS_MAX` topics."""
 INFLATE_BYTES = 64 * 1024
-"""Compressed bytes of a step, which become a thousand times as many at most; and so many inflated ones are taken at a time: 1 MiB."""
+"""Compressed bytes per step. They may grow a thousand times, so a step also ends after 1 MiB of output."""
 AT_ONCE_BYTES = 64 * 1024
 """A shorter body is read in one step."""
 PART_BYTES_MAX = 256 * 1024
-"""Of a table in standard JSON no more is read in one step."""
+"""The most bytes of a table in standard JSON that one step reads."""
 STEP_BYTES = 16 * 1024
-"""Of the inflated form so much is read in one step: in fastjson's dialect a KiB takes up to a millisecond."""
+"""Decompressed bytes that one step reads. In fastjson's dialect, a KiB takes up to a millisecond."""
 TEXT_BYTES_MAX = 16 * 1024
-"""The text of one topic, of the version, or of the filter servers."""
+"""The limit for the text of one topic, of the version, or of the filter servers."""
 MAPPING_BYTES_MAX, MAPPINGS_BYTES_MAX = 32 * 1024, 4 * 1024 * 1024
-"""How the queues of one static topic are spread, and of all. Read, a text takes up to forty times its size in memory."""
+"""The limits for the mapping of one static topic, and for all mappings. A decoded text takes up to forty times its size."""
 DIALECT_BYTES_MAX = 4 * 1024 * 1024
-"""The same for a whole body in the dialect."""
+"""The limit for a whole body in fastjson's dialect, also because of its decoded size."""
 DIALECT_MEMBERS_MAX = 120_000
-"""Of all its objects together, which get their types in one step."""
+"""Members of all objects in such a body. One step converts them all to their types."""
 MAPPINGS_MAX, MAPPING_PARTS_MAX = 5_000, 1_000
-"""Static topics of one broker, and the lists and objects of one, which has two."""
+"""Static topics of one broker, and lists and objects in one mapping. A real mapping has two."""
 TOPICS_MAX = 100_000
-"""Topics of one broker. Each is an object with another in it."""
+"""Topics of one broker. Each takes two JSON objects."""
 ATTRIBUTES_MAX = 5 * TOPICS_MAX
-"""Of all topics in the compressed form. Most topics have none or one."""
+"""Attributes of all topics in the compressed form. Most topics have none or one."""
 MARKS_MAX = {b"[": TOPICS_MAX // 2, b",": 20 * TOPICS_MAX}
-"""Lists and values of the JSON form, which is looked through in one step. A topic has no list, and eight values besides its attributes."""
+"""Lists and values of the JSON form, which one step scans. A topic has no list, and eight values besides its attributes."""
 
 _LENGTH = struct.Struct(">i")
 _MAPPINGS = b',"topicQueueMappingInfoMap":'
 _attributes = msgspec.json.Decoder(dict[str, str])
-"""Texts by name are standard JSON also as fastjson writes them."""
+"""fastjson writes a map of strings as standard JSON."""
 
 
 def encode_registration(body: RegisterBrokerBody, *, compressed: bool, version: int = VERSION) -> bytes:
@@ -83,12 +83,12 @@ def _sized(data: bytes) -> bytes:
 
 
 def decode_registration(data: bytes, *, compressed: bool, version: int = VERSION) -> RegisterBrokerBody:
-    """The inverse. Raises `RemoteProtocolError` naming what cannot be read."""
+    """Decode a registration's body. Raises `RemoteProtocolError`, which names the invalid part."""
     return run(registration_in_steps(data, compressed=compressed, version=version))
 
 
 def registration_in_steps(data: bytes, *, compressed: bool, version: int = VERSION) -> Steps[RegisterBrokerBody]:
-    """As `decode_registration`, for a broker with any number of topics."""
+    """Decode a registration's body in steps, because a broker may have many topics."""
     if not compressed:
         found = yield from _plain_in_steps(data)
         return found
@@ -137,12 +137,12 @@ _raw = msgspec.json.Decoder(_RawBody, strict=False)
 
 
 def _plain_in_steps(data: bytes) -> Steps[RegisterBrokerBody]:
-    """The JSON form, in the quickest way that can read it."""
+    """Decode the JSON form with the fastest method that can read it."""
     if len(data) <= AT_ONCE_BYTES:
         body = yield from decode_in_steps(data, RegisterBrokerBody)
     else:
         yield from _check_counts(data)
-        with suppress(ValueError):  # the dialect, nulls, or really wrong
+        with suppress(ValueError):  # fastjson's dialect, nulls, or invalid JSON
             return (yield from _standard(data))
         body = (yield from _standard_but_the_end(data)) or (yield from _dialect(data, RegisterBrokerBody))
     mappings = body.topic_config_serialize_wrapper.topic_queue_mapping_info_map
@@ -156,8 +156,7 @@ def _plain_in_steps(data: bytes) -> Steps[RegisterBrokerBody]:
 
 
 def _standard(data: bytes) -> Steps[RegisterBrokerBody]:
-    """Cut at its topics first, then some of them at a time. Its filter servers are of no use any more. Raises `ValueError` for what is
-    no standard JSON."""
+    """Decode standard JSON, a few topics per step. Skips the obsolete filter servers. Raises `ValueError` for other JSON."""
     raw = _raw.decode(data).topic_config_serialize_wrapper
     if len(raw.data_version) > TEXT_BYTES_MAX:
         raise _bad(f"its version takes {len(raw.data_version)} bytes, at most {TEXT_BYTES_MAX} are read")
@@ -174,7 +173,7 @@ def _standard(data: bytes) -> Steps[RegisterBrokerBody]:
 
 
 def _standard_but_the_end(data: bytes) -> Steps[RegisterBrokerBody | None]:
-    """As Apache's brokers write it: static topics come last, and only they have bare keys. None if it is not so."""
+    """Decode the layout of Apache's brokers: static topics come last, and only they have bare keys. None for another layout."""
     yield
     at = data.find(_MAPPINGS)
     if at < 0 or not data.endswith(b"}}"):
@@ -192,15 +191,15 @@ def _standard_but_the_end(data: bytes) -> Steps[RegisterBrokerBody | None]:
 
 def _dialect(data: bytes, kind: type[T]) -> Steps[T]:
     if len(data) > DIALECT_BYTES_MAX:
-        raise _bad(f"it is no standard JSON, and of other JSON at most {DIALECT_BYTES_MAX} bytes are read")
+        raise _bad(f"it is not standard JSON, and other JSON may have at most {DIALECT_BYTES_MAX} bytes")
     yield
     if data.count(b":") > DIALECT_MEMBERS_MAX:
-        raise _bad(f"it is no standard JSON, and of other JSON at most {DIALECT_MEMBERS_MAX} members are read")
+        raise _bad(f"it is not standard JSON, and other JSON may have at most {DIALECT_MEMBERS_MAX} members")
     return (yield from dialect_in_steps(data, kind))
 
 
 def _check_counts(data: bytes) -> Steps[None]:
-    """Each pass over the text is a step of its own, and so is what follows."""
+    """Check the numbers of objects, lists and values. Each pass over the text is a separate step."""
     yield
     if data.count(b"{") > 2 * TOPICS_MAX + 1000:
         raise _too_many()
@@ -212,7 +211,7 @@ def _check_counts(data: bytes) -> Steps[None]:
 
 
 def _check_mapping(text: bytes, count: int) -> None:
-    """One of `count` static topics."""
+    """Check the mapping of one static topic, and the `count` of static topics."""
     if count > MAPPINGS_MAX:
         raise _bad(f"it may have at most {MAPPINGS_MAX} static topics")
     if len(text) > MAPPING_BYTES_MAX:
@@ -222,9 +221,10 @@ def _check_mapping(text: bytes, count: int) -> None:
 
 
 def _inflate(data: bytes) -> Steps[bytearray]:
-    """What a zlib stream holds. A thousand times its size at most, so some of it at a time, and no more than `INFLATED_BYTES_MAX`.
+    """Decompress a zlib stream in steps, up to `INFLATED_BYTES_MAX`. It may grow a thousand times.
 
-    Of a long one the first step keeps nothing: thousands of requests may wait for their turn after it."""
+    For a long stream the first step keeps no data, because thousands of requests may wait after their first step.
+    """
     try:
         long = len(data) > STEP_BYTES or len(zlib.decompressobj().decompress(data, STEP_BYTES)) == STEP_BYTES
         if long:
@@ -238,7 +238,7 @@ def _inflate(data: bytes) -> Steps[bytearray]:
                 if long:
                     yield
     except zlib.error as error:
-        raise _bad(f"it is no zlib stream ({error})") from None
+        raise _bad(f"it is not a zlib stream ({error})") from None
     if not inflater.eof or len(found) > INFLATED_BYTES_MAX:
         raise _bad(f"its zlib stream is cut off or holds more than {INFLATED_BYTES_MAX} bytes")
     return found
@@ -251,12 +251,12 @@ def _topic(text: bytes) -> TopicConfig:
         numbers = int(read), int(write), int(perm)
         attributes = _attributes.decode(parts[5]) if len(parts) > 5 and parts[5] else {}
     except ValueError:
-        raise _bad(f"{text[:80]!r} is no topic: `name read write perm filterType attributes` is expected") from None
+        raise _bad(f"{text[:80]!r} is not a topic: `name read write perm filterType attributes` is expected") from None
     return TopicConfig(name, *numbers, topic_filter_type=filter_type, attributes=attributes)
 
 
 class _Reader:
-    """Steps through the inflated form; every length is checked against what is left."""
+    """Reads the decompressed form. Checks every length against the remaining bytes."""
 
     def __init__(self, data: bytearray) -> None:
         self.data = data
@@ -264,7 +264,7 @@ class _Reader:
         self._step_at = 0
 
     def step_is_over(self) -> bool:
-        """Whether much was read since this was last so."""
+        """Whether `STEP_BYTES` were read in this step. If so, the next step begins."""
         if self.at - self._step_at < STEP_BYTES:
             return False
         self._step_at = self.at

@@ -1,9 +1,9 @@
-"""`Trail`: by which messages a consumer shows what it has read of a queue.
+"""`Trail`: a sample of the messages that a consumer has read from a queue.
 
-A queue offset means something only in the log that gave it out. After a change of masters, a power cut, a lost disk or a deletion other
-messages take the same places, and an offset alone does not tell. So a consumer remembers of some messages where they lay in the log and
-when they were stored. A broker that has the same message at the same place has all before it, too; and the last one that it has tells where
-the two histories part. The last message is always remembered, and for each doubling of the way back two more.
+A queue offset is valid only in the log that assigned it. After a change of masters, a power cut, a lost disk or a deletion, other messages
+get the same offsets. So a consumer remembers the log offset and store time of some messages. A broker that has one of these messages also
+has all earlier ones. The newest match shows where the two logs diverge. The trail always has the last message, and two more for each
+doubling of the distance from it.
 
 As text, the newest first: `queue offset:log offset:store time,...`
 """
@@ -16,7 +16,7 @@ from typing import NamedTuple
 from .headers.pull import LAST_READ
 
 MARKS_MAX = 128
-"""Enough for as many answers as there can be."""
+"""Enough for 2⁶⁴ pull answers."""
 DIGITS_MAX = 18
 
 
@@ -29,8 +29,8 @@ class Mark(NamedTuple):
 
 
 class Trail:
-    """What one consumer has read of one queue. `shown_to`: whoever gave it its last messages, and need not be shown anything.
-    `former`: the text of what it had read before it was started; that is shown until it reads more."""
+    """One consumer's trail in one queue. `shown_to` is the connection that delivered the last messages, so it needs no trail. `former` is
+    the trail's text from an earlier run. It is sent until the consumer reads a message."""
 
     __slots__ = ("_count", "_former", "_marks", "shown_to")
 
@@ -41,13 +41,13 @@ class Trail:
         self._marks: dict[int, Mark] = {}
 
     def add(self, offset: int, phy: int, store_ms: int) -> None:
-        """The last message of an answer."""
+        """Record the last message of a pull answer."""
         self._count += 1
         step = self._count & -self._count
         self._marks[step << 1 | (self._count // step >> 1 & 1)] = Mark(offset, phy, store_ms)
 
     def fields(self, conn: object = None) -> Mapping[str, str]:
-        """What is said of it on a connection."""
+        """The header fields that carry the trail in a request on `conn`."""
         return {} if conn is not None and conn is self.shown_to else {LAST_READ: self.text()}
 
     def text(self, most: int = MARKS_MAX) -> str:
@@ -61,7 +61,7 @@ def newest_ms(text: str) -> int:
 
 
 def read_trail(text: str) -> list[Mark]:
-    """The oldest first. What is no trail says nothing."""
+    """Parse a trail's text, up to its first invalid mark. Returns the oldest mark first."""
     found: list[Mark] = []
     for part in text.split(",", MARKS_MAX)[:MARKS_MAX] if text.isascii() else ():
         numbers = part.split(":")

@@ -1,9 +1,9 @@
-"""UNIQ_KEY: the id that a producer gives a message before anybody has stored it.
+"""UNIQ_KEY: the id that a producer gives a message before it sends it.
 
     ip 4|16 | pid, low 16 bits 2 | class-loader hash 4 | ms since the month began 4 | counter 2        in upper-case hex
 
-Tools read the time back from it. Java lets the month begin at local midnight; here it begins at midnight UTC, which needs no time zone
-and is off by some hours only in what a tool on another machine displays.
+Tools read the time from the key. In Java the month begins at local midnight. trmq uses midnight UTC, which needs no time zone. So a tool
+may display a time that is wrong by some hours.
 Source: ref:protocol#8.4; `MessageClientIDSetter`.
 """
 
@@ -26,9 +26,9 @@ def month_start_ms(now_ms: int, months_later: int = 0) -> int:
 
 
 class UniqueKeys:
-    """Makes keys that differ within this producer for 65536 calls per millisecond, and from others' by address, pid and loader.
+    """Makes up to 65536 unique keys per millisecond. Address, pid and loader separate them from the keys of other producers.
 
-    Consumers remember keys to do nothing twice: when times come again (a month later, or the clock was set back) the loader is another.
+    Consumers use keys to detect duplicates. So the loader changes when times repeat: in a new month, or after the clock was set back.
     """
 
     def __init__(self, ip: str, pid: int, loader: int, counter: int = 0) -> None:
@@ -59,9 +59,9 @@ class UniqueKeys:
 
 
 def time_of(key: str, now_ms: int) -> int | None:
-    """When the key was made, ms since 1970, supposing it is younger than a month; None if it is no key of this form.
+    """The key's creation time in ms since 1970, if it is less than a month old. None if the key has another format.
 
-    The key holds only the time within a month: the latest such time that is not after `now_ms` is meant.
+    A key holds only the time within a month. The result is the latest such time that is not after `now_ms`.
     """
     if len(key) not in (32, 56):
         return None

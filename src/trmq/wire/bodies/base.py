@@ -1,7 +1,7 @@
-"""What all JSON bodies share, and the functions that convert.
+"""The base class of JSON bodies, and the functions that encode and decode them.
 
 Members are camelCase on the wire unless named; unknown ones are ignored, absent or null ones take their defaults. Defaults are those of
-the Java classes, so that `SubscriptionGroupConfig(group_name=…)` means the same here and there.
+the Java classes, so that `SubscriptionGroupConfig(group_name=…)` means the same in both languages.
 Source: ref:protocol#10.
 """
 
@@ -24,19 +24,19 @@ from trmq.wire.fastjson import Steps, run
 
 T = TypeVar("T")
 STEP_BYTES = 4096
-"""Shorter pieces of a body are no steps of their own."""
+"""A shorter piece of a body does not get its own step."""
 FIRST_STEP_BYTES = 16 * 1024
-"""A longer body is not read in the first step, after which thousands of requests may wait for their turn: as objects it takes twenty times
-the room, which no limit counts."""
+"""A longer body is not decoded in the first step, because thousands of requests may wait after that step. A decoded body takes twenty times
+the memory, and no budget counts that."""
 LONG_BYTES = 1 << 20
 """Each pass over a longer text is a step of its own."""
 PART_BYTES, CUTS_MAX = 16 * 1024, 32
-"""So much of a map is read in one go, and so many places behind that are tried as the end of an entry."""
+"""The bytes of a map that one step reads, and the number of later positions that are tried as the end of an entry."""
 _AFTER_OBJECT = re.compile(rb"}\s*+,")
 MEMBERS_MAX = 200
-"""Entries of a map that are encoded in one go, about 0.2 ms."""
+"""Entries of a map that are encoded at once, about 0.2 ms."""
 ITEMS_MAX = 10
-"""The same of a list whose items may have maps."""
+"""Items of a list that are encoded at once. Each may contain maps."""
 
 ENUMS = {
     "consumeType": ("CONSUME_ACTIVELY", "CONSUME_PASSIVELY", "CONSUME_POP"),
@@ -50,7 +50,7 @@ ENUMS = {
         "CONSUME_FROM_TIMESTAMP",
     ),
 }
-"""Members whose value is a Java enum, in the enum's order: the C++ client writes the place in it, and fastjson takes both."""
+"""Members that are Java enums, with their names in order. The C++ client sends the ordinal, and fastjson accepts both forms."""
 
 
 class Body(msgspec.Struct, rename="camel"):
@@ -63,14 +63,14 @@ def decode_body(data: bytes | bytearray | memoryview | str, kind: type[T]) -> T:
 
 
 def decode_in_steps(data: bytes | bytearray | memoryview | str, kind: type[T]) -> Steps[T]:
-    """As `decode_body`, for a text of unknown size and origin: what is no standard JSON is read in steps."""
+    """Decode an untrusted body of any size as `kind`. Non-standard JSON is read in steps."""
     if len(data) > FIRST_STEP_BYTES:
         yield
     try:
         found: T = yield from _standard(data, kind)
         return found
     except (ValueError, TypeError, RecursionError):
-        pass  # the dialect, nulls, or really wrong: the slow way knows
+        pass  # fastjson's dialect, nulls, or invalid JSON: the tolerant parser decides
     return (yield from dialect_in_steps(data, kind))
 
 
@@ -82,7 +82,7 @@ def _standard(data: bytes | bytearray | memoryview | str, kind: Any) -> Steps[An
 
 
 def dialect_in_steps(data: bytes | bytearray | memoryview | str, kind: type[T]) -> Steps[T]:
-    """The same without the attempt to read it all at once."""
+    """Decode a body with the tolerant parser, without trying standard JSON first."""
     if not data:
         raise RemoteProtocolError(f"{_name(kind)} body is missing", ResponseCode.INVALID_PARAMETER)
     if trial := (yield from trial_text(data)):
@@ -99,7 +99,7 @@ def _dialect(data: bytes | bytearray | memoryview | str, kind: type[T]) -> Steps
 
 
 def decode_table(data: bytes, kind: type[T]) -> Steps[T]:
-    """As `decode_body`, for tables with any number of entries: the text is cut at these, which is quick, and then read some at a time."""
+    """Decode a body with large tables. The text is split between entries, which is fast, and each step decodes some of them."""
     try:
         members = _decoder(dict[str, msgspec.Raw]).decode(data)
         if len(data) > LONG_BYTES:
@@ -113,14 +113,14 @@ def decode_table(data: bytes, kind: type[T]) -> Steps[T]:
                 found[field.name] = yield from _standard(memoryview(text), field.type)
         return kind(**found)
     except (ValueError, TypeError, RecursionError):
-        pass  # another one's dialect
+        pass  # not standard JSON
     other = yield from decode_in_steps(data, kind)
     return other
 
 
 def map_in_steps(text: msgspec.Raw, kind: Any, part_bytes_max: int = 1 << 62) -> Steps[dict[str, Any]]:
-    """A map of `kind`; if these are objects, some of them at a time. Raises `ValueError` for what is none, and `RemoteProtocolError` if
-    more than `part_bytes_max` would have to be read at once."""
+    """Decode a map with values of `kind`, in steps if they are objects. Raises `ValueError` for other content, and `RemoteProtocolError` if
+    one step would read more than `part_bytes_max`."""
     found: dict[str, Any] = {}
     head, rest = b"", memoryview(text)
     while rest:
@@ -128,14 +128,14 @@ def map_in_steps(text: msgspec.Raw, kind: Any, part_bytes_max: int = 1 << 62) ->
             yield
         part, rest = _first_entries(head, rest, part_bytes_max)
         if len(part) > part_bytes_max:
-            raise RemoteProtocolError("an entry of a table is too large, or no object", ResponseCode.INVALID_PARAMETER)
+            raise RemoteProtocolError("an entry of a table is too large, or is not an object", ResponseCode.INVALID_PARAMETER)
         found |= yield from _standard(part, dict[str, kind])
         head = b"{"
     return found
 
 
 def _first_entries(head: bytes, text: memoryview, size_max: int) -> tuple[bytes, memoryview]:
-    """The beginning of a map as a map, and the rest. A comma lies between two entries if a brace in its place makes valid JSON."""
+    """Split a map's text into a first map and the rest. A comma separates two entries if replacing it by `}` gives valid JSON."""
     for comma in islice(_AFTER_OBJECT.finditer(text, PART_BYTES, size_max), CUTS_MAX):
         part = b"".join((head, text[: comma.end() - 1], b"}"))
         with suppress(ValueError):
@@ -145,13 +145,13 @@ def _first_entries(head: bytes, text: memoryview, size_max: int) -> tuple[bytes,
 
 
 def encode_body(value: Any, *, quoted_keys: bool = False) -> bytes:
-    """`value` as compact JSON, None left out; integer keys quoted or bare. Members in alphabetical order, but those of a map with more than
-    `MEMBERS_MAX` entries in the order of the map."""
+    """Encode `value` as compact JSON, without None members. Integer keys are quoted or bare. Members are sorted, but a map with more than
+    `MEMBERS_MAX` entries is sorted only piece by piece."""
     return b"".join(body_pieces(value, quoted_keys=quoted_keys)) if _is_large(value) else _encode(value, quoted_keys)
 
 
 def encode_in_steps(value: Any, *, quoted_keys: bool = False) -> Steps[bytes]:
-    """As `encode_body`, for a value that a table makes large."""
+    """Encode a body in steps, because it may contain a large table."""
     pieces, size = [], 0
     for piece in body_pieces(value, quoted_keys=quoted_keys):
         pieces.append(piece)
@@ -167,9 +167,9 @@ def encode_in_steps(value: Any, *, quoted_keys: bool = False) -> Steps[bytes]:
 
 
 def body_pieces(value: Any, *, quoted_keys: bool = False) -> Iterator[bytes]:
-    """What `encode_body` returns, piece by piece: a large map costs `MEMBERS_MAX` entries at a time, and may change in between.
+    """Encode a body piece by piece. Each piece of a large map has up to `MEMBERS_MAX` entries, and the map may change between pieces.
 
-    Only so many are sorted at once, because the encoder sorts in quadratic time, and in a recursion as deep as the map is long.
+    Only one piece is sorted at a time. The encoder's sort may take quadratic time, and recurse once per entry.
     """
     if isinstance(value, msgspec.Struct) and _is_large(value):
         mark = b"{"
@@ -205,9 +205,9 @@ def body_pieces(value: Any, *, quoted_keys: bool = False) -> Iterator[bytes]:
 
 
 def in_order(value: Any, levels: int = fastjson.DEPTH_MAX) -> Any:
-    """Something without a type that came from outside, as it may be kept: with the members of its maps in order. The encoder takes those
-    quickly; of others it can be made to sort a hundred thousand for half a minute, and to end the process. Raises `RemoteProtocolError` for
-    what is nested too deep."""
+    """Sort the maps of an untyped value from a peer, so that it is safe to keep. The encoder is fast for sorted maps. A hundred thousand
+    keys in a hostile order can block it for half a minute, or crash the process. Raises `RemoteProtocolError` if the nesting is too
+    deep."""
     if not isinstance(value, dict | list):
         return value
     if not levels:
@@ -219,7 +219,7 @@ def in_order(value: Any, levels: int = fastjson.DEPTH_MAX) -> Any:
 
 def _encode(value: Any, quoted_keys: bool) -> bytes:
     try:
-        data = _sorted_encoder.encode(value)  # many times faster, but leaves None in and refuses keys that are no texts
+        data = _sorted_encoder.encode(value)  # many times faster, but writes None and accepts only string keys
     except TypeError:
         data = b":null"
     return data if b":null" not in data else fastjson.dumps(value, quoted_keys=quoted_keys)
@@ -249,7 +249,7 @@ def _members(kind: type[msgspec.Struct]) -> list[tuple[bytes, str]]:
 
 
 def _is_large(value: Any) -> bool:
-    """Whether a map or a list of it, however deep, has more entries than are encoded in one go."""
+    """Whether `value` contains, at any depth, a map or list that is too large to encode at once."""
     if isinstance(value, msgspec.Struct):
         return any(_is_large(getattr(value, name)) for name in _maps(type(value)))
     if type(value) is dict:
@@ -259,7 +259,7 @@ def _is_large(value: Any) -> bool:
 
 @cache
 def _maps(kind: type[msgspec.Struct]) -> tuple[str, ...]:
-    """The members that are maps, or structs with one, or structs with a None: the quick encoder cannot leave that out."""
+    """The members that may be slow to encode: maps, and structs with a map or a None. The fast encoder cannot omit None."""
     found = []
     for field in msgspec.structs.fields(kind):
         for part in (field.type, *get_args(field.type)):

@@ -17,11 +17,11 @@ from trmq.wire.headers.base import EnumName
 from .base import Body
 
 TagCode = Annotated[int, msgspec.Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
-"""Larger numbers could be chosen to have one hash."""
+"""An attacker could choose larger numbers with the same hash."""
 
 
 class SubscriptionData(Body):
-    """What a consumer wants of a topic. `code_set` holds the hashes of `tags_set`; `sub_version` is a time in ms."""
+    """A consumer's subscription to a topic. `code_set` holds the hashes of `tags_set`; `sub_version` is a time in ms."""
 
     topic: str
     sub_string: str = ""
@@ -79,7 +79,7 @@ class WireQueue(msgspec.Struct, frozen=True, rename="camel"):
     """A message queue as JSON value (map keys are `trmq.message.MessageQueue`)."""
 
     broker_name: str
-    queue_id: Annotated[int, msgspec.Meta(ge=-(1 << 31), lt=1 << 31)]  # larger ones could be chosen to have one hash
+    queue_id: Annotated[int, msgspec.Meta(ge=-(1 << 31), lt=1 << 31)]  # larger numbers allow hash collision attacks
     topic: str
 
     @property

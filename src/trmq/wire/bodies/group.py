@@ -14,7 +14,7 @@ from .route import DataVersion
 
 
 class SubscriptionGroupConfig(Body):
-    """What a broker knows of a consumer group; defaults are Java's."""
+    """A consumer group's configuration on a broker, with Java's defaults."""
 
     group_name: str
     consume_enable: bool = True
@@ -63,13 +63,13 @@ class ConsumerOffsetWrapper(Body):
 
 
 class OffsetsAndResets(ConsumerOffsetWrapper):
-    """Body of 43 for a trmq slave: also offsets that were reset and of which no consumer has been told yet, and since when (ms) groups
-    consume topics."""
+    """Body of 43 for a trmq slave. `resets` has the offset resets that no consumer has received yet. `began` has the time (ms) at which
+    each group began to consume each topic."""
 
     resets: dict[str, dict[int, int]] = field(default_factory=dict)
     began: dict[str, int] = field(default_factory=dict)
     log_end: int | None = None
-    """In a slave's file: where its log ended when that was written."""
+    """Only in a slave's file: the end offset of its log when the file was written."""
 
 
 class DelayOffsetWrapper(Body):

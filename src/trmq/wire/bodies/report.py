@@ -1,4 +1,4 @@
-"""JSON bodies of administration: connections, statistics, resets, what a consumer is doing.
+"""JSON bodies of administration: connections, statistics, resets, consumer status.
 
 Source: ref:protocol#10, #11.6. Times are ms since 1970, offsets count queue entries unless said otherwise.
 """

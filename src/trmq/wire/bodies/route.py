@@ -1,4 +1,4 @@
-"""JSON bodies of routes and topics: what brokers register and clients ask for.
+"""JSON bodies of routes, topics and broker registrations.
 
 Source: ref:protocol#10.
 """
@@ -17,7 +17,7 @@ from .base import Body
 
 
 class DataVersion(msgspec.Struct, frozen=True, rename="camel"):
-    """Which state of a table somebody has. Newer is decided by `state_version`, then `timestamp` (ms), then `counter`."""
+    """The version of a table. Versions compare by `state_version`, then `timestamp` (ms), then `counter`."""
 
     counter: int = 0
     state_version: int = 0
@@ -51,7 +51,7 @@ class TopicQueues(Body):
 
 
 class TopicRouteData(Body):
-    """Where a topic lives; the body of 105."""
+    """Body of 105: the brokers and queues of a topic."""
 
     broker_datas: list[BrokerData] = field(default_factory=list)
     queue_datas: list[QueueData] = field(default_factory=list)
@@ -68,7 +68,7 @@ class ClusterInfo(Body):
 
 
 class MemberGroup(Body):
-    """One broker name as 901 tells it."""
+    """One broker group in the answer to 901."""
 
     broker_addrs: dict[int, str] = field(default_factory=dict)
     broker_name: str = ""
@@ -105,7 +105,7 @@ class TopicConfigSerializeWrapper(Body):
 
 
 class TopicsAndDeleted(TopicConfigSerializeWrapper):
-    """Body of 21 for a trmq slave: also where the log ended when a topic was deleted."""
+    """Body of 21 for a trmq slave. `deleted_topics` has the log's end offset at each topic's deletion."""
 
     deleted_topics: dict[str, int] = field(default_factory=dict)
 
@@ -143,6 +143,6 @@ class GroupList(Body):
 
 
 class KVTable(Body):
-    """Texts by name."""
+    """A map of strings."""
 
     table: dict[str, str] = field(default_factory=dict)

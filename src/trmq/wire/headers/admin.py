@@ -1,4 +1,4 @@
-"""Headers of administration: topics, groups, statistics, and what a slave or a tool asks a broker.
+"""Headers of administration: topics, groups, statistics, and other requests of slaves and tools.
 
 Source: ref:protocol#11.6.
 """
@@ -36,7 +36,7 @@ class GetTopicConfig(Header):
 
 
 class GetAllTopicConfig(Header):
-    """21; paged from 5.4.0 on, older askers send nothing."""
+    """21; paged from 5.4.0 on, older clients send no fields."""
 
     topic_seq: Int32 | None = None
     data_version: str | None = None
@@ -50,7 +50,7 @@ class GetAllTopicConfigResponse(Header):
 
 
 class GetAllSubscriptionGroup(Header):
-    """201; paged from 5.4.0 on, older askers send nothing."""
+    """201; paged from 5.4.0 on, older clients send no fields."""
 
     group_seq: Int32 | None = None
     data_version: str | None = None

@@ -1,6 +1,6 @@
-"""What all header types share: camelCase on the wire, numbers and booleans read from texts, ranges as wide as Java's.
+"""The base of all header types. Names are camelCase on the wire. Numbers and booleans are read from strings.
 
-A number outside its Java type is refused here, at the border, so that inner code may pack it without asking.
+A number outside the range of its Java type is refused here, so inner code can pack it without a check.
 The five fields that every 5.x client may add (`ns`, `nsd`, `bname`, `oway`, `lo`) are not listed in the types; `Command.ext` has them.
 """
 
@@ -14,7 +14,7 @@ import msgspec
 Int32 = Annotated[int, msgspec.Meta(ge=-(1 << 31), le=(1 << 31) - 1)]
 Int64 = Annotated[int, msgspec.Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
 EnumName = Annotated[str, msgspec.Meta(max_length=64)]
-"""One of a few words, or one that a later version adds. It is short, so whoever keeps it need not count its size."""
+"""The name of an enum value, possibly from a later version. It is short, so its memory need not be counted."""
 
 
 class Header(msgspec.Struct, rename="camel", gc=False):

@@ -21,15 +21,15 @@ OFFSET_RESET = "OFFSET_RESET"
 """Remark of the pull answer that tells a consumer of an administrator's reset."""
 
 LAST_READ = "lastRead"
-"""A field of trmq's consumers, with pulls and commits: what they have read (`trmq.wire.trail`). Not there: it is not known, or was shown
-on this connection already."""
+"""A field in the pulls and commits of trmq's consumers: the trail of messages read (`trmq.wire.trail`). It is absent if the trail is
+unknown, or if the broker on this connection knows it already."""
 BEGAN_MS = "beganMs"
-"""A field of trmq's consumers when they ask for an offset: since when their group consumes the topic, as other brokers know. Empty: this
-one is asked for that, and its answer has the field if it knows."""
+"""A field in the offset queries of trmq's consumers: since when the group consumes the topic, according to other brokers. An empty value
+asks this broker for that time. The answer has the field if the broker knows it."""
 OFFSET_CHOSEN = "offsetChosen"
-"""A field of trmq's clients, with pulls and commits: the program named this offset, so it is not where somebody stopped in another log."""
+"""A field in the pulls and commits of trmq's clients: the application chose this offset, so it does not come from an older log."""
 OWN_PLACE = "ownPlace"
-"""A field of trmq's readers, with pulls: they want every message, also those that their group is done with."""
+"""A field in the pulls of trmq's readers: return every message, also those that the group has consumed."""
 
 
 class PullMessage(Header):
@@ -67,7 +67,7 @@ class PullMessageResponse(Header):
 
 
 class QueryConsumerOffset(Header):
-    """14: how far the group has committed."""
+    """14: the group's committed offset."""
 
     consumer_group: str
     topic: str
@@ -154,7 +154,7 @@ class GetConsumerListByGroup(Header):
 
 
 class NotifyConsumerIdsChanged(Header):
-    """40, broker to consumer, one-way: members came or went, rebalance now."""
+    """40, broker to consumer, one-way: members joined or left, rebalance now."""
 
     consumer_group: str
 
@@ -206,7 +206,7 @@ class GetConsumerStatus(Header):
 
 
 class GetConsumerRunningInfo(Header):
-    """307: what a consumer is doing; relayed by the broker to the client named."""
+    """307: a consumer's status. The broker forwards the request to the named client."""
 
     consumer_group: str
     client_id: str

@@ -1,6 +1,6 @@
-"""Headers of what trmq brokers say to each other beside Apache's protocol. An Apache broker answers them "not supported".
+"""Headers of the requests that trmq adds to Apache's protocol. An Apache broker answers them with "not supported".
 
-A slave joins before it opens its HA connection, because the HA protocol itself cannot say who is there, nor why somebody is sent away.
+A slave joins before it opens its HA connection, because the HA protocol can neither identify a slave nor explain a refusal.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ class Join(Header):
 
 
 class JoinResponse(Header):
-    """Answer to 31001. `verdict`: follow, and then `token` is the slave's first word on the HA port; or longer, diverged: its log is not a
-    copy of the master's; or shorter tail: compare again what lies from `min_offset` on. Anything else that is wrong is an error with a
-    sentence. Offsets are those of the master's log; `parted_at` is where it parts from that of the master before, if consumers may know
-    more of that one."""
+    """Answer to 31001. With the `verdict` "follow", the slave sends `token` first on the HA port. With "longer" or "diverged", its log is
+    not a copy of the master's. With "shorter tail", it compares again from `min_offset` on. Other problems get an error answer. The offsets
+    refer to the master's log. `parted_at` is where that log diverges from the previous master's, if consumers may have read beyond that
+    offset."""
 
     verdict: str
     token: Int64 = 0

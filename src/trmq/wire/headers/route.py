@@ -34,7 +34,7 @@ class RegisterBroker(Header):
 
 
 class RegisterBrokerResponse(Header):
-    """Answer to 103: where the master is, for slaves."""
+    """Answer to 103: the master's addresses, for slaves."""
 
     ha_server_addr: str | None = None
     master_addr: str | None = None

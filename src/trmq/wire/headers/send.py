@@ -1,4 +1,4 @@
-"""Headers of sending and what belongs to it: send, send-back, transactions' end, recall, reply.
+"""Headers of sending: send, send-back, end of a transaction, recall and reply.
 
 Source: ref:protocol#11.2, #11.5.
 """
@@ -104,7 +104,7 @@ class EndTransaction(Header):
 
 
 class CheckTransactionState(Header):
-    """39, broker to producer: what became of this transaction?"""
+    """39, broker to producer: asks for the state of a transaction."""
 
     tran_state_table_offset: Int64
     commit_log_offset: Int64
