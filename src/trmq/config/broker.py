@@ -16,6 +16,7 @@ from trmq.errors import ConfigError
 from trmq.message import DELAY_LEVELS_MS, READ, TRACE_TOPIC, WRITE
 
 from . import fields as f
+from .server import ServerConfig, buffer_bytes
 
 LOOPBACK = "127.0.0.1"
 
@@ -28,7 +29,7 @@ def is_loopback(ip: str) -> bool:
 
 
 @attrs.frozen(kw_only=True)
-class BrokerConfig:
+class BrokerConfig(ServerConfig):
     # --- identity and addresses
     broker_cluster_name: str = f.name("DefaultCluster", "cluster the broker belongs to")
     broker_name: str = f.name("", "name of the broker group; empty: the host's name")
@@ -113,18 +114,7 @@ class BrokerConfig:
     default_query_max_num: int = f.whole(32, "messages of a query by key when the request gives no number", 1)
     max_msgs_num_batch: int = f.whole(64, "maximum messages of a query by key", 1)
     # --- limits (trmq's own; `ServerConfig` has more)
-    server_channel_max_idle_time_seconds: int = f.whole(120, "seconds without traffic after which a connection is closed", 1)
-    frame_bytes_max: int = f.whole(16 << 20, "bytes of a frame; longer closes the connection", 4096)
-    connections_max: int = f.whole(20_000, "connections at a time; fewer if the limit of open files (ulimit -n) is too low for them", 1)
-    buffer_bytes_max: int = f.whole(
-        512 << 20,
-        "bytes of incomplete requests and unread answers of all connections together; large requests wait when it is short",
-        1 << 20,
-        f.LONG_MAX,
-    )
-    request_body_bytes_max: int = f.whole(1 << 20, "bytes of a request's body that is no message: a heartbeat, a list of topics", 4096)
-    requests_in_flight_max: int = f.whole(64, "requests of one connection that wait for a slow answer", 1)
-    outbox_bytes_max: int = f.whole(64 << 20, "bytes waiting for a peer that does not read; more closes it", 65_536)
+    buffer_bytes_max: int = buffer_bytes(512 << 20)
     holds_max: int = f.whole(100_000, "maximum pulls held at a time", 1)
     hold_ms_max: int = f.whole(30_000, "ms a pull is held at most, whatever the client asks", 1)
 

@@ -51,12 +51,13 @@ class Setting(NamedTuple):
     origin: str
 
 
-_BROKER = {key_of(a): a for a in attrs.fields(BrokerConfig)}
-_NAMESRV = {key_of(a): a for a in attrs.fields(NamesrvConfig)}
+_BROKER, _NAMESRV = (
+    {key_of(a): a for a in sorted(attrs.fields(kind), key=lambda a: a.inherited)} for kind in (BrokerConfig, NamesrvConfig)
+)
 
 
 def attributes(kind: Kind) -> dict[str, attrs.Attribute[Any]]:
-    """camelCase key -> attribute, in the order of the class."""
+    """camelCase key -> attribute, in the order of the class. The shared limits come last."""
     return _BROKER if kind is BrokerConfig else _NAMESRV
 
 

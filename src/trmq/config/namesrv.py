@@ -5,10 +5,11 @@ from __future__ import annotations
 import attrs
 
 from . import fields as f
+from .server import ServerConfig, buffer_bytes
 
 
 @attrs.frozen(kw_only=True)
-class NamesrvConfig:
+class NamesrvConfig(ServerConfig):
     bind_address: str = f.text("127.0.0.1", "address to listen on")
     listen_port: int = f.whole(9876, "port for clients and brokers; 0 takes a free one", 0, 65535)
     kv_config_path: str = f.path("", "file of the KV configuration; empty: kvConfig.json in the name server's folder")
@@ -24,15 +25,4 @@ class NamesrvConfig:
     delete_topic_with_broker_registration: bool = f.flag(False, "drop topics that a broker no longer lists (one with fewer than 10,000)")
     config_black_list: str = f.text("configBlackList;configStorePath;kvConfigPath", "keys no admin command may change, separated by ';'")
     broker_timeout_ms: int = f.whole(120_000, "heartbeat timeout in ms for brokers that do not send their own", 1, f.LONG_MAX)
-    server_channel_max_idle_time_seconds: int = f.whole(120, "seconds without traffic after which a connection is closed", 1)
-    frame_bytes_max: int = f.whole(16 << 20, "bytes of a frame; longer closes the connection", 4096)
-    connections_max: int = f.whole(20_000, "connections at a time; fewer if the limit of open files (ulimit -n) is too low for them", 1)
-    buffer_bytes_max: int = f.whole(
-        256 << 20,
-        "bytes of incomplete requests and unread answers of all connections together; large requests wait when it is short",
-        1 << 20,
-        f.LONG_MAX,
-    )
-    request_body_bytes_max: int = f.whole(1 << 20, "bytes of a request's body that is no registration of a broker", 4096)
-    requests_in_flight_max: int = f.whole(64, "requests of one connection that wait for a slow answer", 1)
-    outbox_bytes_max: int = f.whole(64 << 20, "bytes waiting for a peer that does not read; more closes it", 65_536)
+    buffer_bytes_max: int = buffer_bytes(256 << 20)
