@@ -25,7 +25,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 
-from .clause import PAIRS, SYNC_PAIR, clause, reachable
+from .clause import PAIRS, SYNC_PAIR, Witnesses, clause, reachable
 from .history import (
     LATE,
     NOT_ENOUGH,
@@ -49,7 +49,6 @@ from .history import (
     SlaveDisconnected,
 )
 
-Witness = Iterator[tuple[object, bool]]
 BOTH_WROTE = "ref:articles#replication"
 NEED = "org.apache.rocketmq.store.CommitLog#calcNeedAckNums"
 TRANSFER = "org.apache.rocketmq.store.ha.GroupTransferService"
@@ -186,7 +185,7 @@ def slow_disks(history: History) -> set[str]:
     upstream="holds with inSyncReplicas=2; the default of 1 waits for no slave; one slave on two connections counts twice",
     modes=SYNC_PAIR,
 )
-def reported_before_ok(history: History) -> Witness:
+def reported_before_ok(history: History) -> Witnesses:
     for told, board in waiting(history):
         yield told, board.reports.holders(told.node, told.end) >= board.need.get((told.id, told.node), 2)
 
@@ -207,7 +206,7 @@ def ok_without_slaves(history: History) -> Iterator[object]:
     source="org.apache.rocketmq.store.CommitLog#needHandleHA",
     mutants=("unwaited_waits",),
 )
-def unwaited_is_answered_at_once(history: History) -> Witness:
+def unwaited_is_answered_at_once(history: History) -> Witnesses:
     asked: dict[tuple[str, str], SendReceived] = {}
     slow = slow_disks(history)
     for event in history.events:
@@ -231,7 +230,7 @@ def unwaited_is_answered_at_once(history: History) -> Witness:
     modes=SYNC_PAIR,
     faults=("pause", "cut", "link"),
 )
-def everyone_is_answered(history: History) -> Witness:
+def everyone_is_answered(history: History) -> Witnesses:
     end = max(
         (e.at for e in history.events if isinstance(e, (SendReceived, SendAnswered, NodeStopped, FinalRead, LogSnapshot))), default=0.0
     )
@@ -276,7 +275,7 @@ def everyone_is_answered(history: History) -> Witness:
     upstream="not in DLedger mode",
     modes=SYNC_PAIR,
 )
-def refused_is_nowhere(history: History) -> Witness:
+def refused_is_nowhere(history: History) -> Witnesses:
     refused: Counter[str] = Counter()
     asked: Counter[str] = Counter()
     for event in history.events:
@@ -297,7 +296,7 @@ def refused_is_nowhere(history: History) -> Witness:
     mutants=("lowered_to_one",),
     modes=SYNC_PAIR,
 )
-def never_below_the_minimum(history: History) -> Witness:
+def never_below_the_minimum(history: History) -> Witnesses:
     for told, board in waiting(history):
         minimum = board.serving[told.node].min_in_sync
         if minimum > 1:
@@ -311,7 +310,7 @@ def never_below_the_minimum(history: History) -> Witness:
     mutants=("gap_ignored",),
     modes=SYNC_PAIR,
 )
-def stragglers_do_not_count(history: History) -> Witness:
+def stragglers_do_not_count(history: History) -> Witnesses:
     """Counts the members when the send is read or answered. With several attempts at one master, each answer matches one attempt."""
     before: dict[tuple[str, str], list[int]] = {}
     unwaited: set[tuple[str, str]] = set()
@@ -345,7 +344,7 @@ def stragglers_do_not_count(history: History) -> Witness:
     upstream="broken: a slave reports the bytes in its page cache, in every flush mode",
     modes=SYNC_PAIR,
 )
-def written_before_ok(history: History) -> Witness:
+def written_before_ok(history: History) -> Witnesses:
     for told, board in waiting(history):
         server, enough = board.serving[told.node], 0
         for node, (end, durable) in board.wrote.items():
@@ -363,7 +362,7 @@ def written_before_ok(history: History) -> Witness:
     modes=SYNC_PAIR,
     faults=("close", "kill", "cut"),
 )
-def nobody_there_is_said_at_once(history: History) -> Witness:
+def nobody_there_is_said_at_once(history: History) -> Witnesses:
     alone: dict[tuple[str, str], SendReceived] = {}
     awake: dict[str, float] = {}  # node → when its process resumed
     asked: set[tuple[str, str]] = set()  # an answer after a second attempt may belong to the first
@@ -401,7 +400,7 @@ def nobody_there_is_said_at_once(history: History) -> Witness:
     modes=SYNC_PAIR,
     faults=("close", "kill", "cut"),
 )
-def alone_is_durable_all_the_same(history: History) -> Witness:
+def alone_is_durable_all_the_same(history: History) -> Witnesses:
     for event, board in watched(history, lambda broker: broker.sync_flush):
         if not isinstance(event, SendAnswered) or event.status != "SLAVE_NOT_AVAILABLE" or event.node not in board.wrote:
             continue
@@ -418,7 +417,7 @@ def alone_is_durable_all_the_same(history: History) -> Witness:
     modes=SYNC_PAIR,
     faults=("cut", "pause", "link"),
 )
-def nobody_reads_ahead(history: History) -> Witness:
+def nobody_reads_ahead(history: History) -> Witnesses:
     """Otherwise a group could read a record that a promoted slave never had. A slave that is haMaxGapNotInSync or more behind the log's end
     is not in sync and delays no consumer."""
     gone = {event.session: event.at for event in history.all(SlaveDisconnected)}

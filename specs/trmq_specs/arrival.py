@@ -19,10 +19,9 @@ a power loss.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from .clause import STOPS, clause
+from .clause import STOPS, Witnesses, clause
 from .history import (
     AckSent,
     BrokerStarted,
@@ -46,7 +45,6 @@ from .history import (
 )
 from .loss import Copies, Fault, Owed, promised_copies, strike
 
-Witness = Iterator[tuple[object, bool]]
 ARTICLE = "ref:articles#reliability"
 DEAD = "%DLQ%"
 
@@ -128,7 +126,7 @@ class Debts:
         "empty_masters_are_taken_for_new",
     ),
 )
-def whatever_is_owed_arrives(history: History) -> Witness:
+def whatever_is_owed_arrives(history: History) -> Witnesses:
     debts = Debts()
     handled: dict[str, set[str]] = {}
     for event in history.events:
@@ -149,7 +147,7 @@ def whatever_is_owed_arrives(history: History) -> Witness:
     source="org.apache.rocketmq.broker.processor.AdminBrokerProcessor#deleteTopic",
     mutants=("deleted_topics_come_back",),
 )
-def deleted_is_deleted(history: History) -> Witness:
+def deleted_is_deleted(history: History) -> Witnesses:
     last: dict[str, float] = {}
     late: set[str] = set()
     deleted = 0.0

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from .clause import clause
+from .clause import Witnesses, clause
 from .history import (
     BadInputReceived,
     BrokerStarted,
@@ -38,7 +38,6 @@ from .history import (
     ServerExited,
 )
 
-Witness = Iterator[tuple[object, bool]]
 GOES_ON = "ref:articles#continuity"
 DECODER = "org.apache.rocketmq.remoting.netty.NettyDecoder"
 REQUESTS = "org.apache.rocketmq.remoting.netty.NettyRemotingAbstract#processRequestCommand"
@@ -113,7 +112,7 @@ def endings(history: History, *dues: str) -> Iterator[tuple[BadInputReceived, fl
     mutants=("junk_is_skipped",),
     faults=("rogue-peer",),
 )
-def no_frame_ends_it(history: History) -> Witness:
+def no_frame_ends_it(history: History) -> Witnesses:
     for visit, ended, answers in endings(history, "end"):
         yield visit, ended - visit.at <= limit(visit) and not answers
 
@@ -127,7 +126,7 @@ def no_frame_ends_it(history: History) -> Witness:
     faults=("rogue-peer",),
     upstream="waits for an unfinished frame as long as one byte arrives every 120 s",
 )
-def patience_ends(history: History) -> Witness:
+def patience_ends(history: History) -> Witnesses:
     for visit, ended, _ in endings(history, "half", "silence"):
         yield visit, ended - visit.at <= limit(visit)
 
@@ -139,7 +138,7 @@ def patience_ends(history: History) -> Witness:
     mutants=("strange_requests_are_dropped",),
     faults=("rogue-peer",),
 )
-def errors_are_told(history: History) -> Witness:
+def errors_are_told(history: History) -> Witnesses:
     peers, due = RogueConnections(), dict[int, BadInputReceived]()
     for event in history.events:
         if isinstance(event, BadInputReceived) and event.due == "answer":
@@ -166,7 +165,7 @@ def errors_are_told(history: History) -> Witness:
     mutants=("half_a_frame_holds_up_the_others", "junk_ends_the_server"),
     faults=("rogue-peer",),
 )
-def others_are_served(history: History) -> Witness:
+def others_are_served(history: History) -> Witnesses:
     peers = RogueConnections()
     visited: dict[str, float] = {}
     for event in history.events:

@@ -20,7 +20,9 @@ from typing import Any, TypeVar
 
 from .history import History
 
-Check = Callable[[History], Iterator[tuple[Any, bool]]]
+Witnesses = Iterator[tuple[Any, bool]]
+"""The result of a check: each case to which the clause applies, and whether the clause held there."""
+Check = Callable[[History], Witnesses]
 Sighting = Callable[[History], Iterator[Any]]
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -102,7 +104,7 @@ def reachable(
 
     def register(sightings: Sighting) -> Sighting:
         @wraps(sightings)
-        def check(history: History) -> Iterator[tuple[Any, bool]]:
+        def check(history: History) -> Witnesses:
             return ((sighting, True) for sighting in sightings(history))
 
         clause(id, says, source=source, kind="may", upstream=upstream, modes=modes, faults=faults, visible=visible)(check)

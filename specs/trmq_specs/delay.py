@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from .clause import clause
+from .clause import Witnesses, clause
 from .history import (
     BrokerStarted,
     ConsumerJoined,
@@ -43,7 +43,6 @@ from .history import (
 from .loss import owed
 from .rebalance import ClusterHealth
 
-Witness = Iterator[tuple[object, bool]]
 NONE_LOST = "ref:articles#reliability"
 SCHEDULE = "org.apache.rocketmq.broker.schedule.ScheduleMessageService"
 LEVELS_S = (1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200)
@@ -118,7 +117,7 @@ def arrivals(history: History) -> Iterator[tuple[MessageDelivered, DelayedMessag
     mutants=("delay_too_early",),
     upstream="after the clock was set back it delivers at once",
 )
-def never_early(history: History) -> Witness:
+def never_early(history: History) -> Witnesses:
     for event, waiting in arrivals(history):
         yield event, event.id in waiting.doubtful or event.at >= waiting.due[event.id] - CLOCK_S
 
@@ -131,7 +130,7 @@ def never_early(history: History) -> Witness:
     kind="eventually",
     mutants=("delay_too_late",),
 )
-def punctual(history: History) -> Witness:
+def punctual(history: History) -> Witnesses:
     for event, waiting in arrivals(history):
         due = waiting.due[event.id]
         yield event, event.at - (due if waiting.smooth <= due else max(due, waiting.smooth)) <= PUNCTUAL_S
@@ -144,7 +143,7 @@ def punctual(history: History) -> Witness:
     kind="eventually",
     mutants=("delay_progress_runs_ahead",),
 )
-def none_is_left_waiting(history: History) -> Witness:
+def none_is_left_waiting(history: History) -> Witnesses:
     waiting = DelayedMessages()
     acked: set[str] = set()
     given: set[str] = set()

@@ -29,7 +29,7 @@ from dataclasses import replace
 from itertools import count
 from math import inf
 
-from .clause import clause
+from .clause import Witnesses, clause
 from .delay import due_at
 from .history import (
     BrokerStarted,
@@ -55,7 +55,6 @@ from .history import (
 )
 from .rebalance import RETURN_S, SILENT_S, Membership
 
-Witness = Iterator[tuple[object, bool]]
 RECOVERED = "ref:articles#reliability"
 EACH_FOR_ITSELF = "ref:articles#components"
 PROCESS_QUEUE = "org.apache.rocketmq.client.impl.consumer.ProcessQueue"
@@ -279,7 +278,7 @@ def masters(history: History) -> Iterator[tuple[Event, set[str]]]:
     source=OFFSETS,
     mutants=("commits_are_forgotten",),
 )
-def the_last_commit_counts(history: History) -> Witness:
+def the_last_commit_counts(history: History) -> Witnesses:
     for event, kept in asked(history):
         told = kept.told[event.node].get((event.consumer_group, event.queue))
         if told:  # requests of one read are observed together, but answered one by one
@@ -298,7 +297,7 @@ def the_last_commit_counts(history: History) -> Witness:
     source=PROCESS_QUEUE,
     mutants=("commits_max_instead_of_min", "sendback_failure_passes_offset"),
 )
-def nothing_unfinished_is_passed(history: History) -> Witness:
+def nothing_unfinished_is_passed(history: History) -> Witnesses:
     progress, moves = Progress(), Moves()
     for event in history.events:
         if isinstance(event, OffsetCommitted) and event.consumer_group in progress.member_of.values():
@@ -314,7 +313,7 @@ def nothing_unfinished_is_passed(history: History) -> Witness:
     source=f"{OFFSETS}; {RECOVERED}",
     mutants=("offsets_not_loaded_after_restart", "offsets_not_written_at_a_stop"),
 )
-def offsets_survive(history: History) -> Witness:
+def offsets_survive(history: History) -> Witnesses:
     for event, kept in asked(history):
         key = (event.consumer_group, event.queue)
         known = kept.left.get(event.node, {}).get(key)
@@ -328,7 +327,7 @@ def offsets_survive(history: History) -> Witness:
     source="org.apache.rocketmq.broker.processor.PullMessageProcessor; OFFSET_OVERFLOW_BADLY",
     mutants=("beyond_the_end_waits",),
 )
-def no_silent_wait(history: History) -> Witness:
+def no_silent_wait(history: History) -> Witnesses:
     for event, serving in masters(history):
         if isinstance(event, PullAnswered) and event.node in serving and not event.min_offset <= event.asked <= event.max_offset:
             nearest = event.max_offset if event.asked > event.max_offset else event.min_offset
@@ -342,7 +341,7 @@ def no_silent_wait(history: History) -> Witness:
     mutants=("tables_are_durable_before_the_log",),
     faults=("kill", "os-crash", "power"),
 )
-def nobody_starts_behind_the_end(history: History) -> Witness:
+def nobody_starts_behind_the_end(history: History) -> Witnesses:
     lost, joined = -1.0, dict[str, float]()
     unsure: set[tuple[str, QueueName]] = set()  # queues with a commit from a member that remembers lost messages
     starts: dict[tuple[str, str, QueueName], int] = {}
@@ -367,7 +366,7 @@ def nobody_starts_behind_the_end(history: History) -> Witness:
     kind="eventually",
     mutants=("skips_after_rebalance", "gives_up", "other_histories_are_served"),
 )
-def everything_is_handled(history: History) -> Witness:
+def everything_is_handled(history: History) -> Witnesses:
     groups: dict[str, set[str]] = {}
     handled: dict[str, set[str]] = {}
     disturbed, acked, due = 0.0, dict[str, float](), dict[str, float]()
@@ -402,7 +401,7 @@ def everything_is_handled(history: History) -> Witness:
     source=f"{PROCESS_QUEUE}; ref:ha-semantics#P-ALO-2",
     mutants=("skips_after_rebalance", "commits_max_instead_of_min"),
 )
-def none_is_left_out(history: History) -> Witness:
+def none_is_left_out(history: History) -> Witnesses:
     following: dict[GroupQueue, int] = {}
     member_of: dict[str, str] = {}
     given: dict[GroupQueue, set[int]] = {}  # since its master began to serve
@@ -428,7 +427,7 @@ def none_is_left_out(history: History) -> Witness:
     kind="eventually",
     mutants=("broadcasting_is_shared", "broadcasting_repeats"),
 )
-def each_for_itself(history: History) -> Witness:
+def each_for_itself(history: History) -> Witnesses:
     living: dict[str, float] = {}
     given: dict[str, set[str]] = {}
     seen: set[tuple[str, str, QueueName, int]] = set()

@@ -18,9 +18,9 @@ Other sources: `ReputMessageService` and `ConsumeQueue` of Apache RocketMQ; ref:
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
-from .clause import STOPS, clause
+from .clause import STOPS, Witnesses, clause
 from .history import (
     History,
     PutAccepted,
@@ -34,7 +34,6 @@ from .history import (
     StoreStopped,
 )
 
-Witness = Iterator[tuple[object, bool]]
 QUEUE = "org.apache.rocketmq.store.ConsumeQueue"
 DISPATCH_BOUND_S = 1.0
 
@@ -61,7 +60,7 @@ class Rebuilt:
     source=QUEUE,
     mutants=("wrong_tags",),
 )
-def entries_are_true(history: History) -> Witness:
+def entries_are_true(history: History) -> Witnesses:
     for image in history.all(StoreSnapshot):
         rebuilt = Rebuilt(image)
         for queue, state in image.queues.items():
@@ -69,7 +68,7 @@ def entries_are_true(history: History) -> Witness:
 
 
 @clause("P-CQ-2", "There is exactly one entry for each record of the queue.", source=QUEUE, mutants=("dispatch_twice",))
-def one_entry_each(history: History) -> Witness:
+def one_entry_each(history: History) -> Witnesses:
     for image in history.all(StoreSnapshot):
         rebuilt = Rebuilt(image)
         for queue in rebuilt.entries:
@@ -83,7 +82,7 @@ def one_entry_each(history: History) -> Witness:
     mutants=("dispatch_twice",),
     faults=STOPS,
 )
-def dispatch_is_idempotent(history: History) -> Witness:
+def dispatch_is_idempotent(history: History) -> Witnesses:
     before: dict[tuple[object, str], list[QueueEntry]] = {}
     for image in history.all(StoreSnapshot):
         names = {r.position: r.id for r in image.records}
@@ -103,7 +102,7 @@ def dispatch_is_idempotent(history: History) -> Witness:
     kind="eventually",
     mutants=("dispatch_stops",),
 )
-def dispatch_catches_up(history: History) -> Witness:
+def dispatch_catches_up(history: History) -> Witnesses:
     ends: dict[object, int] = {}
     for event in history.events:
         if isinstance(event, PutAccepted):
@@ -123,13 +122,13 @@ def dispatch_catches_up(history: History) -> Witness:
     source="CommitLog#getConfirmOffset",
     mutants=("dispatch_ignores_confirm",),
 )
-def nothing_beyond_confirm(history: History) -> Witness:
+def nothing_beyond_confirm(history: History) -> Witnesses:
     for event in history.all(RecordDelivered):
         yield event, event.end <= event.confirm
 
 
 @clause("P-CQ-6", "Queues that are deleted and rebuilt from the log are the same.", source=QUEUE, mutants=("rebuild_differs",))
-def rebuilt_queues_are_equal(history: History) -> Witness:
+def rebuilt_queues_are_equal(history: History) -> Witnesses:
     last: StoreSnapshot | None = None
     removed = False
     for event in history.events:
@@ -150,7 +149,7 @@ def rebuilt_queues_are_equal(history: History) -> Witness:
     source=QUEUE,
     mutants=("max_offset_back",),
 )
-def ends_only_grow(history: History) -> Witness:
+def ends_only_grow(history: History) -> Witnesses:
     for incarnation in history.incarnations():
         last: dict[object, tuple[int, int]] = {}
         for event in incarnation:

@@ -25,7 +25,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from .clause import clause, reachable
+from .clause import Witnesses, clause, reachable
 from .delivery import RETRY, GroupQueue
 from .history import (
     LATE,
@@ -55,7 +55,6 @@ from .history import (
 )
 from .rebalance import ClusterHealth
 
-Witness = Iterator[tuple[object, bool]]
 LOST_ANSWER = "ref:articles#practice"
 CAUSES = "ref:ha-semantics#P-DUP-1"
 SETTLED_S = 5.0
@@ -114,7 +113,7 @@ def line_of(event: MessageDelivered | MessageHandled) -> GroupQueue:
     visible="client",
     faults=("cut", "link", "kill"),
 )
-def copies_have_a_reason(history: History) -> Witness:
+def copies_have_a_reason(history: History) -> Witnesses:
     attempts: Counter[str] = Counter()
     good: set[str] = set()
     delayed: set[str] = set()
@@ -156,7 +155,7 @@ def in_two_groups(history: History) -> Iterator[object]:
     source=CAUSES,
     mutants=("redelivers_consumed", "starts_from_the_beginning"),
 )
-def not_without_a_cause(history: History) -> Witness:
+def not_without_a_cause(history: History) -> Witnesses:
     progress = MemberProgress()
     for event in history.events:
         if isinstance(event, MessageDelivered) and event.consumer in progress.members:
@@ -209,7 +208,7 @@ class UncleanStops:
     source=f"{CAUSES}; {LOST_ANSWER}",
     mutants=("delayed_comes_twice", "taken_back_twice", "a_stop_leaves_slaves_behind"),
 )
-def copies_are_counted(history: History) -> Witness:
+def copies_are_counted(history: History) -> Witnesses:
     tried, deaths, members = Counter[str](), UncleanStops(), set[str]()
     back, delayed = Counter[tuple[str, str]](), set[str]()
     again = Counter[tuple[str, str]]()  # (group, or "" for the original; message) → possible extra deliveries
@@ -243,7 +242,7 @@ def copies_are_counted(history: History) -> Witness:
     source=f"org.apache.rocketmq.client.impl.consumer.DefaultMQPushConsumerImpl#shutdown; {CAUSES}",
     mutants=("leaves_without_a_commit",),
 )
-def nothing_is_left_behind(history: History) -> Witness:
+def nothing_is_left_behind(history: History) -> Witnesses:
     progress = MemberProgress()
     owed: dict[GroupQueue, int] = {}
     taken: dict[GroupQueue, str] = {}  # the member that last asked for the offset

@@ -20,9 +20,7 @@ The articles do not cover an fsync that stalls or fails, or the delay of the asy
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
-from .clause import clause
+from .clause import Witnesses, clause
 from .history import (
     Event,
     FlushReported,
@@ -38,7 +36,6 @@ from .history import (
     SyncFailed,
 )
 
-Witness = Iterator[tuple[object, bool]]
 EACH_IS_DURABLE = "ref:articles#flush-modes"
 GROUP_COMMIT = "org.apache.rocketmq.store.CommitLog$GroupCommitService"
 SLACK_S = 0.1
@@ -82,7 +79,7 @@ class DurableLog:
     mutants=("ack_before_fsync", "sync_forgets_segment", "no_directory_sync"),
     faults=("os-crash", "power"),
 )
-def ok_means_durable(history: History) -> Witness:
+def ok_means_durable(history: History) -> Witnesses:
     if not history.sync_flush:
         return
     log = DurableLog()
@@ -100,7 +97,7 @@ def ok_means_durable(history: History) -> Witness:
     upstream="broken before 5.4.0",
     faults=("os-crash", "power"),
 )
-def nothing_served_before_durable(history: History) -> Witness:
+def nothing_served_before_durable(history: History) -> Witnesses:
     if not history.sync_flush:
         return
     log = DurableLog()
@@ -116,7 +113,7 @@ def nothing_served_before_durable(history: History) -> Witness:
     source="org.apache.rocketmq.store.MappedFileQueue#flush",
     mutants=("sync_forgets_segment",),
 )
-def mark_only_grows(history: History) -> Witness:
+def mark_only_grows(history: History) -> Witnesses:
     for incarnation in history.incarnations():
         last, appended, durable = -1, 0, 0
         for event in incarnation:
@@ -139,7 +136,7 @@ def mark_only_grows(history: History) -> Witness:
     mutants=("flush_timeout_forgotten", "late_answer_twice"),
     faults=("link",),
 )
-def everyone_is_answered(history: History) -> Witness:
+def everyone_is_answered(history: History) -> Witnesses:
     limit = history.flush_timeout_s + SLACK_S
     for incarnation in history.incarnations():
         puts = {e.id: e for e in incarnation if isinstance(e, PutAccepted)}
@@ -159,7 +156,7 @@ def everyone_is_answered(history: History) -> Witness:
     kind="eventually",
     mutants=("async_flush_never",),
 )
-def async_flush_catches_up(history: History) -> Witness:
+def async_flush_catches_up(history: History) -> Witnesses:
     if history.sync_flush:
         return
     log = DurableLog()
@@ -177,7 +174,7 @@ def async_flush_catches_up(history: History) -> Witness:
     upstream="broken: the next fsync may report success",
     faults=("io-error",),
 )
-def failed_sync_is_final(history: History) -> Witness:
+def failed_sync_is_final(history: History) -> Witnesses:
     for incarnation in history.incarnations():
         failed = next((at for at, e in enumerate(incarnation) if isinstance(e, SyncFailed)), None)
         if failed is None:

@@ -26,7 +26,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import combinations
 
-from .clause import PAIRS, clause, reachable
+from .clause import PAIRS, Witnesses, clause, reachable
 from .history import (
     AckReceived,
     AckSent,
@@ -45,7 +45,6 @@ from .history import (
     TailTruncated,
 )
 
-Witness = Iterator[tuple[object, bool]]
 ARTICLE = "ref:articles#master-slave"
 CONNECTION = "org.apache.rocketmq.store.ha.DefaultHAConnection"
 CLIENT = "org.apache.rocketmq.store.ha.DefaultHAClient"
@@ -135,7 +134,7 @@ def followed(history: History) -> Iterator[tuple[LogSnapshot, LogSnapshot]]:
     modes=PAIRS,
     faults=("os-crash", "power", "cut"),
 )
-def logs_are_equal(history: History) -> Witness:
+def logs_are_equal(history: History) -> Witnesses:
     for one, other in followed(history):
         yield (one.node, other.node, one.moment), agree(one, other)
 
@@ -147,7 +146,7 @@ def logs_are_equal(history: History) -> Witness:
     mutants=("slice_from_wrong_place", "piece_crosses_segment", "pieces_too_long"),
     modes=PAIRS,
 )
-def pieces_follow(history: History) -> Witness:
+def pieces_follow(history: History) -> Witnesses:
     wire, sessions, segment = Wire(), {}, {}
     for event in history.events:
         if isinstance(event, BrokerStarted):
@@ -171,7 +170,7 @@ def pieces_follow(history: History) -> Witness:
     upstream="holds for the page cache; the flushed offset is ignored",
     modes=PAIRS,
 )
-def reports_are_true(history: History) -> Witness:
+def reports_are_true(history: History) -> Witnesses:
     said: dict[int, int] = {}
     sessions: dict[int, SlaveConnected] = {}
     slaves: dict[str, BrokerStarted] = {}
@@ -197,7 +196,7 @@ def reports_are_true(history: History) -> Witness:
     modes=PAIRS,
     faults=("rogue-peer",),
 )
-def liars_are_dropped(history: History) -> Witness:
+def liars_are_dropped(history: History) -> Witnesses:
     wire = Wire()
     ended: set[int] = set()
     carried_after: set[int] = set()
@@ -221,7 +220,7 @@ def liars_are_dropped(history: History) -> Witness:
     modes=PAIRS,
     faults=("cut", "link", "kill"),
 )
-def slaves_catch_up(history: History) -> Witness:
+def slaves_catch_up(history: History) -> Witnesses:
     corrupted = {event.node for event in history.all(LogCorrupted)}
     for event in history.all(ReplicasIdle):
         if not corrupted.intersection(event.ends) and event.seconds >= (CATCH_UP_AGAIN_S if event.again else CATCH_UP_S):
@@ -237,7 +236,7 @@ def slaves_catch_up(history: History) -> Witness:
     modes=PAIRS,
     faults=("pause", "cut", "rogue-peer"),
 )
-def silence_ends_a_connection(history: History) -> Witness:
+def silence_ends_a_connection(history: History) -> Witnesses:
     end = max((e.at for e in history.events if isinstance(e, (LogSent, AckSent, AckReceived, NodeStopped, SlaveDisconnected))), default=0.0)
     heard: dict[int, float] = {}
     spoke: dict[tuple[int, str], float] = {}
@@ -283,7 +282,7 @@ def silence_ends_a_connection(history: History) -> Witness:
     modes=PAIRS,
     faults=("link",),
 )
-def pieces_of_tcp_do_not_matter(history: History) -> Witness:
+def pieces_of_tcp_do_not_matter(history: History) -> Witnesses:
     fed = list(history.all(StreamReplayed))
     for event in fed[1:]:
         yield event, (event.log, event.said) == (fed[0].log, fed[0].said)
@@ -297,7 +296,7 @@ def pieces_of_tcp_do_not_matter(history: History) -> Witness:
     upstream="always the last segment, without a warning",
     modes=PAIRS,
 )
-def empty_slaves_start_at_a_segment(history: History) -> Witness:
+def empty_slaves_start_at_a_segment(history: History) -> Witnesses:
     serving: dict[str, BrokerStarted] = {}
     sessions: dict[int, SlaveConnected] = {}
     first: dict[int, AckReceived] = {}
@@ -336,7 +335,7 @@ def only_filler(data: bytes) -> bool:
     modes=PAIRS,
     faults=("kill", "os-crash", "power", "machine"),
 )
-def what_is_cut_is_kept_and_gone(history: History) -> Witness:
+def what_is_cut_is_kept_and_gone(history: History) -> Witnesses:
     cuts: dict[str, TailTruncated] = {}
     for event in history.events:
         if isinstance(event, TailTruncated):
@@ -359,7 +358,7 @@ def what_is_cut_is_kept_and_gone(history: History) -> Witness:
     faults=("rogue-peer",),
     upstream="has no limit",
 )
-def slaves_find_a_place(history: History) -> Witness:
+def slaves_find_a_place(history: History) -> Witnesses:
     connected: dict[int, SlaveConnected] = {}
     waiting: dict[str, BrokerStarted] = {}
     now = 0.0
@@ -387,7 +386,7 @@ def slaves_find_a_place(history: History) -> Witness:
     mutants=("token_is_demanded",),
     modes=PAIRS,
 )
-def bare_peers_are_served(history: History) -> Witness:
+def bare_peers_are_served(history: History) -> Witnesses:
     plain = {event.node for event in history.all(BrokerStarted) if event.plain}
     last: dict[str, list[LogSnapshot]] = {}
     for members in looks(history):

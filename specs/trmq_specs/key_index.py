@@ -22,7 +22,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import lru_cache
 
-from .clause import STOPS, clause
+from .clause import STOPS, Witnesses, clause
 from .history import (
     Event,
     History,
@@ -36,7 +36,6 @@ from .history import (
     TimeSearched,
 )
 
-Witness = Iterator[tuple[object, bool]]
 ARTICLE = "ref:articles#components"
 QUERY = "org.apache.rocketmq.store.DefaultMessageStore#queryMessage"
 MOST = 64
@@ -116,7 +115,7 @@ def collides(ask: KeyQueried, stored: MessageList) -> bool:
     mutants=("index_wrong_topic", "collision_is_shown", "time_is_ignored", "gives_without_end", "oldest_come_first"),
     upstream="hash collisions are returned, and the client has to filter them",
 )
-def only_what_was_asked_for(history: History) -> Witness:
+def only_what_was_asked_for(history: History) -> Witnesses:
     for ask, stored in queries(history):
         places = [stored.there[id].phy_offset for id in ask.found if id in stored.there]
         good = all(stored.fits(id, ask, SECOND_MS) for id in ask.found) and len(ask.found) <= min(ask.most, MOST)
@@ -131,7 +130,7 @@ def only_what_was_asked_for(history: History) -> Witness:
     mutants=("index_is_not_rebuilt", "one_file_is_asked", "last_key_is_left_out"),
     upstream="broken after an unclean stop: index files are deleted and only partly rebuilt (ref:store#S11)",
 )
-def everything_is_found(history: History) -> Witness:
+def everything_is_found(history: History) -> Witnesses:
     for ask, stored in queries(history):
         yield ask, not stored.missing(ask)
 
@@ -143,7 +142,7 @@ def everything_is_found(history: History) -> Witness:
     mutants=("collision_hides", "collision_is_shown"),
     upstream="broken: collisions are returned and count against the limit (ref:store#S10)",
 )
-def collisions_do_not_matter(history: History) -> Witness:
+def collisions_do_not_matter(history: History) -> Witnesses:
     for ask, stored in queries(history):
         if collides(ask, stored):
             yield ask, not stored.missing(ask) and all(stored.fits(id, ask, SECOND_MS) for id in ask.found)
@@ -157,7 +156,7 @@ def collisions_do_not_matter(history: History) -> Witness:
     mutants=("time_search_off_by_one", "upper_is_lower"),
     upstream="holds while the clock does not go back (ref:store#S5)",
 )
-def the_place_of_a_time(history: History) -> Witness:
+def the_place_of_a_time(history: History) -> Witnesses:
     stored = MessageList()
     for event in history.events:
         if isinstance(event, TimeSearched):

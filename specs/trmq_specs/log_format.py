@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import pairwise
 
-from .clause import clause
+from .clause import Witnesses, clause
 from .history import (
     DiskRecord,
     FlushReported,
@@ -34,7 +34,6 @@ from .history import (
     StoreStopped,
 )
 
-Witness = Iterator[tuple[object, bool]]
 STORED = "ref:articles#components"
 COMMITLOG = "org.apache.rocketmq.store.CommitLog"
 
@@ -72,7 +71,7 @@ class QueueCounters:
     source=COMMITLOG + "#checkMessageAndReturnSize",
     mutants=("wrong_phy_offset",),
 )
-def record_is_where_it_says(history: History) -> Witness:
+def record_is_where_it_says(history: History) -> Witnesses:
     for image, r in records(history):
         inside = r.position // image.segment_size == (r.end - 1) // image.segment_size
         yield r, r.position == r.phy_offset and r.size == r.parts_size and inside
@@ -84,7 +83,7 @@ def record_is_where_it_says(history: History) -> Witness:
     source=COMMITLOG + "$DefaultAppendMessageCallback",
     mutants=("no_blank",),
 )
-def segments_are_tiled(history: History) -> Witness:
+def segments_are_tiled(history: History) -> Witnesses:
     for image in history.all(StoreSnapshot):
         size = image.segment_size
         for base in range(image.min_phy, image.max_phy // size * size, size):
@@ -102,7 +101,7 @@ def segments_are_tiled(history: History) -> Witness:
     source=COMMITLOG,
     mutants=("rewrite_alters",),
 )
-def seen_never_changes(history: History) -> Witness:
+def seen_never_changes(history: History) -> Witnesses:
     found: dict[int, int] = {}
     delivered: dict[int, int] = {}
     for event in history.events:
@@ -126,7 +125,7 @@ def seen_never_changes(history: History) -> Witness:
     source=COMMITLOG + "#asyncPutMessage",
     mutants=("queue_offset_skips",),
 )
-def queue_offsets_are_dense(history: History) -> Witness:
+def queue_offsets_are_dense(history: History) -> Witnesses:
     model = QueueCounters()
     for event in history.events:
         if isinstance(event, PutAccepted) and model.expected(event) is not None:
@@ -141,7 +140,7 @@ def queue_offsets_are_dense(history: History) -> Witness:
     mutants=("refused_put_keeps_offset", "no_wipe_after_refusal"),
     faults=("disk-full",),
 )
-def refusal_costs_nothing(history: History) -> Witness:
+def refusal_costs_nothing(history: History) -> Witnesses:
     model = QueueCounters()
     refused: set[object] = set()
     ids: set[str] = set()
@@ -172,7 +171,7 @@ def refusal_costs_nothing(history: History) -> Witness:
     mutants=("batch_split",),
     upstream="broken under DLedger",
 )
-def batches_are_whole(history: History) -> Witness:
+def batches_are_whole(history: History) -> Witnesses:
     batches: dict[int, list[PutAccepted]] = {}
     for put in history.all(PutAccepted):
         if put.batch is not None:
@@ -193,7 +192,7 @@ def batches_are_whole(history: History) -> Witness:
     source=f"{STORED}; org.apache.rocketmq.common.message.MessageDecoder#createMessageId",
     mutants=("answer_names_wrong_place",),
 )
-def places_are_true(history: History) -> Witness:
+def places_are_true(history: History) -> Witnesses:
     promised: dict[str, PutAccepted] = {}
     for event in history.events:
         if isinstance(event, PutAccepted):
@@ -207,7 +206,7 @@ def places_are_true(history: History) -> Witness:
 
 
 @clause("P-LOG-8", "Every stored record carries the CRC of its body.", source=COMMITLOG, mutants=("no_body_crc",))
-def crc_holds(history: History) -> Witness:
+def crc_holds(history: History) -> Witnesses:
     for _, r in records(history):
         yield r, r.crc_holds
     for delivered in history.all(RecordDelivered):

@@ -36,7 +36,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 
-from .clause import STOPS, clause, once_per_history, reachable
+from .clause import STOPS, Witnesses, clause, once_per_history, reachable
 from .history import (
     AckSent,
     BrokerStarted,
@@ -51,7 +51,6 @@ from .history import (
     SlaveConnected,
 )
 
-Witness = Iterator[tuple[object, bool]]
 ARTICLE = "ref:articles#reliability"
 FLUSHED_S = 10.5
 TAKES_CACHE = frozenset({"os", "power"})
@@ -294,7 +293,7 @@ def outcomes(history: History) -> list[tuple[SendAnswered, bool, bool]]:
     upstream="broken in the cases marked in ref:ha-semantics#B",
     faults=(*STOPS, "machine", "disk"),
 )
-def nothing_owed_is_lost(history: History) -> Witness:
+def nothing_owed_is_lost(history: History) -> Witnesses:
     return ((answer, found or excused) for answer, found, excused in outcomes(history))
 
 

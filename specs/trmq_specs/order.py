@@ -23,9 +23,7 @@ ref:client#6.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
-from .clause import PAIRS, clause
+from .clause import PAIRS, Witnesses, clause
 from .delivery import GroupQueue
 from .history import (
     AnswerReceived,
@@ -45,7 +43,6 @@ from .history import (
     SendBackAnswered,
 )
 
-Witness = Iterator[tuple[object, bool]]
 TAKEN = "ref:articles#components"
 IN_ORDER = "org.apache.rocketmq.client.impl.consumer.ConsumeMessageOrderlyService"
 LOCKS = "org.apache.rocketmq.broker.client.rebalance.RebalanceLockManager"
@@ -124,7 +121,7 @@ class Leases:
     source=TAKEN,
     mutants=("offsets_in_the_order_of_ids",),
 )
-def offsets_ascend(history: History) -> Witness:
+def offsets_ascend(history: History) -> Witnesses:
     last: dict[tuple[str, str, int], int] = {}
     place: dict[tuple[str, str], tuple[str, str, int]] = {}
     floor: dict[tuple[str, str], int] = {}
@@ -156,7 +153,7 @@ def offsets_ascend(history: History) -> Witness:
     source=IN_ORDER,
     mutants=("a_failing_message_is_overtaken", "hands_out_the_next_at_once"),
 )
-def none_overtakes(history: History) -> Witness:
+def none_overtakes(history: History) -> Witnesses:
     turn, leases = Turn(), Leases()
     for event in history.events:
         if isinstance(event, MessageDelivered) and event.consumer_group in turn.groups:
@@ -171,7 +168,7 @@ def none_overtakes(history: History) -> Witness:
     source=LOCKS,
     mutants=("lock_not_checked",),
 )
-def one_holder(history: History) -> Witness:
+def one_holder(history: History) -> Witnesses:
     leases = Leases()
     for event in history.events:
         if isinstance(event, QueuesLocked):
@@ -190,7 +187,7 @@ def one_holder(history: History) -> Witness:
     modes=PAIRS,
     upstream="broken: a slave grants them as a master does, so a member with an old route shares a queue with another one",
 )
-def only_masters_lock(history: History) -> Witness:
+def only_masters_lock(history: History) -> Witnesses:
     masters: set[str] = set()
     for event in history.events:
         if isinstance(event, BrokerStarted):
@@ -205,7 +202,7 @@ def only_masters_lock(history: History) -> Witness:
     source=IN_ORDER,
     mutants=("consumes_without_a_lock",),
 )
-def only_with_a_lock(history: History) -> Witness:
+def only_with_a_lock(history: History) -> Witnesses:
     granted: dict[tuple[str, str, str, QueueName], float] = {}
     group: dict[str, str] = {}
     turn = Turn()

@@ -28,7 +28,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from .clause import clause, reachable
+from .clause import Witnesses, clause, reachable
 from .history import (
     AllocationComputed,
     BrokerStarted,
@@ -49,7 +49,6 @@ from .history import (
     TopicCreated,
 )
 
-Witness = Iterator[tuple[object, bool]]
 CLUSTERED = "ref:articles#components"
 AVERAGELY = "org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely"
 REBALANCE = "org.apache.rocketmq.client.impl.consumer.RebalanceImpl"
@@ -171,7 +170,7 @@ class Membership:
     source=AVERAGELY,
     mutants=("allocation_depends_on_who_asks", "allocation_forgets_the_rest"),
 )
-def shares_fit_together(history: History) -> Witness:
+def shares_fit_together(history: History) -> Witnesses:
     asked: dict[tuple[str, tuple[str, ...], tuple[str, ...]], dict[str, tuple[str, ...]]] = {}
     for event in history.all(AllocationComputed):
         answers = asked.setdefault((event.strategy, event.queues, event.members), {})
@@ -188,7 +187,7 @@ def shares_fit_together(history: History) -> Witness:
     kind="eventually",
     mutants=("nobody_looks_again", "the_dead_stay_members"),
 )
-def every_queue_has_one_owner(history: History) -> Witness:
+def every_queue_has_one_owner(history: History) -> Witnesses:
     membership = Membership()
     for event in history.events:
         told = isinstance(event, ConsumerLeft | NodeStopped) and event.how == "close"  # the others were notified before this event

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from .clause import STOPS, clause
+from .clause import STOPS, Witnesses, clause
 from .history import (
     ConfigLoaded,
     ConfigSaved,
@@ -42,7 +42,6 @@ from .history import (
     StoreUnlocked,
 )
 
-Witness = Iterator[tuple[object, bool]]
 NONE_LOST = "ref:articles#reliability"
 RECOVER = "org.apache.rocketmq.store.CommitLog#recoverAbnormally"
 
@@ -108,7 +107,7 @@ def ids(image: StoreSnapshot) -> list[str]:
     mutants=("close_forgets_tail", "abort_marker_stays", "flush_can_be_cancelled", "old_index_entries_stay"),
     faults=("close",),
 )
-def clean_close_keeps_all(history: History) -> Witness:
+def clean_close_keeps_all(history: History) -> Witnesses:
     for model, image in starts(history):
         if model.stops[:1] == ["close"]:
             yield image.max_phy, ids(image) == model.kept(image) and (model.stops != ["close"] or not image.abort_marker_before)
@@ -124,7 +123,7 @@ def clean_close_keeps_all(history: History) -> Witness:
     mutants=("recovery_cuts_too_much",),
     faults=("kill",),
 )
-def kill_loses_nothing_acked(history: History) -> Witness:
+def kill_loses_nothing_acked(history: History) -> Witnesses:
     for model, image in starts(history):
         if model.stops and set(model.stops) == {"kill"}:
             there = set(ids(image))
@@ -142,7 +141,7 @@ def kill_loses_nothing_acked(history: History) -> Witness:
     upstream="the second sentence is broken (ref:store#S15)",
     faults=("os-crash", "power"),
 )
-def power_cut_leaves_a_prefix(history: History) -> Witness:
+def power_cut_leaves_a_prefix(history: History) -> Witnesses:
     for model, image in starts(history):
         if "power" in model.stops:
             found, wanted = [id for id in ids(image) if id not in model.refused], model.kept(image)
@@ -162,7 +161,7 @@ def power_cut_leaves_a_prefix(history: History) -> Witness:
     upstream="broken for header and properties (only the body has a CRC), and it does not refuse to start (ref:store#S20, #S21)",
     faults=("rot", "power"),
 )
-def nothing_altered(history: History) -> Witness:
+def nothing_altered(history: History) -> Witnesses:
     sent: set[str] = set()
     order: list[str] = []
     damaged: RecordCorrupted | None = None
@@ -193,7 +192,7 @@ def nothing_altered(history: History) -> Witness:
     upstream="broken: a stale record at the new tail is accepted after the next crash (ref:store#S6)",
     faults=STOPS,
 )
-def no_resurrection(history: History) -> Witness:
+def no_resurrection(history: History) -> Witnesses:
     dropped: set[str] = set()
     put: set[str] = set()
     for event in history.events:
@@ -215,7 +214,7 @@ def no_resurrection(history: History) -> Witness:
     mutants=("recovery_cuts_too_much",),
     faults=STOPS,
 )
-def recovery_is_idempotent(history: History) -> Witness:
+def recovery_is_idempotent(history: History) -> Witnesses:
     last: StoreSnapshot | None = None
     fragile = False  # the trial start saw cached pages that a later power loss destroyed
     stop = ""
@@ -240,7 +239,7 @@ def recovery_is_idempotent(history: History) -> Witness:
     upstream="broken: the checkpoint runs ahead of the queue files (ref:store#S19)",
     faults=STOPS,
 )
-def queues_match_log(history: History) -> Witness:
+def queues_match_log(history: History) -> Witnesses:
     for image in history.all(StoreSnapshot):
         wanted: dict[object, list[int]] = {queue: [] for queue in image.queues}
         for r in image.records:
@@ -259,7 +258,7 @@ def queues_match_log(history: History) -> Witness:
     mutants=("lock_after_recovery",),
     upstream="broken: the lock is taken after recovery (ref:store#S17)",
 )
-def one_owner(history: History) -> Witness:
+def one_owner(history: History) -> Witnesses:
     owner: int | None = None
     for event in history.events:
         if isinstance(event, StoreLocked):
@@ -277,7 +276,7 @@ def one_owner(history: History) -> Witness:
     source="org.apache.rocketmq.common.ConfigManager#persist",
     mutants=("config_in_place",),
 )
-def config_survives(history: History) -> Witness:
+def config_survives(history: History) -> Witnesses:
     possible: set[str | None] = {None}
     for event in history.events:
         if isinstance(event, ConfigSaving):

@@ -29,10 +29,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from .clause import clause
+from .clause import Witnesses, clause
 from .history import Event, History, PullAnswered, PutAccepted, PutRefused, QueueName, RetentionRan, StoreSnapshot
 
-Witness = Iterator[tuple[object, bool]]
 CLEANING = "org.apache.rocketmq.store.DefaultMessageStore$CleanCommitLogService"
 QUEUES = "org.apache.rocketmq.store.DefaultMessageStore$CleanConsumeQueueService"
 
@@ -91,7 +90,7 @@ def expired(event: RetentionRan, times: list[int]) -> bool:
     source=f"{CLEANING}; {QUEUES}",
     mutants=("deletes_the_last_segment", "newest_go_first", "min_not_moved", "below_the_beginning_is_empty"),
 )
-def takes_from_the_front(history: History) -> Witness:
+def takes_from_the_front(history: History) -> Witnesses:
     segments = Segments()
     for event in history.events:
         if isinstance(event, PullAnswered) and event.asked < event.min_offset:
@@ -112,7 +111,7 @@ def takes_from_the_front(history: History) -> Witness:
     faults=("disk-full",),
     mutants=("full_disk_ignored", "full_disk_stops_readers", "full_for_good"),
 )
-def full_disk_refuses_puts_only(history: History) -> Witness:
+def full_disk_refuses_puts_only(history: History) -> Witnesses:
     full: RetentionRan | None = None  # the last measurement of disk usage
     for event in history.events:
         if isinstance(event, StoreSnapshot):
@@ -136,7 +135,7 @@ def full_disk_refuses_puts_only(history: History) -> Witness:
     mutants=("goes_an_hour_early", "any_pressure_takes_the_oldest"),
     upstream="uses the file's modification time, so copying a store resets its age (ref:store#S23)",
 )
-def nothing_goes_too_early(history: History) -> Witness:
+def nothing_goes_too_early(history: History) -> Witnesses:
     for event, segments in rounds(history):
         for base in set(event.before) - set(event.after):
             yield (base, event), event.used > event.force_above or expired(event, segments.times(base))
@@ -150,7 +149,7 @@ def nothing_goes_too_early(history: History) -> Witness:
     kind="eventually",
     mutants=("nothing_expires", "waits_for_the_hour", "any_hour_will_do"),
 )
-def the_old_goes(history: History) -> Witness:
+def the_old_goes(history: History) -> Witnesses:
     for event, segments in rounds(history):
         if not (event.due or event.used > event.due_above):
             yield event, event.used > event.force_above or len(set(event.before) - set(event.after)) == 0

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from .clause import clause
+from .clause import Witnesses, clause
 from .delay import CLOCK_S, PUNCTUAL_S, due_at
 from .delivery import DEAD, RETRY, GroupQueue, RetryCopies, memberships
 from .history import (
@@ -40,7 +40,6 @@ from .history import (
     SendBackReceived,
 )
 
-Witness = Iterator[tuple[object, bool]]
 NOT_LOST = "ref:articles#reliability"
 SEND_BACK = "org.apache.rocketmq.broker.processor.AbstractSendMessageProcessor#consumerSendMsgBack"
 CONCURRENTLY = "org.apache.rocketmq.client.impl.consumer.ConsumeMessageConcurrentlyService"
@@ -84,7 +83,7 @@ def comebacks(history: History) -> Iterator[tuple[MessageDelivered, float | None
     source=SEND_BACK,
     mutants=("retry_level_off_by_one", "retry_keeps_the_count"),
 )
-def never_before_its_delay(history: History) -> Witness:
+def never_before_its_delay(history: History) -> Witnesses:
     for event, due in comebacks(history):
         yield event, due is not None and event.at >= due - CLOCK_S
 
@@ -96,7 +95,7 @@ def never_before_its_delay(history: History) -> Witness:
     kind="eventually",
     mutants=("sendback_failure_passes_offset", "sendback_failure_is_forgotten"),
 )
-def again_from_here(history: History) -> Witness:
+def again_from_here(history: History) -> Witnesses:
     open_: dict[tuple[str, str, str], tuple[GroupQueue, int, float]] = {}  # (consumer, group, message)
     concurrent: set[str] = set()
     holder: dict[GroupQueue, tuple[str, int]] = {}  # the member that last got the group's offset, and that offset
@@ -153,7 +152,7 @@ def again_from_here(history: History) -> Witness:
     kind="eventually",
     mutants=("retry_waits_a_level_more", "taken_back_and_dropped"),
 )
-def comes_again(history: History) -> Witness:
+def comes_again(history: History) -> Witnesses:
     waits: dict[tuple[str, str, int], float] = {}
     asked: dict[tuple[str, str, str], SendBackReceived] = {}
     returned = RetryCopies()
@@ -182,7 +181,7 @@ def comes_again(history: History) -> Witness:
     source=SEND_BACK,
     mutants=("dlq_loses_key", "dlq_loses_origin", "retries_beyond_the_limit"),
 )
-def dead_letters(history: History) -> Witness:
+def dead_letters(history: History) -> Witnesses:
     dead: dict[tuple[str, str], int] = {}
     lying: dict[tuple[str, str], int] = {}
     firsts: dict[str, CopyStored] = {}

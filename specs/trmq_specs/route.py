@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from .clause import PAIRS, clause
+from .clause import PAIRS, Witnesses, clause
 from .history import (
     LATE,
     BrokerLinkLost,
@@ -42,7 +42,6 @@ from .history import (
     TopicDeleted,
 )
 
-Witness = Iterator[tuple[object, bool]]
 ALIVE = "ref:articles#components"
 WHOLE = "ref:articles#components"
 ALL = "ref:articles#name-servers"
@@ -127,7 +126,7 @@ def routes(history: History) -> Iterator[tuple[RouteSeen, Registrations]]:
     source=f"{MANAGER}#pickupTopicRouteData",
     mutants=("unregistered_stays", "one_address_two_ids"),
 )
-def routes_name_the_registered(history: History) -> Witness:
+def routes_name_the_registered(history: History) -> Witnesses:
     for event, names in routes(history):
         every = [address for members in event.brokers.values() for address in members.values()]
         known = all(
@@ -144,7 +143,7 @@ def routes_name_the_registered(history: History) -> Witness:
     mutants=("lost_links_stay", "nobody_expires"),
     faults=("kill", "machine", "cut"),
 )
-def the_gone_leave(history: History) -> Witness:
+def the_gone_leave(history: History) -> Witnesses:
     for event, names in routes(history):
         for (group, id), one in list(names.live.items()):
             if not names.held(one, event.at, EXPIRED_S):
@@ -157,7 +156,7 @@ def the_gone_leave(history: History) -> Witness:
     source=f"{MANAGER}#registerBroker",
     mutants=("older_state_replaces", "slaves_are_writable"),
 )
-def the_older_does_not_replace(history: History) -> Witness:
+def the_older_does_not_replace(history: History) -> Witnesses:
     for event, names in routes(history):
         for group, members in event.brokers.items():
             for id, address in members.items():
@@ -174,7 +173,7 @@ def the_older_does_not_replace(history: History) -> Witness:
     kind="eventually",
     mutants=("slaves_are_left_out", "group_hides_another"),
 )
-def routes_are_whole(history: History) -> Witness:
+def routes_are_whole(history: History) -> Witnesses:
     having: dict[tuple[str, str], str] = {}  # (topic, group) → the master when a route last listed the topic there
     losses = disks_lost(history)
     for event, names in routes(history):
@@ -209,7 +208,7 @@ def disks_lost(history: History) -> list[tuple[float, str]]:
     mutants=("registers_at_one_only", "registers_once"),
     faults=("kill",),
 )
-def every_name_server_is_told(history: History) -> Witness:
+def every_name_server_is_told(history: History) -> Witnesses:
     up: dict[str, float] = {}
     since: dict[tuple[str, int, str], float] = {}  # broker → its first registration anywhere, while it has not left
     links: dict[str, tuple[str, int, str]] = {}
@@ -254,7 +253,7 @@ def every_name_server_is_told(history: History) -> Witness:
     visible="client",
     faults=("kill",),
 )
-def one_name_server_is_enough(history: History) -> Witness:
+def one_name_server_is_enough(history: History) -> Witnesses:
     known: set[str] = set()
     down: set[str] = set()
     masters: set[str] = set()
@@ -284,7 +283,7 @@ def one_name_server_is_enough(history: History) -> Witness:
     faults=("cut", "pause"),
     upstream="without a controller the last registration wins, and both masters continue",
 )
-def the_older_master_gives_way(history: History) -> Witness:
+def the_older_master_gives_way(history: History) -> Witnesses:
     masters: dict[str, BrokerStarted] = {}  # node → its start as a master
     hindered: set[str] = set()
     since = 0.0
@@ -313,7 +312,7 @@ def the_older_master_gives_way(history: History) -> Witness:
     modes=PAIRS,
     faults=("kill", "power"),
 )
-def a_lone_master_is_found(history: History) -> Witness:
+def a_lone_master_is_found(history: History) -> Witnesses:
     masters: dict[str, BrokerStarted] = {}  # node → its start as a master
     alone: dict[str, float] = {}  # group → the start of its only master
     known: dict[tuple[str, str], float] = {}  # (topic, group) → when a route first listed them

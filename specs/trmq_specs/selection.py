@@ -23,10 +23,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Set
 
-from .clause import clause
+from .clause import Witnesses, clause
 from .history import BrokerStarted, FaultBegan, FaultsHealed, History, NodePaused, NodeResumed, NodeStopped, SendAttempted, SendFinished
 
-Witness = Iterator[tuple[object, bool]]
 OTHERS = "ref:articles#sending"
 
 
@@ -68,7 +67,7 @@ def attempts(history: History) -> Iterator[tuple[SendAttempted, Choice]]:
     mutants=("stays_with_the_failed", "queue_beyond_writable"),
     visible="client",
 )
-def another_broker_after_a_failure(history: History) -> Witness:
+def another_broker_after_a_failure(history: History) -> Witnesses:
     for event, choice in attempts(history):
         yield event, 0 <= event.queue_id < event.writable.get(event.group, 0) and event.group in choice.next(event)
 
@@ -82,7 +81,7 @@ def another_broker_after_a_failure(history: History) -> Witness:
     visible="client",
     upstream="by default a first attempt avoids no broker",
 )
-def bad_ones_wait(history: History) -> Witness:
+def bad_ones_wait(history: History) -> Witnesses:
     """Checks only immediate first attempts. A later one may follow a failed connect to another broker."""
     began = {outcome.id: outcome.began for outcome in history.all(SendFinished)}
     for event, choice in attempts(history):
@@ -100,7 +99,7 @@ def bad_ones_wait(history: History) -> Witness:
     visible="client",
     mutants=("sends_once", "gives_up_without_trying"),
 )
-def sends_get_through(history: History) -> Witness:
+def sends_get_through(history: History) -> Witnesses:
     masters: dict[str, str] = {}
     down: set[str] = set()
     without = 0.0  # until then there was no master at all

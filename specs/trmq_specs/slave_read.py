@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from .clause import PAIRS, clause, reachable
+from .clause import PAIRS, Witnesses, clause, reachable
 from .history import (
     LATE,
     BrokerStarted,
@@ -43,7 +43,6 @@ from .history import (
     TopicCreated,
 )
 
-Witness = Iterator[tuple[object, bool]]
 SWITCHED = "ref:articles#consuming"
 READ_ONLY = "ref:articles#roles"
 SYNC = "org.apache.rocketmq.broker.slave.SlaveSynchronize"
@@ -77,7 +76,7 @@ class Place:
     upstream="broken where the logs differ (P-HA-1)",
     modes=PAIRS,
 )
-def slaves_serve_the_masters_bytes(history: History) -> Witness:
+def slaves_serve_the_masters_bytes(history: History) -> Witnesses:
     known: dict[tuple[str, int], set[int]] = {}
     masters: set[str] = set()
     for event in history.events:
@@ -108,7 +107,7 @@ def slaves_serve_the_masters_bytes(history: History) -> Witness:
     upstream="only with slaveReadEnable=true; a slave never redirects a consumer back",
     modes=PAIRS,
 )
-def consumers_are_sent_where_they_belong(history: History) -> Witness:
+def consumers_are_sent_where_they_belong(history: History) -> Witnesses:
     serving: dict[str, BrokerStarted] = {}
     linked: dict[int, SlaveConnected] = {}
     for event in history.events:
@@ -131,7 +130,7 @@ def consumers_are_sent_where_they_belong(history: History) -> Witness:
 
 
 @clause("P-SLV-3", "A slave stores no message that a client sends.", source=READ_ONLY, mutants=("slave_accepts_writes",), modes=PAIRS)
-def slaves_refuse_writes(history: History) -> Witness:
+def slaves_refuse_writes(history: History) -> Witnesses:
     serving: dict[str, BrokerStarted] = {}
     for event in history.events:
         if isinstance(event, BrokerStarted):
@@ -149,7 +148,7 @@ def slaves_refuse_writes(history: History) -> Witness:
     visible="client",
     faults=("close", "kill", "machine"),
 )
-def switching_skips_nothing(history: History) -> Witness:
+def switching_skips_nothing(history: History) -> Witnesses:
     place = Place()
     for event in history.all(MessageDelivered):
         yield event, place.given(event)
@@ -163,7 +162,7 @@ def switching_skips_nothing(history: History) -> Witness:
     modes=PAIRS,
     visible="client",
 )
-def slaves_do_not_correct(history: History) -> Witness:
+def slaves_do_not_correct(history: History) -> Witnesses:
     serving: dict[str, BrokerStarted] = {}
     for event in history.events:
         if isinstance(event, BrokerStarted):
@@ -185,7 +184,7 @@ def slaves_do_not_correct(history: History) -> Witness:
     visible="client",
     faults=("close", "kill", "machine"),
 )
-def consumers_go_on(history: History) -> Witness:
+def consumers_go_on(history: History) -> Witnesses:
     serving: dict[str, BrokerStarted] = {}
     died: dict[str, NodeStopped] = {}
     stopped: set[str] = set()
@@ -228,7 +227,7 @@ def consumers_go_on(history: History) -> Witness:
     modes=PAIRS,
     visible="client",
 )
-def tables_arrive(history: History) -> Witness:
+def tables_arrive(history: History) -> Witnesses:
     serving: dict[str, BrokerStarted] = {}
     changes: dict[tuple[str, str, str], TableChanged] = {}
     for event in history.events:
@@ -252,7 +251,7 @@ def tables_arrive(history: History) -> Witness:
     modes=PAIRS,
     visible="client",
 )
-def tables_have_no_gap(history: History) -> Witness:
+def tables_have_no_gap(history: History) -> Witnesses:
     shown: dict[tuple[str, str], set[str]] = {}
     for event in history.events:
         if isinstance(event, BrokerStarted):
@@ -275,7 +274,7 @@ def tables_have_no_gap(history: History) -> Witness:
     faults=("kill", "os-crash", "power"),
     visible="client",
 )
-def deleted_is_deleted(history: History) -> Witness:
+def deleted_is_deleted(history: History) -> Witnesses:
     serving: dict[str, BrokerStarted] = {}
     deleted: set[tuple[str, str]] = set()
     for event in history.events:
