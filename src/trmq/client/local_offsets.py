@@ -29,8 +29,8 @@ from typing import TypeVar
 import attrs
 import trio
 
-from trmq.durable_file import Replacement, replace_file
-from trmq.errors import ConfigError, LogError, StoreLocked, TrmqError
+from trmq.durable_file import Replacement, read_file, replace_file
+from trmq.errors import ConfigError, LogError, RemoteProtocolError, StoreLocked, Unreadable
 from trmq.host import Host
 from trmq.message import MessageQueue
 from trmq.wire import fastjson
@@ -234,21 +234,19 @@ class LocalOffsets:
         return Progress(self._table, now, since_ms, dict.fromkeys(self._topics, self._began_ms) | self._began, self._trails, self._noted)
 
     def _load(self, path: str) -> Progress:
+        """Read the file, or its backup if it is damaged. A failure to open it is raised, so that valid offsets are not overwritten."""
         for name in (path, path + ".bak"):
-            if not self._disk.exists(name):
-                continue
-            file = self._disk.open_read(name)
             try:
-                found = fastjson.loads(bytes(file.read_at(0, file.size)))
+                if (text := read_file(self._disk, name)) is None:
+                    continue
+                found = fastjson.loads(text)
                 table = {queue: int(offset) for queue, offset in found["offsetTable"].items() if isinstance(queue, MessageQueue)}
                 began = {queue.topic: 0 for queue in table} | dict(found.get("beganMs", {}))
                 trails = {name: str(text) for name, text in found.get("lastRead", {}).items()}
                 noted = {name: int(ms) for name, ms in found.get("notedMs", {}).items()}
                 return Progress(table, int(found.get("seenMs", 0)), int(found.get("sinceMs", 0)), began, trails, noted)
-            except (TrmqError, ValueError, KeyError, TypeError, AttributeError) as error:
+            except (Unreadable, RemoteProtocolError, ValueError, KeyError, TypeError, AttributeError) as error:
                 logger.warning("the offset file %s cannot be read (%s)", name, error)
-            finally:
-                file.close()
         return Progress()
 
     def _write(self, number: int, progress: Progress) -> None:
