@@ -20,8 +20,9 @@ from trmq.sim.world import World
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.route import DataVersion, RegisterBrokerBody, TopicConfig, TopicConfigSerializeWrapper
 from trmq.wire.codes import RequestCode
-from trmq.wire.command import Command
+from trmq.wire.command import Command, encode_request
 from trmq.wire.fastjson import dumps, run
+from trmq.wire.frame import FrameDecoder
 from trmq.wire.registration import TOPICS_MAX, decode_registration, encode_registration, registration_in_steps
 
 MEMBER = BrokerMember("C", "b", 0, "b:1")
@@ -293,3 +294,19 @@ def test_a_slave_that_becomes_the_master_with_nothing_new_has_all_its_topics_tak
     assert perms(registry) == {4}
     register(registry, topics(1))
     assert perms(registry) == {6}
+
+
+def test_a_waiting_registration_keeps_no_decoded_header_fields() -> None:
+    """Thousands may wait after their first step, and the budget counts only the bytes of their frames."""
+    fields = {"brokerName": "b", "brokerAddr": "b:1", "clusterName": "C", "haServerAddr": "b:2", "brokerId": "0"}
+    body = encode_body(RegisterBrokerBody([], topics(1, count=200)))
+    frame = encode_request(RequestCode.REGISTER_BROKER, 1, fields | {f"{n:x}": "xx" for n in range(15_000)}, body)
+    (command,) = FrameDecoder().feed(frame)
+    steps: Any = NameServer(Mock()).handle(Mock(), command)
+    tracemalloc.start()
+    try:
+        next(steps)
+        kept, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert kept < len(frame)

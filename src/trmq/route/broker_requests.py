@@ -27,8 +27,6 @@ from .watch import LivenessWatch
 
 log = logging.getLogger(__name__)
 
-ZONE_FIELD = "__ZONE_NAME"
-
 
 @attrs.frozen
 class BrokerRequests:
@@ -41,15 +39,15 @@ class BrokerRequests:
         header = command.header(headers.RegisterBroker)
         if header.body_crc32 and zlib.crc32(command.body) & CRC_MASK != header.body_crc32:
             return encode_response(command, ResponseCode.SYSTEM_ERROR, remark="crc32 not match")
-        member, zone = _member(header), command.ext.get(ZONE_FIELD)
+        member = _member(header)
         new = self._registry.known_version(member.cluster, member.address) is None
         topics = yield from _read_topics(command, bool(header.compressed))
         if former := self._registry.former(member):
             yield from self._remove(former)
         for part in registration_parts(self._registry, member, topics):
-            if (refused := refusal(self._registry, member, (header.ha_server_addr, zone), part)) is not None:
+            if (refused := refusal(self._registry, member, (header.ha_server_addr, header.zone_name), part)) is not None:
                 return encode_response(command, ResponseCode.SYSTEM_BUSY, remark=refused)
-            done = self._register_part(conn, header, zone, part, whole=part is topics)
+            done = self._register_part(conn, header, part, whole=part is topics)
             if done.refused is not None:
                 return encode_response(command, ResponseCode.SYSTEM_ERROR, remark=done.refused)
             self._announce(member, done)
@@ -58,13 +56,13 @@ class BrokerRequests:
         return (yield from self._registered(command, member, done, new=new))
 
     def _register_part(
-        self, conn: Connection, header: headers.RegisterBroker, zone: str | None, part: TopicConfigSerializeWrapper, *, whole: bool
+        self, conn: Connection, header: headers.RegisterBroker, part: TopicConfigSerializeWrapper, *, whole: bool
     ) -> Registered:
         now, asked_ms = trio.current_time(), header.heartbeat_timeout_millis
         timeout = (self._registry.config.broker_timeout_ms if asked_ms is None else asked_ms) / 1000
         member, ha_address, acting = _member(header), header.ha_server_addr, header.enable_acting_master
         done = self._registry.register(
-            member, part, now, link=conn, ha_address=ha_address, timeout=timeout, acting_master=acting, zone=zone, whole=whole
+            member, part, now, link=conn, ha_address=ha_address, timeout=timeout, acting_master=acting, zone=header.zone_name, whole=whole
         )
         if done.refused is None:
             self._watch.until(now + timeout)

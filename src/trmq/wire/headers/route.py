@@ -31,6 +31,7 @@ class RegisterBroker(Header):
     enable_acting_master: bool | None = None
     compressed: bool | None = None
     body_crc32: Int32 | None = msgspec.field(default=None, name="bodyCrc32")
+    zone_name: str | None = msgspec.field(default=None, name="__ZONE_NAME")
 
 
 class RegisterBrokerResponse(Header):
