@@ -22,8 +22,8 @@ read Apache's files unchanged:
 `--set KEY=VALUE` sets any key. `trmq config show FILE` prints the effective values and their sources. `trmq config keys` prints the
 tables below.
 
-`mqadmin updateBrokerConfig` changes a running broker. The broker saves the change in its store, in `trmq/updated-config.json`, so
-it survives a restart. It overrides flags, environment and file until you change that key in one of them.
+`mqadmin updateBrokerConfig` changes a running broker. The broker saves the change in its store, in `trmq/updated-config.json`, and
+reads it at the next start. The change overrides flags, environment and file until you change that key in one of them.
 `mqadmin updateNamesrvConfig` changes a running name server, which saves the change in `updated-config.json` in its folder.
 """
 

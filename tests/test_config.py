@@ -126,7 +126,7 @@ def test_the_name_servers_environment_is_its_own() -> None:
         ("enableDLegerCommitLog=true", ["enableDLegerCommitLog=true", "failover"]),
         ("enableControllerMode=true", ["failover"]),
         ("storeType=defaultRocksDB", ["RocksDB"]),
-        ("transientStorePoolEnable=true", ["die with the process"]),
+        ("transientStorePoolEnable=true", ["lose acknowledged messages"]),
         ("aclEnable=true", ["access control", "open"]),
         ("authenticationEnabled=TRUE", ["access control"]),
         ("tls.server.mode=enforcing", ["TLS"]),
