@@ -191,8 +191,8 @@ class Host(Protocol):
         """Raises `OSError` when refused or unreachable."""
         ...
 
-    async def listen(self, address: Address) -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
-        """Port 0 picks a free one; see `bound`. Raises `ConfigError` if it cannot listen."""
+    async def listen(self, address: Address, *, key: str = "listenPort") -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
+        """Port 0 picks a free one; see `bound`. Raises `ConfigError`, which names `key` as the setting for this port."""
         ...
 
     def bound(self, listener: trio.abc.Listener[trio.abc.Stream]) -> Address: ...

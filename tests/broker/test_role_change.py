@@ -146,7 +146,7 @@ async def test_a_slave_without_its_ha_port_stays_a_slave(autojump_clock: MockClo
     async with pair() as two:
         master, slave = members(two)
         await slave.host.listen(("0.0.0.0", slave.config.ha_listen_port))
-        with pytest.raises(ConfigError, match="10912"):
+        with pytest.raises(ConfigError, match=r"10912.*haListenPort"):
             await switch(master, slave)
         assert slave.is_slave
 

@@ -11,7 +11,6 @@ from collections.abc import Mapping
 import trio
 
 from trmq.config import BrokerConfig
-from trmq.errors import ConfigError
 from trmq.replica.master import Master
 from trmq.signals import Signal
 
@@ -67,10 +66,7 @@ class MasterRole:
         broker, config = self._broker, self._broker.config
         self.master.sessions.allow({} if config.namesrv_addresses else None)  # until the name servers have been asked
         nursery.start_soon(broker.delay.run)
-        try:
-            _, broker.registration.ha_port = await nursery.start(self.master.run, (config.bind_address, config.ha_listen_port))
-        except ConfigError as error:
-            raise ConfigError(str(error).replace("listenPort", "haListenPort")) from None
+        _, broker.registration.ha_port = await nursery.start(self.master.run, (config.bind_address, config.ha_listen_port))
         nursery.start_soon(self._replication.tell_slaves)
 
     async def release(self) -> None:

@@ -58,9 +58,5 @@ def _with_role(config: BrokerConfig, change: RoleChange) -> tuple[BrokerConfig, 
 
 async def _check_ha_port(broker: BrokerState) -> None:
     """A slave does not listen on its HA port, so another process may have it. A master without that port would have to stop."""
-    try:
-        listeners = await broker.host.listen((broker.config.bind_address, broker.config.ha_listen_port))
-    except ConfigError as error:
-        raise ConfigError(str(error).replace("listenPort", "haListenPort")) from None
-    for listener in listeners:
+    for listener in await broker.host.listen((broker.config.bind_address, broker.config.ha_listen_port), key="haListenPort"):
         await trio.aclose_forcefully(listener)

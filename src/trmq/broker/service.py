@@ -52,7 +52,7 @@ class Broker(BrokerState):
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until `stop` or cancellation; either way the stop is orderly, within `STOP_GRACE_S`.
 
-        Calls `task_status.started(address)` when clients can connect. Raises `OSError` if a port is in use; `StoreLocked`, `StoreMismatch`
+        Calls `task_status.started(address)` when clients can connect. Raises `ConfigError` for a busy port; `StoreLocked`, `StoreMismatch`
         or `CorruptRecord` if the store cannot be opened; and `DiskFailed` if the disk fails later.
         """
         self._task_status: trio.TaskStatus[Address] = task_status

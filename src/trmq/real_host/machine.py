@@ -49,17 +49,17 @@ class RealHost:
             raise OSError(f"{ip!r} is not a valid host name: {error}") from error
         raise OSError(f"{ip} cannot be looked up: no more threads can be started; raise the limit of processes (ulimit -u)")
 
-    async def listen(self, address: Address) -> Sequence[RealListener]:
+    async def listen(self, address: Address, *, key: str = "listenPort") -> Sequence[RealListener]:
         """Listen on (ip, port); an empty ip is every IPv4 interface. Raises `ConfigError` naming the key to change."""
         ip, port = address
         if not 0 <= port <= 65535:  # getaddrinfo would take it modulo 65536
-            raise ConfigError(f"listenPort {port} is not a port: give a number from 0 to 65535")
+            raise ConfigError(f"{key} {port} is not a port: give a number from 0 to 65535")
         try:
             return [RealListener(each) for each in await trio.open_tcp_listeners(port, host=ip or "0.0.0.0", backlog=BACKLOG)]
         except socket.gaierror as error:
             raise ConfigError(f"bindAddress {ip!r} cannot be resolved: give an address of this machine") from error
         except OSError as error:
-            raise ConfigError(listen_error_message(ip, port, error)) from error
+            raise ConfigError(listen_error_message(ip, port, key, error)) from error
 
     def bound(self, listener: trio.abc.Listener[Any]) -> Address:
         assert isinstance(listener, RealListener)

@@ -41,12 +41,12 @@ def raise_translated(error: OSError, what: str, root: str) -> NoReturn:
     raise error
 
 
-def listen_error_message(ip: str, port: int, error: OSError) -> str:
+def listen_error_message(ip: str, port: int, key: str, error: OSError) -> str:
     code = error.errno
     if code == errno.EADDRINUSE:
-        return f"port {port} is in use on {ip or 'this machine'}: stop the other process or set listenPort to a free port"
+        return f"port {port} is in use on {ip or 'this machine'}: stop the other process or set {key} to a free port"
     if code in REFUSED:
-        return f"port {port} may not be opened by this user: set listenPort to a port above 1023"
+        return f"port {port} may not be opened by this user: set {key} to a port above 1023"
     if code == errno.EADDRNOTAVAIL:
         return f"bindAddress {ip} is not an address of this machine: give one of its own, or 0.0.0.0 for all"
-    return f"cannot listen on {ip}:{port}: {error}; change bindAddress or listenPort"
+    return f"cannot listen on {ip}:{port}: {error}; change bindAddress or {key}"

@@ -178,7 +178,7 @@ class Master:
 
     async def run(self, address: Address, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Listen for slaves until cancelled. Raises `ConfigError` if the port is not available."""
-        listeners = list(await self._host.listen(address))
+        listeners = list(await self._host.listen(address, key="haListenPort"))
         cleaner = self._service.cleaner
         cleaner.needs.append(self.sessions.needed_from)
         cleaner.needed_by_new_slaves = self.sessions.needed_by_new_slaves

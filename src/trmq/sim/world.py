@@ -189,12 +189,12 @@ class SimHost(Endpoint):
     async def connect(self, address: Address) -> SimStream:
         return await self.world.net.connect(self, address)
 
-    async def listen(self, address: Address) -> Sequence[SimListener]:
+    async def listen(self, address: Address, *, key: str = "listenPort") -> Sequence[SimListener]:
         await trio.lowlevel.checkpoint()
         self.alive()
         port = address[1] or self.free_port()
         if port in self.listeners:
-            raise ConfigError(f"port {port} is in use on {self.name}: set listenPort to a free port")
+            raise ConfigError(f"port {port} is in use on {self.name}: set {key} to a free port")
         ip = self.ip if address[0] in ("", "0.0.0.0", "::") else address[0]
         listener = self.listeners[port] = SimListener(self, (ip, port))
         return [listener]
