@@ -8,6 +8,7 @@ import pytest
 import trio
 from hypothesis import given
 from hypothesis import strategies as st
+from trio.testing import MockClock
 
 from broker.ack_probe import flush_acks, probe
 from trmq.broker.pending_acks import ANSWERED_AT_ONCE, AckBoard
@@ -144,3 +145,23 @@ async def test_what_thousands_waited_for_is_told_to_some_at_a_time(autojump_cloc
         nursery.cancel_scope.cancel()
     assert told == list(range(1, 3011))
     assert max(after - before for before, after in pairwise(after_steps)) <= ANSWERED_AT_ONCE
+
+
+async def test_answered_returns_at_the_flush_or_at_the_timeout(autojump_clock: MockClock) -> None:
+    flushed, times = Watermark(), {}
+    acks = flush_acks(flushed, timeout_s=5)
+
+    async def wait(end: int) -> None:
+        await acks.answered(end)
+        times[end] = trio.current_time()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(acks.run)
+        for end in (100, 200):
+            acks.pending.add(probe(end, 0, lambda code: None))
+            nursery.start_soon(wait, end)
+        await trio.sleep(0.125)
+        flushed.advance(100)
+        await trio.sleep(10)
+        nursery.cancel_scope.cancel()
+    assert (times, acks.pending.on_decided) == ({100: 0.125, 200: 5}, None)

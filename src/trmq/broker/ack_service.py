@@ -8,12 +8,10 @@ import trio
 
 from trmq.config import BrokerConfig
 from trmq.replica.quorum import Replicas
-from trmq.signals import Signal
+from trmq.signals import Broadcast, Signal
 from trmq.watermark import Watermark
 
 from .pending_acks import PendingAcks
-
-LOOK_S = 0.02
 
 
 class AckService:
@@ -29,6 +27,7 @@ class AckService:
     ) -> None:
         self._flushed = flushed
         self._sooner = Signal()
+        self._decided = Broadcast()
         self.pending = PendingAcks(config, replicas, trio.lowlevel.current_clock().current_time, request_flush, self._sooner.set, count)
 
     async def run(self) -> None:
@@ -41,6 +40,11 @@ class AckService:
                 self.pending.tick(trio.current_time())
 
     async def answered(self, end: int) -> None:
-        """Return when no record up to `end` waits any more. This rare case polls, because a notification would cost every send."""
-        while self.pending.waits_up_to(end):  # noqa: ASYNC110
-            await trio.sleep(LOOK_S)
+        """Return when no record up to `end` waits any more."""
+        while self.pending.waits_up_to(end):
+            self.pending.on_decided = self._wake_waiters
+            await self._decided.wait()
+
+    def _wake_waiters(self) -> None:
+        self.pending.on_decided = None
+        self._decided.notify_all()

@@ -146,6 +146,8 @@ class PendingAcks:
 
     def __attrs_post_init__(self) -> None:
         self.tick_at = math.inf
+        self.on_decided: Callable[[], None] | None = None
+        """Called when `waits_up_to` may have changed. It is normally None, so that sends pay for no call."""
         self._sync_flush = self._config.flush_disk_type == "SYNC_FLUSH"
         self._flush: AckBoard[PendingBatch] = AckBoard(0 if self._sync_flush else EVERYTHING)
         self._quorums: dict[Quorum, AckBoard[PendingBatch]] = {}
@@ -237,6 +239,8 @@ class PendingAcks:
 
     def _answer(self) -> None:
         """Send the oldest answers that are due, with one write for each connection. The rest is a backlog, which only `tick` sends."""
+        if self.on_decided is not None:
+            self.on_decided()
         if self.tick_at == -math.inf:
             return
         batches = []
