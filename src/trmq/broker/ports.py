@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-import attrs
 import trio
 
 from trmq.errors import DiskFailed, DiskFull
@@ -78,14 +77,7 @@ async def listen(broker: BrokerState, nursery: trio.Nursery) -> None:
     budget = broker.budget or server_budget(broker.host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
     bound: Address = await nursery.start(serve_remoting, broker.host, MainPort(broker), (ip, port), limits, budget)
     broker.address = bound
-    if bound[1] != port:
-        _name_port(broker, bound[1])
+    if bound[1] != port:  # the system chose a free port
+        broker.use_store_host(encode_host((config.broker_ip1, bound[1])))
     if config.listen_port > VIP_PORT_STEP:
         await nursery.start(serve_remoting, broker.host, VipPort(broker), (ip, port - VIP_PORT_STEP), limits, budget)
-
-
-def _name_port(broker: BrokerState, port: int) -> None:
-    """Put the port that the system chose into new records and message ids."""
-    store_host = encode_host((broker.config.broker_ip1, port))
-    broker.store.config = attrs.evolve(broker.store.config, store_host=store_host)
-    broker.message_id_prefix = store_host.hex().upper()

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import TypeAlias
 
+import attrs
 import msgspec
 import trio
 
@@ -155,9 +156,14 @@ class BrokerState:
         self.last_stop: str = service.report.how
         """How the previous round ended, in the words of recovery."""
         self.phy_at_start = self.store.max_phy
-        self.message_id_prefix = self.store.config.store_host.hex().upper()
+        self.use_store_host(self.store.config.store_host)
         self.store.on_arrival = self._arrived
         self._make_detours(service)
+
+    def use_store_host(self, store_host: bytes) -> None:
+        """Put this encoded address into new records and message ids."""
+        self.store.config = attrs.evolve(self.store.config, store_host=store_host)
+        self.message_id_prefix = store_host.hex().upper()
 
     def _make_detours(self, service: StoreService) -> None:
         real_topics = RealTopics(self.topics, self.deleted, self.put)
