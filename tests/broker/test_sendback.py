@@ -203,3 +203,13 @@ async def test_a_message_that_was_passed_on_outlives_the_topic_that_it_came_from
         assert (await give_back(client, all_of(lab, topic)[0], level=1)).code == 0
         await trio.sleep(7)
         assert [bodies(await client.pull(name)) for name in (topic, "%RETRY%g")] == [[b"now", b"later"], [b"now"]]
+
+
+async def test_a_timer_message_that_apache_delivered_can_become_a_dead_letter(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        with pytest.MonkeyPatch.context() as as_apache:
+            as_apache.setattr(lab.broker, "detours", [])
+            await client.send("T", b"x", {"TIMER_DELAY_SEC": "1", "TIMER_OUT_MS": "1"})
+        assert (await give_back(client, all_of(lab, "T")[0], level=-1)).code == 0
+        assert [dead.body for dead in all_of(lab, "%DLQ%g")] == [b"x"]

@@ -93,8 +93,8 @@ def refuse_transactions(broker_ip: str, draft: Draft) -> None:
 
 
 def refuse_timers(draft: Draft) -> None:
-    """Refuse arbitrary delays, as Apache does with timerWheelEnable=false."""
-    if any(name in draft.properties for name in TIMERS):
+    """Refuse arbitrary delays, as Apache does with timerWheelEnable=false. A message that Apache has delivered may be sent back."""
+    if not draft.again and any(name in draft.properties for name in TIMERS):
         complaint = "accurate timer message is not enabled, timerWheelEnable is false; use a delay level"
         raise RemoteProtocolError(complaint, ResponseCode.SYSTEM_ERROR)
 
