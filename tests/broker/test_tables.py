@@ -282,7 +282,7 @@ def test_what_was_there_at_the_start_takes_no_room_of_others(monkeypatch: pytest
     again = OffsetTable(lambda: 0)
     again.load(b"".join(table.pieces()))
     assert [again.commit("h", "T", queue, 1) for queue in range(5)] == [True, True, True, False, False]
-    assert [record.message[:47] for record in caplog.records] == ["there is no room for more consumer offsets: gro"]
+    assert [record.message[:47] for record in caplog.records] == ["there is no room for more consumer offsets: new"]
 
 
 def test_topics_with_many_queues_are_written_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
