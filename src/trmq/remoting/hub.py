@@ -83,7 +83,7 @@ class Hub:
         except StopIteration as end:
             if not isinstance(end.value, Deferred):
                 await trio.lowlevel.checkpoint()
-            return end.value  # StopIteration.value has no type
+            return end.value  # type: ignore[no-any-return]  # StopIteration.value has no type
         if wait is not None:
             await wait()
         return await self._take_later_steps(steps, code)
