@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import ast
+import pydoc
 import sys
 from pathlib import Path
+from unittest.mock import create_autospec
 
 import pytest
 from trio.testing import MockClock
@@ -33,6 +35,8 @@ async def count_checks(sender):
 async def test_a_file_is_a_feature(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     (tmp_path / "count_checks.py").write_text(FEATURE)
     monkeypatch.setattr(features, "__path__", [str(tmp_path)])
+    monkeypatch.setattr(producer.Producer, "count_checks", None, raising=False)  # removes the method after the test
+    producer.add_features()
     async with running() as lab, lab.connect() as mq, mq.producer(group="p") as one, mq.producer() as other:
         await one.send("T", "x")
         await mq._instance.heartbeats.send()
@@ -43,6 +47,15 @@ async def test_a_file_is_a_feature(autojump_clock: MockClock, monkeypatch: pytes
         assert await other.count_checks() == 1
         assert not any(hasattr(one, name) for name in ("count_check", "__pycache__", "a.b", ""))
     del sys.modules["trmq.client.features.count_checks"]
+
+
+async def test_help_and_autospec_find_the_calls() -> None:
+    assert all(f"async {name}(" in pydoc.plain(pydoc.render_doc(producer.Producer)) for name in ("request", "reply"))
+    mock = create_autospec(producer.Producer, instance=True)
+    await mock.request("T", b"x", timeout=1)
+    mock.request.assert_awaited_once_with("T", b"x", timeout=1)
+    with pytest.raises(TypeError, match="body"):
+        await mock.request("T")
 
 
 def signature(path: Path, name: str) -> str:

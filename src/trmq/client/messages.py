@@ -9,7 +9,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from enum import IntEnum
-from typing import Any, TypeVar
+from typing import Any, TypedDict, TypeVar
 
 import attrs
 
@@ -57,6 +57,28 @@ SENT_PROPERTIES_BYTES_MAX = 30_000
 """Brokers store 32767 bytes, but they add properties: cluster and region, and many more for a delay or a retry."""
 RESERVED = frozenset({KEYS, TAGS, WAIT, DELAY, UNIQ_KEY, SHARDING_KEY})
 """Properties that have an argument of their own; a user property may not shadow them."""
+Body = bytes | bytearray | memoryview | str
+
+
+class MessageOptions(TypedDict, total=False):
+    """The optional fields of a message.
+
+    tag           one word to filter by
+    keys          to find the message by: one, or several
+    properties    of your own: names and values, both text
+    delay_level   1 to 18: delivered after 1 s 5 s 10 s 30 s 1 m 2 m ... 2 h
+    sharding_key  messages with the same key go to the same queue, in order
+    flag          a number that RocketMQ only carries
+    wait          False: the broker answers before flush and replication
+    """
+
+    tag: str | None
+    keys: Sequence[str] | str
+    properties: Mapping[str, str] | None
+    delay_level: int
+    sharding_key: str | None
+    flag: int
+    wait: bool
 
 
 class SendStatus(IntEnum):

@@ -8,8 +8,8 @@ certainly not stored. With `unknown=True` it may be stored, and `unique_key` fin
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import partial
-from typing import TYPE_CHECKING, TypedDict, Unpack
+from functools import wraps
+from typing import TYPE_CHECKING, Any, Unpack
 
 import trio
 
@@ -18,35 +18,13 @@ from trmq.message import RETRY_PREFIX, MessageQueue
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode
 
-from .features import find_call
+from .features import Call, find_calls
 from .key_order import KeyOrder
-from .messages import BODY_BYTES_MAX, Message, Received, SendResult, make_message
+from .messages import BODY_BYTES_MAX, Body, Message, MessageOptions, Received, SendResult, make_message
 from .sender import Selector, Sender
 
 MANY = 256
 """The most sends that one `send_many` has in flight."""
-Body = bytes | bytearray | memoryview | str
-
-
-class MessageOptions(TypedDict, total=False):
-    """The optional fields of a message.
-
-    tag           one word to filter by
-    keys          to find the message by: one, or several
-    properties    of your own: names and values, both text
-    delay_level   1 to 18: delivered after 1 s 5 s 10 s 30 s 1 m 2 m ... 2 h
-    sharding_key  messages with the same key go to the same queue, in order
-    flag          a number that RocketMQ only carries
-    wait          False: the broker answers before flush and replication
-    """
-
-    tag: str | None
-    keys: Sequence[str] | str
-    properties: Mapping[str, str] | None
-    delay_level: int
-    sharding_key: str | None
-    flag: int
-    wait: bool
 
 
 class Producer:
@@ -168,7 +146,7 @@ class Producer:
         """The queues a send may choose from now. Raises `RouteNotFound`."""
         return (await self._sender.routes.route(topic)).publish
 
-    # --- the calls in `features/`
+    # --- signatures of the methods that `add_features` adds
 
     if TYPE_CHECKING:
 
@@ -191,13 +169,22 @@ class Producer:
             """Answer a message that was sent with `request`. Returns False if the requester is no longer connected."""
             ...
 
-    else:  # a type checker that saw this method would accept every misspelt name
 
-        def __getattr__(self, name):
-            if (function := find_call(name)) is None:
-                raise AttributeError(f"'Producer' object has no attribute {name!r}")
-            call = vars(self)[name] = partial(function, self._sender)
-            return call
+def add_features() -> None:
+    """Make each call in `features/` a method of the class, where `help()` and `mock.create_autospec` find it."""
+    for call in find_calls():
+        setattr(Producer, call.__name__, _as_method(call))
+
+
+def _as_method(call: Call) -> Call:
+    @wraps(call)
+    async def method(self: Producer, *args: Any, **options: Any) -> object:
+        return await call(self._sender, *args, **options)
+
+    return method
+
+
+add_features()
 
 
 def _check_batch(topic: str, parts: Sequence[Message]) -> None:

@@ -10,8 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from trmq.client.messages import Received, make_message
-from trmq.client.producer import Body
+from trmq.client.messages import Body, Received, make_message
 from trmq.client.sender import Sender
 from trmq.errors import MessageIllegal, RemoteRefused, SendFailed
 from trmq.message import CLUSTER, REPLY_TOPIC_SUFFIX, MessageQueue
@@ -22,7 +21,7 @@ from trmq.wire.reply import CORRELATION_ID, MSG_TYPE, REPLY_TO_CLIENT, TTL, requ
 async def reply(
     sender: Sender, request: Received, body: Body, *, properties: Mapping[str, str] | None = None, timeout: float | None = None
 ) -> bool:
-    """Send the reply. A requester that is gone gives False and no error, because an error would nack the request again and again."""
+    """Answer a message from `request`. Returns False if the requester is gone: an error would nack the request again and again."""
     added = _reply_properties(request)
     topic = request.properties[CLUSTER] + REPLY_TOPIC_SUFFIX
     message = make_message(topic, body, sender.instance.new_key(), properties={**(properties or {}), **added})

@@ -20,9 +20,8 @@ import trio
 
 from trmq.client.heartbeats import HEARTBEAT_WAIT
 from trmq.client.instance import Instance
-from trmq.client.messages import Message, Received, make_message
+from trmq.client.messages import Body, Message, MessageOptions, Received, make_message
 from trmq.client.parallel import ask_each
-from trmq.client.producer import Body, MessageOptions
 from trmq.client.routes import TopicRoute
 from trmq.client.sender import Selector, Sender
 from trmq.errors import ConfigError, MessageIllegal, RequestTimeout, SendFailed
@@ -51,7 +50,10 @@ async def request(
     selector: Selector | None = None,
     **options: Unpack[MessageOptions],
 ) -> Received:
-    """Send a message and return the first reply. `timeout` is for the whole call, in seconds."""
+    """Send a message and return the first reply. `timeout` is for the whole call, in seconds.
+
+    Raises `RequestTimeout`, or the errors of `send`.
+    """
     message = _make_request(sender.instance, topic, body, timeout, options)
     with sender.in_use(message.unique_key), sender.instance.feature(Requests).expect(message.unique_key) as pending:
         with trio.move_on_after(timeout) as limit:
