@@ -33,15 +33,11 @@ WORDS = re.compile(
 )
 LINK = re.compile(r"\[(P-[A-Z]+-R?\d+)\]\(([^)]*)\)")
 NO_PROMISE: dict[str, str] = {
-    "a simulated host: a disk that loses": "a room of the house, in which disks lose what they are told to lose",
-    "the promises, as clauses that run": "a folder of the house",
-    "What waits, waits for an offset": "how the code is built",
     "was never sent": "what an exception means: nothing was written to a connection",
     "loses power": "the heading of a column",
     "loses its disk": "the heading of a column",
     "The old master may hold messages": "what may be there, not what is",
     "A slave that was never a master": "what is not done",
-    "A write that comes after a pause": "how the code is built",
     "If the master is destroyed before a slave has the copy": "a risk, not a promise",
     "never goes back within a log": "a difference to Apache; tests/log judges it, and the search by time (P-TIME-1) stands on it",
 }
