@@ -26,13 +26,13 @@ sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "src")]
 
 from interop import jvm  # noqa: E402
 from interop.cluster import Broker  # noqa: E402
-from verify.lab import Lab  # noqa: E402
+from verify.lab import ProcessRig  # noqa: E402
 
 SHAPES = ("single", "pair", "pair2", "disk", "disk2")
 KINDS = ("apache", "trmq")
 
 
-def options(lab: Lab, shape: str, master: Broker, slave: Broker | None) -> list[str]:
+def options(lab: ProcessRig, shape: str, master: Broker, slave: Broker | None) -> list[str]:
     """The faults of a shape as options of `trmq verify`."""
     if slave is None:
         return ["--duration", "45", "--period", "20", "--down", "3", "--kill", lab.kill(master), "--restart", lab.restart(master)]
@@ -79,7 +79,7 @@ def one(kind: str, shape: str) -> None:
     say(f"== {kind} {shape}")
     with tempfile.TemporaryDirectory(prefix="verify-") as folder:
         settings = {} if shape == "single" else {"brokerRole": "SYNC_MASTER"} | ({"inSyncReplicas": 2} if shape.endswith("2") else {})
-        lab = Lab(Path(folder), kind, **settings)
+        lab = ProcessRig(Path(folder), kind, **settings)
         master = lab.add("master")
         slave = None if shape == "single" else lab.add("slave", brokerRole="SLAVE", brokerId=1)
         try:
