@@ -43,7 +43,7 @@ def sim(
     Brokers and clients run their real code. Disk, network, clocks and random numbers are simulated.
 
     Example: trmq sim --seed 7 --mode sync-pair --faults power,cut
-    Example: trmq sim --scenario both-lose-power --level cores -o json
+    Example: trmq sim --seed 7 --level cores -o json
     Example: trmq sim --seed 7 --shrink
 
     Parameters

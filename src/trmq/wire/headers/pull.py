@@ -14,7 +14,6 @@ from .base import EnumName, Header, Int32, Int64
 PULL_COMMIT_OFFSET = 1
 PULL_SUSPEND = 2
 PULL_SUBSCRIPTION = 4
-PULL_CLASS_FILTER = 8
 PULL_LITE = 16
 """Bits of `PullMessage.sys_flag`."""
 OFFSET_RESET = "OFFSET_RESET"
