@@ -6,6 +6,8 @@ runs, so `--help` and the start of a broker stay fast.
 
 from __future__ import annotations
 
+import atexit
+import gc
 import sys
 from collections.abc import Sequence
 from importlib import import_module
@@ -18,10 +20,28 @@ from .exit_codes import explain, first_known
 from .server_options import SERVERS, parse_options
 
 HELP = ("--help", "-h")
+FIRST_COLLECTION_OBJECTS = 200_000
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    sys.exit(run(list(sys.argv[1:] if arguments is None else arguments)))
+    words = list(sys.argv[1:] if arguments is None else arguments)
+    if words and words[0] not in SERVERS:  # garbage.py tunes the collector of a server
+        _spare_collections()
+    sys.exit(run(words))
+
+
+def _spare_collections() -> None:
+    """Skip the garbage collections during the imports and at the exit. They take a quarter of a short command's time."""
+    usual = gc.get_threshold()
+
+    def restore(*_: object) -> None:
+        if gc.get_threshold()[0] == FIRST_COLLECTION_OBJECTS:  # a search sets its own threshold
+            gc.set_threshold(*usual)
+        gc.callbacks.remove(restore)
+
+    gc.set_threshold(FIRST_COLLECTION_OBJECTS)
+    gc.callbacks.append(restore)
+    atexit.register(gc.freeze)
 
 
 def run(arguments: list[str]) -> int:
