@@ -41,7 +41,7 @@ machine's disk is, sends are taken and files are kept."""
 APACHE_USED_MAX = 0.9
 """Apache's broker refuses sends on a fuller disk, because it caps diskSpaceWarningLevelRatio at 90."""
 
-_QUICK = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
+_QUICK = [*jvm.QUICK, "-Dtls.server.mode=disabled"]  # otherwise each server generates a certificate at its start
 JVM_SMALL = {"namesrv": ["-Xms64m", "-Xmx128m", *_QUICK], "broker": ["-Xms256m", "-Xmx512m", "-XX:MaxDirectMemorySize=256m", *_QUICK]}
 
 
@@ -273,7 +273,9 @@ class Group:
 
     def stop(self) -> None:
         for node in [*reversed(self.brokers), *self.name_servers]:
-            if node.running:
+            if node.command[0] == "java":
+                node.kill()  # a clean stop of Apache's broker takes over 10 s; a test that needs one stops the broker itself
+            elif node.running:
                 node.resume()
             node.stop(10)
 

@@ -15,6 +15,8 @@ from typing import Any
 HERE = Path(__file__).parent
 CACHE = HERE.parent.parent / ".cache" / "interop"
 MISSING = "Java 11+ and Maven are needed for the interop tests"
+QUICK = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote"]
+"""Options for a JVM that runs only for seconds."""
 
 
 def available() -> bool:
@@ -51,7 +53,17 @@ def classes() -> Path:
         stamp = target / ".complete"
         if not stamp.exists() or any(source.stat().st_mtime > stamp.stat().st_mtime for source in sources):
             target.mkdir(parents=True, exist_ok=True)
-            run("javac", "-nowarn", "-cp", f"{library}/*", "-d", str(target), *map(str, sources))
+            run(
+                "javac",
+                *(f"-J{option}" for option in QUICK),
+                "-proc:none",
+                "-nowarn",
+                "-cp",
+                f"{library}/*",
+                "-d",
+                str(target),
+                *map(str, sources),
+            )
             stamp.touch()
     return target
 
@@ -59,9 +71,12 @@ def classes() -> Path:
 class locked:
     """One process at a time resolves and compiles."""
 
+    def __init__(self, name: str = "java") -> None:
+        self.path = CACHE / f"{name}.lock"
+
     def __enter__(self) -> None:
         CACHE.mkdir(parents=True, exist_ok=True)
-        self.file = open(CACHE / "lock", "w")
+        self.file = open(self.path, "w")
         fcntl.flock(self.file, fcntl.LOCK_EX)
 
     def __exit__(self, *_: object) -> None:
@@ -89,8 +104,7 @@ class Driver:
                 "java",
                 "-Xms128m",
                 "-Xmx768m",
-                "-XX:+UseSerialGC",
-                "-XX:TieredStopAtLevel=1",
+                *QUICK,
                 f"-Duser.home={folder}",
                 "-Drocketmq.log.level=warn",
                 *options,

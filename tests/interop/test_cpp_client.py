@@ -52,7 +52,7 @@ os._exit(0)  # this client may abort in its own destructors
 def cpp_client() -> Path:
     """The folder with the client; it comes from PyPI once."""
     folder = jvm.CACHE / "cpp"
-    with jvm.locked():
+    with jvm.locked("cpp"):
         if not folder.exists():
             options = ["-q", "--no-deps", "--only-binary", ":all:", "--target", str(folder)]
             command = [sys.executable, "-m", "pip", "install", *options, WHEEL]

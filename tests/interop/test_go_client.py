@@ -18,7 +18,7 @@ def go_client() -> Path:
     """The compiled program of `go/`; its modules come from the Go proxy once."""
     if shutil.which("go") is None:
         pytest.skip("Go is needed for this test")
-    with jvm.locked():
+    with jvm.locked("go"):
         program = jvm.CACHE / "go-client"
         source = jvm.HERE / "go"
         if not program.exists() or program.stat().st_mtime < (source / "main.go").stat().st_mtime:

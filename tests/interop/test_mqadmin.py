@@ -36,8 +36,7 @@ class Mqadmin:
             [
                 "java",
                 "-Xmx512m",
-                "-XX:+UseSerialGC",
-                "-XX:TieredStopAtLevel=1",
+                *jvm.QUICK,
                 f"-Duser.home={folder}",
                 f"-Drocketmq.home.dir={folder}",
                 "-cp",

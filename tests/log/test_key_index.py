@@ -99,7 +99,7 @@ class TestApachesFiles:
 
         def java(what: str, lines: list[str]) -> list[str]:
             options = ["-Dfile.encoding=UTF-8", f"-Duser.home={tmp_path}", "-cp", f"{tmp_path}:{jars}"]
-            command = ["java", *options, "RecordIndex", what, path, "10", "20"]
+            command = ["java", *jvm.QUICK, *options, "RecordIndex", what, path, "10", "20"]
             done = subprocess.run(command, input="\n".join(lines).encode(), capture_output=True, check=True)
             return [line for line in done.stdout.decode().splitlines() if line.startswith("> ")]
 
