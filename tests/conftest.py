@@ -1,4 +1,4 @@
-"""Profiles, the order of test files, and a seed for every test. See README.md in this folder."""
+"""Profiles, worker processes, and a seed for every test. See README.md in this folder."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ import random
 import sys
 from collections import Counter
 from collections.abc import Generator
-from itertools import zip_longest
-from pathlib import Path
 
 import pytest
 import trio._core._run as trio_run  # private: the scheduler's generator, seeded so that a failure can be replayed
 from hypothesis import HealthCheck, settings
+from xdist.remote import Producer
 
-if os.environ.pop("PYTHONDONTWRITEBYTECODE", None):  # hundreds of processes are started here: each would compile all that it imports
-    os.environ["PYTHONPYCACHEPREFIX"] = sys.pycache_prefix = str(Path(__file__).parent.parent / ".cache" / "bytecode")
-    sys.dont_write_bytecode = False
+import workers
+
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # the tests start hundreds of processes, and each would compile all its imports
+sys.dont_write_bytecode = False
 settings.register_profile("dev", max_examples=50, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("ci", max_examples=100, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("long", max_examples=3000, deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -41,34 +41,20 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(20_000)  # most objects of a simulated run live until it ends
         gc.enable()
 
 
-TESTS = Path(__file__).parent
-WAITING = ("interop", "process", "real", "verify")
-"""Folders whose tests wait for other processes most of their time."""
 SLOW = ("interop", "process", "real")
 """Folders whose tests all get the marker `slow`."""
-LONG = (
-    "chaos/test_scenarios.py",
-    "property/test_scenarios.py",
-    "property/test_crash_points.py",
-    "chaos/test_cluster_sim.py",
-    "test_static.py",
-    "levels/test_tla.py",
-    "levels/test_l0_crosshair.py",
-    "chaos/test_outages.py",
-    "chaos/test_matrix.py",
-    "chaos/test_event_sim.py",
-)
-"""The files that use the most CPU time. If one started last, it would keep a single core busy at the end."""
 
 
-def in_turn(files: list[str]) -> list[str]:
-    """The order in which workers take files: waiting and CPU-heavy files alternate, the heaviest first."""
-    waiting = [name for name in files if name.partition("/")[0] in WAITING]
-    others = sorted((name for name in files if name not in waiting), key=lambda name: LONG.index(name) if name in LONG else len(LONG))
-    return [name for pair in zip_longest(waiting, others) for name in pair if name is not None]
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
+    return workers.worker_count(fast_subset="not slow" in config.getoption("markexpr"))
+
+
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> workers.Scheduler | None:
+    return workers.Scheduler(config, log) if config.getoption("dist") == "loadfile" else None
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
@@ -77,10 +63,6 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    names = {path: path.relative_to(TESTS).as_posix() for path in {item.path for item in items}}
-    files = [names[item.path] for item in items]
-    place = {name: at for at, name in enumerate(in_turn(list(dict.fromkeys(files))))}
-    items[:] = [item for _, item in sorted(zip(files, items, strict=True), key=lambda pair: place[pair[0]])]
     if config.getoption("--profile") != "long":
         for item in items:
             if item.get_closest_marker("long"):

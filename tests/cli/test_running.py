@@ -25,4 +25,3 @@ async def test_the_collector_looks_at_what_stays_once(autojump_clock: object) ->
         assert len(gc.get_objects()) < 1000, "also after old objects were replaced by as many new ones"
     finally:
         gc.callbacks.remove(keep_survivors)
-        gc.unfreeze()
