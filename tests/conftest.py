@@ -57,6 +57,11 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> workers
     return workers.Scheduler(config, log) if config.getoption("dist") == "loadfile" else None
 
 
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if any("autojump_clock" in marker.args for marker in item.iter_markers("usefixtures")):
+        pytest.fail("pytest-trio ignores a clock in `usefixtures`, so this test would wait in real time. Make the clock a parameter.")
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
     if item.path.parent.name in SLOW:
         item.add_marker("slow")

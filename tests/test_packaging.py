@@ -15,6 +15,8 @@ from hatchling.builders.wheel import WheelBuilder
 from process.server import SMALL_STORE_ENV, Finished
 from trmq.cli.commands import NOUNS, VERBS
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parent.parent
 OPTIONAL = ("cyclopts", "rich", "trmq_lab")
 MAIN = "from trmq.cli import main; main()"

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 import trio
+from trio.testing import MockClock
 
 from broker.harness import running, send_header
 from trmq.errors import DiskFull
@@ -15,7 +16,6 @@ from trmq.log.store import Store
 from trmq.wire.command import encode_response
 from trmq.wire.headers.send import SendMessage
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
 TOPIC, TO = "C_REPLY_TOPIC", "REPLY_TO_CLIENT\x01requester\x02"
 
 
@@ -37,7 +37,7 @@ async def requester(lab: Any, code: int | None) -> Any:
 
 @pytest.mark.parametrize("stored", [True, False])
 @pytest.mark.parametrize(("confirmed", "answered"), [(0, 0), (3, 1), (None, 1)])
-async def test_the_answer_tells_how_the_push_ended(confirmed: int | None, answered: int, stored: bool) -> None:
+async def test_the_answer_tells_how_the_push_ended(autojump_clock: MockClock, confirmed: int | None, answered: int, stored: bool) -> None:
     async with running(store_reply_message_enable=stored) as lab:
         asking, replier = await requester(lab, confirmed), await lab.client()
         answer = await replier.ask(324, SendMessage(**msgspec.structs.asdict(send_header(TOPIC, TO))), b"reply")
@@ -48,7 +48,9 @@ async def test_the_answer_tells_how_the_push_ended(confirmed: int | None, answer
 
 
 @pytest.mark.parametrize("full", [True, False])
-async def test_a_reply_is_pushed_once_when_the_disk_is_full_or_busy(full: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_reply_is_pushed_once_when_the_disk_is_full_or_busy(
+    autojump_clock: MockClock, full: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail_once(*args: object) -> None:
         monkeypatch.undo()
         raise DiskFull("full") if full else Held(trio.lowlevel.checkpoint)
@@ -71,7 +73,7 @@ async def test_a_reply_is_pushed_once_when_the_disk_is_full_or_busy(full: bool, 
         ({"topic": "SCHEDULE_TOPIC_XXXX"}, 16, "forbidden"),
     ],
 )
-async def test_refusals(changes: dict[str, Any], code: int, remark: str) -> None:
+async def test_refusals(autojump_clock: MockClock, changes: dict[str, Any], code: int, remark: str) -> None:
     async with running(max_message_size=1000) as lab:
         answer = await (await lab.client()).send(**{"topic": TOPIC, "properties": TO, "code": 325} | changes)
         assert answer.code == code

@@ -39,6 +39,7 @@ def wait_for_line(process: subprocess.Popen[str], text: str) -> None:
     assert any(text in line for line in process.stdout)
 
 
+@pytest.mark.slow
 def test_a_second_ctrl_c_ends_the_broker_at_once(broker: subprocess.Popen[str]) -> None:
     broker.send_signal(signal.SIGINT)
     wait_for_line(broker, "SIGINT: stopping")
@@ -47,6 +48,7 @@ def test_a_second_ctrl_c_ends_the_broker_at_once(broker: subprocess.Popen[str]) 
     wait_for_line(broker, "SIGINT: ending at once")
 
 
+@pytest.mark.slow
 def test_a_second_sigterm_lets_the_orderly_stop_continue(broker: subprocess.Popen[str]) -> None:
     for _ in range(2):
         broker.terminate()
@@ -54,6 +56,7 @@ def test_a_second_sigterm_lets_the_orderly_stop_continue(broker: subprocess.Pope
     assert broker.poll() is None
 
 
+@pytest.mark.slow
 def test_an_orphan_ends_after_its_grace_time(broker: subprocess.Popen[str]) -> None:
     broker.stdin.close()
     assert broker.wait(8) == 1

@@ -92,6 +92,7 @@ def cancels(function: Callable[..., Awaitable[Any]], caller: list[asyncio.Task[A
     return then
 
 
+@pytest.mark.slow
 def test_what_came_for_a_cancelled_caller_is_put_back(names: str) -> None:
     async def main() -> None:
         caller: list[asyncio.Task[Any]] = []
@@ -358,6 +359,7 @@ def test_a_client_that_was_left_says_so(names: str) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_the_trio_client_says_which_one_to_use() -> None:
     async def main() -> None:
         async with trmq.connect("127.0.0.1:9876"):

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 import trmq
 from trmq.broker.handlers import reply as handler
@@ -17,8 +18,6 @@ from trmq.client.scopes import open_scope
 from trmq.message import COMPRESSED
 
 from .lab import pair, running, take
-
-pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
 @asynccontextmanager
@@ -51,7 +50,7 @@ async def unanswered(producer: trmq.Producer, consumer: trmq.Consumer) -> trmq.D
     return (await take(consumer, 1))[0]
 
 
-async def test_a_compressed_reply_arrives_and_is_stored() -> None:
+async def test_a_compressed_reply_arrives_and_is_stored(autojump_clock: MockClock) -> None:
     async with running() as lab, replier(lab), lab.connect() as mq, mq.producer() as producer:
         reply = await producer.request("T", "x" * 50_000)
         assert reply.sys_flag & COMPRESSED
@@ -62,20 +61,20 @@ async def test_a_compressed_reply_arrives_and_is_stored() -> None:
             assert [copy.body for copy in await reader.getmany(timeout=1)] == [reply.body]
 
 
-async def test_many_requests_get_their_own_replies_also_from_the_same_client() -> None:
+async def test_many_requests_get_their_own_replies_also_from_the_same_client(autojump_clock: MockClock) -> None:
     async with running("a", "b") as lab, replier(lab) as (producer, _), trio.open_nursery() as nursery:
         for number in range(300):
             nursery.start_soon(expect, producer, b"n%d" % number)
 
 
-async def test_each_new_producer_sends_a_heartbeat_and_replies_go_to_its_broker() -> None:
+async def test_each_new_producer_sends_a_heartbeat_and_replies_go_to_its_broker(autojump_clock: MockClock) -> None:
     async with running(*"abcde") as lab, replier(lab, broker=lab.address("c")), lab.connect() as mq:
         for _ in range(5):
             async with mq.producer() as producer:
                 await expect(producer, b"x")
 
 
-async def test_a_late_reply_is_dropped_and_a_requester_that_left_is_reported() -> None:
+async def test_a_late_reply_is_dropped_and_a_requester_that_left_is_reported(autojump_clock: MockClock) -> None:
     async with running() as lab, replier(lab, echo=False) as (answering, consumer):
         async with lab.connect() as mq, mq.producer() as producer:
             request = await unanswered(producer, consumer)
@@ -86,7 +85,7 @@ async def test_a_late_reply_is_dropped_and_a_requester_that_left_is_reported() -
         assert not await answering.reply(request, "gone")
 
 
-async def test_the_first_reply_wins_and_needs_no_answer_to_the_send() -> None:
+async def test_the_first_reply_wins_and_needs_no_answer_to_the_send(autojump_clock: MockClock) -> None:
     async with pair(broker_role="SYNC_MASTER") as lab, replier(lab, echo=False) as (answering, consumer), lab.connect() as mq:
         await trio.sleep(5)
         lab.world.host("broker-a1").crash("power")
@@ -97,7 +96,7 @@ async def test_the_first_reply_wins_and_needs_no_answer_to_the_send() -> None:
             assert await answering.reply(request, "SECOND")
 
 
-async def test_a_closing_producer_waits_for_its_replies() -> None:
+async def test_a_closing_producer_waits_for_its_replies(autojump_clock: MockClock) -> None:
     async def reply_later() -> None:
         await trio.sleep(1)
         assert await answering.reply(request, "X")
@@ -111,7 +110,7 @@ async def test_a_closing_producer_waits_for_its_replies() -> None:
             await producer.request("T", "x")
 
 
-async def test_a_restarted_broker_knows_the_requester_before_its_request() -> None:
+async def test_a_restarted_broker_knows_the_requester_before_its_request(autojump_clock: MockClock) -> None:
     async with running() as lab, replier(lab), lab.connect() as mq, mq.producer() as producer:
         await expect(producer, b"before")
         await trio.sleep(20)
@@ -122,7 +121,7 @@ async def test_a_restarted_broker_knows_the_requester_before_its_request() -> No
         await expect(producer, b"after")
 
 
-async def test_another_broker_delivers_the_reply_when_the_first_is_dead() -> None:
+async def test_another_broker_delivers_the_reply_when_the_first_is_dead(autojump_clock: MockClock) -> None:
     async with running("a", "b") as lab, replier(lab, echo=False) as (answering, consumer), lab.connect() as mq:
         await mq.admin.route("T")
         async with mq.producer() as producer, trio.open_nursery() as nursery:
@@ -133,7 +132,7 @@ async def test_another_broker_delivers_the_reply_when_the_first_is_dead() -> Non
             assert await answering.reply(request, "X")
 
 
-async def test_a_frozen_requester_has_a_limit_and_delays_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_frozen_requester_has_a_limit_and_delays_no_other(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handler, "PENDING_BYTES_MAX", 100 * handler.TASK_BYTES)
     errors: list[str] = []
 
@@ -156,7 +155,7 @@ async def test_a_frozen_requester_has_a_limit_and_delays_no_other(monkeypatch: p
         assert "within 10 s" in errors[-1], "the ended pushes have made room"
 
 
-async def test_wrong_use_and_a_silent_cluster_give_clear_errors() -> None:
+async def test_wrong_use_and_a_silent_cluster_give_clear_errors(autojump_clock: MockClock) -> None:
     async with running() as lab, replier(lab, echo=False) as (producer, consumer):
         await producer.send("T", "plain")
         with pytest.raises(trmq.MessageIllegal, match="no property CORRELATION_ID"):
@@ -173,7 +172,7 @@ async def test_wrong_use_and_a_silent_cluster_give_clear_errors() -> None:
 
 
 @pytest.mark.parametrize("limit", [1, 3])
-async def test_requests_avoid_a_silent_broker(limit: float) -> None:
+async def test_requests_avoid_a_silent_broker(autojump_clock: MockClock, limit: float) -> None:
     async with running("a", "b") as lab, replier(lab), lab.connect() as mq, mq.producer() as producer:
         await expect(producer, b"before")
         await trio.sleep(1)

@@ -66,6 +66,7 @@ async def follow(service: StoreService, machine: Machine, rng: random.Random, na
     await service.drain()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 async def test_any_sequence_of_roles_leaves_the_state_that_a_restart_finds(seed: int, autojump_clock: object) -> None:
     rng, machine, before = random.Random(seed), Machine(), None
@@ -96,6 +97,7 @@ async def test_any_sequence_of_roles_leaves_the_state_that_a_restart_finds(seed:
     assert_sound(machine)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "power"])
 @pytest.mark.parametrize("kept", [4, 11])
 def test_a_crash_in_any_disk_call_loses_nothing_and_brings_no_tail_back(how: Any, kept: int) -> None:

@@ -94,6 +94,7 @@ def test_configured_lists_that_partition_the_queues_are_owned_once(
     assert owned == Counter(queues)
 
 
+@pytest.mark.slow
 @given(queues=queue_lists, members=member_lists)
 def test_consistent_hash_moves_only_the_leavers_queues(queues: Sequence[MessageQueue], members: Sequence[str]) -> None:
     stayers = members[1:]
