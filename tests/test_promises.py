@@ -39,7 +39,6 @@ NO_PROMISE: dict[str, str] = {
     "The old master may hold messages": "what may be there, not what is",
     "A slave that was never a master": "what is not done",
     "If the master is destroyed before a slave has the copy": "a risk, not a promise",
-    "never goes back within a log": "a difference to Apache; tests/log judges it, and the search by time (P-TIME-1) stands on it",
 }
 """The beginning of a sentence → why it promises nothing."""
 

@@ -14,7 +14,7 @@ import trio
 
 from log.copying import more, starts
 from log.store_world import SMALL, Machine, everything, put, run_until_dead, serving
-from trmq.errors import DiskFull, LogError
+from trmq.errors import DiskFailed, DiskFull, LogError
 from trmq.log import StoreService, open_store
 from trmq.log.check import check_store
 from trmq.log.checksums import checks_until, read_groups
@@ -238,3 +238,37 @@ async def test_the_checksums_of_a_tail_are_found_in_a_large_file(autojump_clock:
                 service.store.commit()
         for position, start, _ in list(read_groups(machine.disk, 0))[::301]:
             assert checks_until(machine.disk, service.store.log.segments[0], start) == (position, start, [])
+
+
+@pytest.mark.parametrize("kept", [3, 12])
+async def test_units_of_a_failed_write_back_are_truncated_too(kept: int, autojump_clock: object) -> None:
+    machine = Machine()
+    async with serving(machine) as service:
+        offsets = [put(service, "T", 0, b"x").phy_offset for _ in range(25)]
+        service.store.commit()
+        await service.flush()
+        machine.disk.fail("write", errno.ENOSPC, path="consumequeue/T/0/*400")
+        with pytest.raises(DiskFull):
+            await service.checkpoint_now()
+        await service.truncate(offsets[kept])
+        before = state(service)
+    async with serving(machine) as service:
+        assert state(service) == before
+
+
+async def test_checksum_files_that_a_killed_truncation_removed_do_not_come_back(autojump_clock: object) -> None:
+    machine = Machine()
+    async with serving(machine) as service:
+        more(service, 20)
+    await machine.disk.sync_all([machine.disk.open(path) for path in machine.disk.paths()], ["trmq/checksums"])
+    async with serving(machine, close=False) as service:
+        machine.disk.fail("sync_directory", path="trmq/checksums")
+        with pytest.raises(DiskFailed):
+            await service.truncate((await starts(service))[1])
+    async with serving(machine, close=False) as service:
+        more(service, 20, "n")
+        await service.flush()
+        before = state(service)
+    for seed in range(8):
+        async with serving(Machine(machine.disk.clone().crash("power", random.Random(seed)))) as service:
+            assert state(service) == before

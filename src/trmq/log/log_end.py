@@ -34,6 +34,8 @@ class LogEnd:
             self.drop_after(scan.end)
             position = self.cut_checksums(scan)
             self.folders[log.folder] = None  # a killed broker may have created files without syncing their names
+            if self.disk.is_folder(CHECKSUM_FOLDER):  # or removed checksum files, which would come back and contradict new records
+                self.folders[CHECKSUM_FOLDER] = None
             self.rewrite(max(rewrite_from, log.min_phy), scan.end)
             self.touch(files_of(self.disk, [segment.base for segment in log.segments if segment.end > rewrite_from]))
         self.forget_checksums(log.segments[-1].end if log.segments else 0)  # old checksums would contradict a slave's new records

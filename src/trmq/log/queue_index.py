@@ -70,6 +70,7 @@ class QueueIndex:
         self._file_size = units_per_file * UNIT_SIZE
         self._starts: list[int] = []  # first units of the files that exist, ascending
         self._base = 0  # units below are in files
+        self._tried_end = 0  # a failed write-back may have put units [_base, _tried_end) into files, too
         self._tail = bytearray()  # units [_base, max_offset)
         self._fill_from: int | None = None  # dummies go into [_fill_from, _base)
         self._fill_alone = False  # dummies are written although no unit follows yet
@@ -188,7 +189,12 @@ class QueueIndex:
     @property
     def dirty(self) -> bool:
         """Whether `write_back` has something to write or to have synced."""
-        return bool(self._tail or self._unsynced or self.new_folders or self._cut_due or self._fill_from is not None)
+        return bool(self._tail) or self.files_due
+
+    @property
+    def files_due(self) -> bool:
+        """Whether the files need a change or a sync, apart from new units."""
+        return bool(self._unsynced or self.new_folders or self._cut_due or self._fill_from is not None)
 
     @property
     def dummies_due(self) -> int:
@@ -213,7 +219,7 @@ class QueueIndex:
         return files
 
     def _write_until(self, end: int) -> None:
-        at = self._base
+        at, self._tried_end = self._base, max(self._tried_end, end)
         if self._fill_from is not None and (at < end or self._fill_alone):
             file = self._open_to_write(self._fill_from)
             file.write_at(self._fill_from % self._per_file * UNIT_SIZE, DUMMY * (at - self._fill_from))
@@ -267,12 +273,10 @@ class QueueIndex:
         last = self.unit(end - 1)
         self.end_phy = last[0] + last[1] if last else min(self.end_phy, phy)
         self.max_offset = end
-        if end >= self._base:
-            del self._tail[(end - self._base) * UNIT_SIZE :]
-        else:
-            self._tail.clear()
-            self._base = end
-            self._remove_files(end // self._per_file * self._per_file + 1)
+        del self._tail[max(0, end - self._base) * UNIT_SIZE :]
+        if end < max(self._base, self._tried_end):
+            self._base = self._tried_end = min(end, self._base)
+            self._remove_files(self._base // self._per_file * self._per_file + 1)
             self._rest_unknown = True
         if not followed:
             self._plan_cut()
@@ -280,7 +284,7 @@ class QueueIndex:
     def _plan_cut(self) -> None:
         for start in sorted(set(self._list_files()) - set(self._starts), reverse=True) if self._unlisted else ():
             self._remove_file(start)  # `resume` did not look at it, and it may hold dropped units
-        self._cut_due = True
+        self._cut_due = self._rest_unknown
         self._fill_alone = self._fill_from is not None and not self._tail  # an emptied queue keeps its numbering
         self._touched()
 

@@ -59,7 +59,7 @@ class QueueWriter:
         """Shorten the files of these queues and write no units. The files of an interrupted write-back stay unsynced."""
         lot = max(1, self._files.limit // 4)
         for at in range(0, max(1, len(queues)), lot):
-            for number, queue in enumerate(queues[at : at + lot], 1):
+            for number, queue in enumerate([queue for queue in queues[at : at + lot] if queue.files_due], 1):
                 self._write_some(queue, 0)
                 if not number % QUEUES_A_STEP:
                     yield ToSync([], [])
