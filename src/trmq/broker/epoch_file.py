@@ -42,9 +42,15 @@ async def open_epoch(disk: Disk, number_min: int, log_start: int, log_end: int) 
 
 
 async def trim_epochs(disk: Disk, log_end: int) -> None:
-    """Drop the epochs from `log_end` on, before the log is truncated there. Raises `DiskFull`."""
-    epochs = load_epochs(disk)
-    newest = epochs.last_number
-    epochs.truncate_suffix(log_end)
-    if epochs.last_number != newest:
-        await replace_file(disk, PATH, epochs.encode())
+    """Drop the epochs that a truncation or a crash removed from the log. A slave does this before it copies.
+
+    The log is truncated first. Otherwise a failed truncation would leave a diverged tail that seems to belong to the epoch before.
+    """
+    try:
+        epochs = load_epochs(disk)
+        newest = epochs.last_number
+        epochs.truncate_suffix(log_end)
+        if epochs.last_number != newest:
+            await replace_file(disk, PATH, epochs.encode())
+    except DiskFull as error:
+        logger.warning("the truncated epochs were not removed from %s: %s", PATH, error)

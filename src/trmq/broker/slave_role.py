@@ -30,6 +30,7 @@ from trmq.wire.frame import ANSWER_HEADER_BYTES_MAX
 from trmq.wire.headers.replica import MetadataChanged
 
 from . import delay, deletion, groups, offsets, topics
+from .epoch_file import trim_epochs
 from .joining import Joining
 from .progress_copy import ProgressCopy
 from .refusals import as_slave
@@ -80,6 +81,7 @@ class SlaveRole:
 
     async def prepare(self) -> None:
         await self._broker.note_role(stands_back=self._broker.identity.was_master)
+        await trim_epochs(self._broker.host.disk, self._broker.store.max_phy)
 
     async def start(self, nursery: trio.Nursery) -> None:
         """A slave has no port of its own."""

@@ -14,14 +14,16 @@ import trio
 
 from trmq.errors import DiskFull, OffsetOutOfRange
 from trmq.log.commit_log import CommitLog
+from trmq.log.dispatch import UNQUEUED
+from trmq.log.durability import ReopenNeeded
 from trmq.log.index_files import UNUSABLE
 from trmq.log.scan import Scan, Scanned, good_after
 from trmq.log.truncate import save_tail
+from trmq.message import TRANSACTION_MASK
 from trmq.replica.slave_session import TruncationNeeded
 
 from . import delay, offsets
 from .delayed_copy import source_of
-from .epoch_file import trim_epochs
 from .state import BrokerState
 from .turns import finished
 
@@ -45,42 +47,48 @@ async def truncate_log(broker: BrokerState, cut: TruncationNeeded) -> None:
             logger.warning("%s: the messages that only this broker held as the master are kept in %s", cut, path)
         await end_tables(broker, cut.at)
         await broker.store_service.truncate(cut.at)
-    except (DiskFull, OffsetOutOfRange) as error:
-        broker.rounds.truncation_failure = trio.current_time() + RETRY_S, str(error)
-        logger.error("the log was not cut at %d: %s", cut.at, error)
+    except (DiskFull, OffsetOutOfRange, ReopenNeeded) as error:
+        if broker.store.max_phy > cut.at:
+            broker.rounds.truncation_failure = trio.current_time() + RETRY_S, str(error)
+            logger.error("the log was not cut at %d: %s", cut.at, error)
+        if isinstance(error, ReopenNeeded):
+            raise
         return
     broker.phy_at_start = min(broker.phy_at_start, cut.at)
 
 
 async def end_tables(broker: BrokerState, at: int) -> None:
     """Lower all tables to a log that ends at `at`, and make them durable. Raises `DiskFull`."""
+    first_offsets, undone = await _read_tail(broker.store.log, at)
 
     def end_of(topic: str, queue_id: int) -> int | None:
         try:
             queue = broker.store.queue(topic, queue_id)
+            return 0 if queue is None else queue.max_offset if queue.end_phy <= at else queue.find(at)
         except UNUSABLE:
-            return None  # its offsets stay unchanged
-        return 0 if queue is None else queue.max_offset if queue.end_phy <= at else queue.find(at)
+            return first_offsets.get((topic, queue_id))
 
     await finished(broker.offsets.end_with(end_of))
-    broker.delay.take_back(await _delivered_after(broker.store.log, at))
+    broker.delay.take_back(undone)
     broker.metadata.mark(offsets.PATH)
     broker.metadata.mark(delay.PATH)
     await broker.metadata.write()
-    await trim_epochs(broker.host.disk, at)
 
 
-async def _delivered_after(log: CommitLog, at: int) -> dict[int, int]:
-    """Delay level -> queue offset of the first message whose delivered copy is at or after `at`."""
+async def _read_tail(log: CommitLog, at: int) -> tuple[dict[tuple[str, int], int], dict[int, int]]:
+    """The first queue offset of each queue in the tail, and of each delay level whose delivered copies are in the tail."""
+    first_offsets: dict[tuple[str, int], int] = {}
     undone: dict[int, int] = {}
     for count, record in enumerate(_valid_records(log, at)):
+        if record.sys_flag & TRANSACTION_MASK not in UNQUEUED:
+            first_offsets.setdefault((record.topic, record.queue_id), record.queue_offset)
         source = source_of(log, record)
         if source is not None:
             level, offset = source
             undone[level] = min(offset, undone.get(level, offset))
         if count % RECORDS_PER_SLICE == 0:
             await trio.lowlevel.checkpoint()
-    return undone
+    return first_offsets, undone
 
 
 def _valid_records(log: CommitLog, start: int) -> Iterator[Scanned]:

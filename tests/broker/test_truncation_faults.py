@@ -1,0 +1,56 @@
+"""A former master meets a disk fault while it truncates its diverged tail."""
+
+from __future__ import annotations
+
+import errno
+
+import trio
+from trio.testing import MockClock
+
+from broker.pair import Pair, pair, put
+from trmq.broker.epoch_file import load_epochs
+from trmq.broker.service import Broker
+from trmq.broker.truncation import RETRY_S
+from trmq.replica.slave_session import TruncationNeeded
+
+
+async def diverged_slave(two: Pair) -> Broker:
+    """A slave with a consumed tail from its own epoch. Its master is not running yet."""
+    await put(await two.client())
+    two.lab.crash("a")
+    two.lab.crash("a1")
+    broker = await two.slave(broker_role="ASYNC_MASTER", broker_id=0)
+    client = await two.client("a1")
+    await put(client)
+    await client.heartbeat()
+    await client.commit("g", "T", 0, 2)
+    await broker.store_service.flush()
+    await broker.store_service.checkpoint_now()
+    await broker.change_role("SLAVE", 1)
+    await trio.sleep(1)
+    return broker
+
+
+async def test_a_full_disk_keeps_the_epoch_and_delays_the_next_attempt(autojump_clock: MockClock) -> None:
+    async with pair() as two:
+        slave = await diverged_slave(two)
+        disk, end = two.lab.world.host("broker-a1").disk, slave.store.max_phy
+        epochs = load_epochs(disk).entries
+        disk.fail("truncate", errno.ENOSPC, path="consumequeue/*", times=5)
+        master = await two.master()
+        await trio.sleep(RETRY_S / 2)
+        assert slave.store.max_phy == end
+        assert load_epochs(disk).entries == epochs != []
+        await trio.sleep(5 * RETRY_S)
+        assert (slave.store.max_phy, load_epochs(disk).entries) == (master.store.max_phy, [])
+
+
+async def test_an_unreadable_queue_does_not_stop_the_broker(autojump_clock: MockClock) -> None:
+    async with pair() as two:
+        slave = await diverged_slave(two)
+        two.lab.world.host("broker-a1").disk.spoil(f"consumequeue/T/0/{0:020d}", 20, 20)
+        at = slave.store.max_phy // 2
+        slave.rounds.truncate(TruncationNeeded(at, "its master has another log", aside=True))
+        await trio.sleep(1)
+        assert slave.store.max_phy == at
+        assert slave.offsets.query("g", "T", 0) == 1
