@@ -89,6 +89,7 @@ class Group:
         await self.load(broker.public_address, self.options.tail)
         with self.timed("demotion of a master that has lost its slave"):
             await broker.change_role("SLAVE", 1)
+        assert broker.offsets.table
         role, end = broker.role, broker.store.max_phy
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.admin.change_role, self.other, MASTER)
@@ -132,6 +133,8 @@ async def measure(folder: Path, other: str, names: str, options: argparse.Namesp
     async with trmq.connect(names) as mq, trio.open_nursery() as nursery:
         await nursery.start(broker.run)
         group = Group(broker, other, mq, RemotingClient(broker.host, nursery), options)
+        await until(lambda: broker.replication.link_is_up)
+        await mq.admin.create_group("g")  # a broker refuses the offsets of an unknown group
         for step in [group.promote, group.demote, group.promote, group.demote_with_tail] * options.runs:
             await step()
         nursery.cancel_scope.cancel()

@@ -272,3 +272,17 @@ async def test_checksum_files_that_a_killed_truncation_removed_do_not_come_back(
     for seed in range(8):
         async with serving(Machine(machine.disk.clone().crash("power", random.Random(seed)))) as service:
             assert state(service) == before
+
+
+async def test_a_tail_in_memory_is_truncated_without_queue_files(autojump_clock: object) -> None:
+    machine = Machine()
+    async with serving(machine) as service:
+        more(service, 8)
+        at = await service.flush()
+        await service.checkpoint_now()
+        before = state(service), [queue.end_phy for queue in service.store.indexes]
+        more(service, 8)
+        machine.disk.trace = calls = list[Call]()
+        await service.truncate(at)
+        assert not [call for call in calls if call.path.startswith("consumequeue")]
+        assert (state(service), [queue.end_phy for queue in service.store.indexes]) == before

@@ -72,6 +72,7 @@ class QueueIndex:
         self._base = 0  # units below are in files
         self._tried_end = 0  # a failed write-back may have put units [_base, _tried_end) into files, too
         self._tail = bytearray()  # units [_base, max_offset)
+        self._before_tail = -1, 0  # `max_offset` and `end_phy` when the tail began: a truncation of the tail needs no file
         self._fill_from: int | None = None  # dummies go into [_fill_from, _base)
         self._fill_alone = False  # dummies are written although no unit follows yet
         self._rest_unknown = False  # the file may hold stale units from _base on
@@ -90,6 +91,7 @@ class QueueIndex:
                 return built
             self._restart(queue_offset)
         if not self._tail:
+            self._before_tail = queue_offset, self.end_phy
             self._touched()
         self._tail += _pack(phy, size, tags)
         self.max_offset = queue_offset + 1
@@ -103,6 +105,7 @@ class QueueIndex:
                 self.append(queue_offset + number, at, size, tags)
             return
         if not self._tail:
+            self._before_tail = queue_offset, self.end_phy
             self._touched()
         self._tail += units
         self.max_offset = queue_offset + len(units) // UNIT_SIZE
@@ -270,8 +273,10 @@ class QueueIndex:
         if self.end_phy <= phy:
             return
         end = self.find(phy)
-        last = self.unit(end - 1)
-        self.end_phy = last[0] + last[1] if last else min(self.end_phy, phy)
+        if end == self._base and self._only_in_tail(phy):
+            self.end_phy = self._before_tail[1]
+        else:
+            self.end_phy = last[0] + last[1] if (last := self.unit(end - 1)) else phy
         self.max_offset = end
         del self._tail[max(0, end - self._base) * UNIT_SIZE :]
         if end < max(self._base, self._tried_end):
@@ -301,7 +306,11 @@ class QueueIndex:
 
     def find(self, phy: int) -> int:
         """The first unit that points at or after log offset `phy`, or `max_offset` if there is none."""
-        return first_true(self.min_offset, self.max_offset, lambda i: self._phy(i) >= phy)
+        return first_true(self._base if self._only_in_tail(phy) else self.min_offset, self.max_offset, lambda i: self._phy(i) >= phy)
+
+    def _only_in_tail(self, phy: int) -> bool:
+        """True if the files have units, and all of them are known to end at or below log offset `phy`."""
+        return bool(self._tail) and self.min_offset < self._base == self._before_tail[0] and self._before_tail[1] <= phy
 
     def holds_below(self, offset: int, phy: int) -> bool:
         """Whether all units below `offset` are there, and point below log offset `phy`. Reads one of them."""
