@@ -154,21 +154,20 @@ def watched(history: History, applies: Callable[[BrokerStarted], bool] | None = 
                 board.step(event)
 
 
-def waited_for(event: Event, board: ReplicaState, unwaited: set[tuple[str, str]]) -> bool:
+def waited_for(event: SendAnswered, board: ReplicaState, unwaited: set[tuple[str, str]]) -> bool:
     """Whether this is a SEND_OK for which the master had to wait for a slave."""
-    if not isinstance(event, SendAnswered) or event.status != "OK" or event.node not in board.serving:
+    if event.status != "OK" or event.node not in board.serving:
         return False
     server = board.serving[event.node]
     return server.role == "SYNC_MASTER" and server.need != 1 and (event.id, event.node) not in unwaited
 
 
-def waiting(history: History) -> Iterator[tuple[SendAnswered, ReplicaState]]:
+def waiting(history: History, minimum: int = 0) -> Iterator[tuple[SendAnswered, ReplicaState]]:
     unwaited: set[tuple[str, str]] = set()
-    for event, board in watched(history, lambda broker: broker.role == "SYNC_MASTER"):
+    for event, board in watched(history, lambda broker: broker.role == "SYNC_MASTER" and broker.min_in_sync >= minimum):
         if isinstance(event, SendReceived) and not event.wait:
             unwaited.add((event.id, event.node))
-        if waited_for(event, board, unwaited):
-            assert isinstance(event, SendAnswered)
+        elif isinstance(event, SendAnswered) and waited_for(event, board, unwaited):
             yield event, board
 
 
@@ -192,7 +191,8 @@ def reported_before_ok(history: History) -> Witnesses:
 
 @reachable("P-ACK-2", "If one copy is enough, a master can answer SEND_OK for a record that no slave has.", source=NEED, modes=PAIRS)
 def ok_without_slaves(history: History) -> Iterator[object]:
-    for event, board in watched(history, lambda broker: broker.role == "SLAVE"):
+    has_slave = any(broker.role == "SLAVE" for broker in history.all(BrokerStarted))
+    for event, board in watched(history, lambda broker: has_slave and broker.role != "SLAVE" and broker.need == 1):
         if isinstance(event, SendAnswered) and event.status == "OK" and event.node in board.serving and board.serving[event.node].need == 1:
             group = board.serving[event.node].group
             slaves = [s.node for s in board.serving.values() if s.group == group and s.role == "SLAVE"]
@@ -209,7 +209,7 @@ def ok_without_slaves(history: History) -> Iterator[object]:
 def unwaited_is_answered_at_once(history: History) -> Witnesses:
     asked: dict[tuple[str, str], SendReceived] = {}
     slow = slow_disks(history)
-    for event in history.events:
+    for event in history.of(SendReceived, SendAnswered, NodePaused):
         if isinstance(event, SendReceived):
             asked[event.id, event.node] = event
         elif isinstance(event, SendAnswered):
@@ -231,16 +231,17 @@ def unwaited_is_answered_at_once(history: History) -> Witnesses:
     faults=("pause", "cut", "link"),
 )
 def everyone_is_answered(history: History) -> Witnesses:
-    end = max(
-        (e.at for e in history.events if isinstance(e, (SendReceived, SendAnswered, NodeStopped, FinalRead, LogSnapshot))), default=0.0
-    )
+    end = history.last_time(SendReceived, SendAnswered, NodeStopped, FinalRead, LogSnapshot)
     open_asks: dict[tuple[str, str], tuple[SendReceived, float]] = {}
     late: dict[str, list[SendAnswered]] = {}
     slow = slow_disks(history)
     corrupted: set[str] = set()
-    for event, board in watched(history):
-        if isinstance(event, SendReceived) and event.node in board.serving:
-            server = board.serving[event.node]
+    serving: dict[str, BrokerStarted] = {}
+    for event in history.of(SendReceived, SendAnswered, SendAbandoned, NodePaused, LogCorrupted, BrokerStarted, NodeStopped, LogSnapshot):
+        if isinstance(event, BrokerStarted):
+            serving[event.node] = event
+        if isinstance(event, SendReceived) and event.node in serving:
+            server = serving[event.node]
             open_asks[event.id, event.node] = (event, max(server.slave_timeout_s, server.flush_timeout_s) + SLACK_S)
         elif isinstance(event, SendAnswered):
             found = open_asks.pop((event.id, event.node), None)
@@ -276,9 +277,11 @@ def everyone_is_answered(history: History) -> Witnesses:
     modes=SYNC_PAIR,
 )
 def refused_is_nowhere(history: History) -> Witnesses:
+    if not any(told.status == NOT_ENOUGH for told in history.all(SendAnswered)):
+        return
     refused: Counter[str] = Counter()
     asked: Counter[str] = Counter()
-    for event in history.events:
+    for event in history.of(SendReceived, SendAnswered, LogSnapshot):
         if isinstance(event, SendReceived):
             asked[event.id] += 1
         elif isinstance(event, SendAnswered):
@@ -297,7 +300,7 @@ def refused_is_nowhere(history: History) -> Witnesses:
     modes=SYNC_PAIR,
 )
 def never_below_the_minimum(history: History) -> Witnesses:
-    for told, board in waiting(history):
+    for told, board in waiting(history, minimum=2):
         minimum = board.serving[told.node].min_in_sync
         if minimum > 1:
             yield told, board.reports.holders(told.node, told.end) >= minimum
@@ -381,7 +384,7 @@ def nobody_there_is_said_at_once(history: History) -> Witnesses:
                 alone[event.id, event.node] = event
         if isinstance(event, SendReceived):
             asked.add((event.id, event.node))
-        elif isinstance(event, NodePaused):
+        elif isinstance(event, (NodePaused, NodeStopped)):
             alone = {key: ask for key, ask in alone.items() if ask.node != event.node}
         elif isinstance(event, SlaveConnected):
             alone = {key: ask for key, ask in alone.items() if ask.node != event.master}
@@ -401,7 +404,8 @@ def nobody_there_is_said_at_once(history: History) -> Witnesses:
     faults=("close", "kill", "cut"),
 )
 def alone_is_durable_all_the_same(history: History) -> Witnesses:
-    for event, board in watched(history, lambda broker: broker.sync_flush):
+    alone = {told.node for told in history.all(SendAnswered) if told.status == "SLAVE_NOT_AVAILABLE"}
+    for event, board in watched(history, lambda broker: broker.sync_flush and broker.node in alone):
         if not isinstance(event, SendAnswered) or event.status != "SLAVE_NOT_AVAILABLE" or event.node not in board.wrote:
             continue
         if board.serving[event.node].sync_flush:
@@ -428,7 +432,7 @@ def nobody_reads_ahead(history: History) -> Witnesses:
         latest = [board.reports.latest.get((master, one.slave), 0) for one in there if one.master == master and one.slave in board.serving]
         return master in board.serving and any(end - offset < board.serving[master].gap for offset in latest)
 
-    for event, board in watched(history):
+    for event, board in watched(history, lambda broker: broker.role == "SYNC_MASTER"):
         if isinstance(event, AckReceived) and event.session in board.sessions:
             master = board.sessions[event.session].master
             if event.session not in board.spoke or not in_sync(board, master, event.master_end, event.at):

@@ -105,7 +105,7 @@ def followed(history: History) -> Iterator[tuple[LogSnapshot, LogSnapshot]]:
     served: set[int] = set()
     last: dict[str, LogSnapshot] = {}
     corrupted = {event.node for event in history.all(LogCorrupted)}
-    for event in history.events:
+    for event in history.of(BrokerStarted, SlaveConnected, LogSent, SlaveDisconnected, LogSnapshot):
         match event:
             case BrokerStarted(node=node):
                 served -= {session for session in served if sessions[session].master == node}
@@ -148,7 +148,7 @@ def logs_are_equal(history: History) -> Witnesses:
 )
 def pieces_follow(history: History) -> Witnesses:
     wire, sessions, segment = Wire(), {}, {}
-    for event in history.events:
+    for event in history.of(BrokerStarted, SlaveConnected, AckReceived, LogSent):
         if isinstance(event, BrokerStarted):
             segment[event.node] = event.segment_size
         elif isinstance(event, SlaveConnected):
@@ -174,7 +174,7 @@ def reports_are_true(history: History) -> Witnesses:
     said: dict[int, int] = {}
     sessions: dict[int, SlaveConnected] = {}
     slaves: dict[str, BrokerStarted] = {}
-    for event in history.events:
+    for event in history.of(BrokerStarted, SlaveConnected, AckSent):
         if isinstance(event, BrokerStarted):
             slaves[event.node] = event
         elif isinstance(event, SlaveConnected):
@@ -200,7 +200,7 @@ def liars_are_dropped(history: History) -> Witnesses:
     wire = Wire()
     ended: set[int] = set()
     carried_after: set[int] = set()
-    for event in history.events:
+    for event in history.of(AckReceived, LogSent, SlaveDisconnected):
         if isinstance(event, AckReceived):
             wire.report(event)
         elif isinstance(event, LogSent) and event.session in wire.refused:
@@ -237,12 +237,12 @@ def slaves_catch_up(history: History) -> Witnesses:
     faults=("pause", "cut", "rogue-peer"),
 )
 def silence_ends_a_connection(history: History) -> Witnesses:
-    end = max((e.at for e in history.events if isinstance(e, (LogSent, AckSent, AckReceived, NodeStopped, SlaveDisconnected))), default=0.0)
+    end = history.last_time(LogSent, AckSent, AckReceived, NodeStopped, SlaveDisconnected)
     heard: dict[int, float] = {}
     spoke: dict[tuple[int, str], float] = {}
     stopped: dict[str, float] = {}  # node → the end of its pause
     sessions: dict[int, SlaveConnected] = {}
-    for event in history.events:
+    for event in history.of(SlaveConnected, AckReceived, AckSent, LogSent, NodePaused, NodeResumed, SlaveDisconnected, NodeStopped):
         match event:
             case SlaveConnected(session=session):
                 sessions[session] = event
@@ -301,7 +301,7 @@ def empty_slaves_start_at_a_segment(history: History) -> Witnesses:
     sessions: dict[int, SlaveConnected] = {}
     first: dict[int, AckReceived] = {}
     begun: set[int] = set()
-    for event in history.events:
+    for event in history.of(BrokerStarted, SlaveConnected, AckReceived, LogSent):
         if isinstance(event, BrokerStarted):
             serving[event.node] = event
         elif isinstance(event, SlaveConnected):

@@ -35,6 +35,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
+from typing import get_args
 
 from .clause import STOPS, Witnesses, clause, once_per_history, reachable
 from .history import (
@@ -253,7 +254,7 @@ def owed(history: History) -> Iterator[tuple[Owed, bool]]:
     debts: list[Owed] = []
     corrupted: set[str] = set()
     copies = Copies()
-    for event in history.events:
+    for event in history.of(SlaveConnected, AckSent, SendReceived, SendAnswered, FinalRead, *get_args(Fault)):
         match event:
             case SlaveConnected() | AckSent():
                 copies.step(event)

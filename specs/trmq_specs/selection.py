@@ -105,7 +105,7 @@ def sends_get_through(history: History) -> Witnesses:
     without = 0.0  # until then there was no master at all
     troubles: set[str] = set()
     calm = 0.0  # since then the running nodes have had no other fault
-    for event in history.events:
+    for event in history.of(NodePaused, FaultBegan, NodeResumed, FaultsHealed, BrokerStarted, NodeStopped, SendFinished):
         if isinstance(event, (NodePaused, FaultBegan)):
             troubles.add(event.node if isinstance(event, NodePaused) else "")
         elif isinstance(event, (NodeResumed, FaultsHealed)):

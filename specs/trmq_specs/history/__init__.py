@@ -231,9 +231,19 @@ class History:
 
     def all(self, kind: type[E]) -> Iterator[E]:
         """The events of one kind. They are cached, because some clauses ask once per event."""
-        if kind not in self._by_kind:
-            self._by_kind[kind] = [event for event in self.events if isinstance(event, kind)]
-        return iter(self._by_kind[kind])
+        if not self._by_kind:
+            for one in self.events:
+                self._by_kind.setdefault(type(one), []).append(one)
+        return iter(self._by_kind.get(kind, ()))
+
+    def of(self, *kinds: type[Event]) -> list[Event]:
+        """The events of these kinds. This is much faster than a `match` that fails for most events."""
+        wanted = frozenset(kinds)
+        return [one for one in self.events if type(one) in wanted]
+
+    def last_time(self, *kinds: type[Any]) -> float:
+        """The time of the latest event of these kinds, 0 if there is none."""
+        return max((one.at for kind in kinds for one in self.all(kind)), default=0.0)
 
     def incarnations(self) -> Iterator[list[Event]]:
         """The events of each incarnation, up to and including its `StoreStopped`."""

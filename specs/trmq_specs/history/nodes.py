@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from .event import event
 
 
-@dataclass(frozen=True)
+@event
 class BrokerStarted:
     """A broker began to serve.
 
@@ -32,7 +32,7 @@ class BrokerStarted:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class NodeStopped:
     """A node stopped.
 
@@ -45,7 +45,7 @@ class NodeStopped:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class NodePaused:
     """A node's process is suspended, as by SIGSTOP. Its kernel keeps running."""
 
@@ -53,7 +53,7 @@ class NodePaused:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class NodeResumed:
     """A suspended process runs again."""
 
@@ -61,7 +61,7 @@ class NodeResumed:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class FaultBegan:
     """A lasting fault of a node began: a link is cut or slow, or its disk is full, failing or slow."""
 
@@ -70,14 +70,14 @@ class FaultBegan:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class FaultsHealed:
     """Every fault announced by `FaultBegan` ended."""
 
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class LogCorrupted:
     """Bytes of a broker's log were altered on disk or written to the wrong place, without the broker's knowledge."""
 
@@ -85,7 +85,7 @@ class LogCorrupted:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class StepApplied:
     """A scenario step was applied to the cluster. A step may have no effect."""
 
@@ -93,7 +93,7 @@ class StepApplied:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class BadInputReceived:
     """A server has read everything that a rogue peer sent on one connection.
 
@@ -109,7 +109,7 @@ class BadInputReceived:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class ErrorAnswered:
     """The server sent an answer to a rogue peer."""
 
@@ -118,7 +118,7 @@ class ErrorAnswered:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class Disconnected:
     """The server closed a rogue peer's connection."""
 
@@ -126,7 +126,7 @@ class Disconnected:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class NeighbourServed:
     """At `began` a regular client tried to connect and send a valid request. `answered`: it had the answer at `at`."""
 
@@ -137,7 +137,7 @@ class NeighbourServed:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class ServerExited:
     """A server exited by itself, without a fault or a request to stop."""
 

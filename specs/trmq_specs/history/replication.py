@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import field
 
+from .event import event
 from .store import QueueName
 
 
-@dataclass(frozen=True)
+@event
 class SlaveConnected:
     """A replication connection reached the master. `limit` is the largest body that the master may send on it."""
 
@@ -18,7 +19,7 @@ class SlaveConnected:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class SlaveDisconnected:
     """The connection ended, and the master knows it. `by` is the node that closed it, or "" for the network."""
 
@@ -27,7 +28,7 @@ class SlaveDisconnected:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class AckSent:
     """A slave sent an offset report. Its log then ended at `held`, and the bytes below `durable` would have survived a power loss."""
 
@@ -38,7 +39,7 @@ class AckSent:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class AckReceived:
     """The master read an offset report. Its own log then ended at `master_end`."""
 
@@ -48,7 +49,7 @@ class AckReceived:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class LogSent:
     """The master sent a piece of its log; size 0 is a heartbeat. Its log then was [`master_min`, `master_end`)."""
 
@@ -60,7 +61,7 @@ class LogSent:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class LogEndSeen:
     """Observed on a node's disk: it holds the group's log below `end`. The bytes below `durable` survive a power loss."""
 
@@ -70,7 +71,7 @@ class LogEndSeen:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class LogRecord:
     """A record in a log."""
 
@@ -86,7 +87,7 @@ class LogRecord:
         return self.phy_offset + self.size
 
 
-@dataclass(frozen=True)
+@event
 class LogSnapshot:
     """The log on a member's disk, from `start` on. Snapshots taken at the same time have the same `moment`."""
 
@@ -103,7 +104,7 @@ class LogSnapshot:
         return self.start + len(self.data)
 
 
-@dataclass(frozen=True)
+@event
 class TailTruncated:
     """A node dropped the tail [start, end) of its log, which its master lacks. `aside` is the content of the saved copy."""
 
@@ -115,7 +116,7 @@ class TailTruncated:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class ReplicasIdle:
     """Nothing was sent for `seconds`, with all links up. `ends` are the linked members' log ends. `again`: after a reconnect."""
 
@@ -126,7 +127,7 @@ class ReplicasIdle:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class StreamReplayed:
     """One end of a replication connection read a fixed stream in `pieces` pieces. The results: its `log` and its last report."""
 
@@ -135,7 +136,7 @@ class StreamReplayed:
     said: int
 
 
-@dataclass(frozen=True)
+@event
 class TableChanged:
     """A master changed a table entry (topics, groups, offsets, delays)."""
 
@@ -146,7 +147,7 @@ class TableChanged:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class TableSeen:
     """`node` answered a request for a table with these entries."""
 

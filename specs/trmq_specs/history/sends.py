@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import field
 
+from .event import event
 from .store import QueueName
 
 LATE = frozenset({"FLUSH_DISK_TIMEOUT", "FLUSH_SLAVE_TIMEOUT", "SLAVE_NOT_AVAILABLE"})
@@ -11,7 +12,7 @@ LATE = frozenset({"FLUSH_DISK_TIMEOUT", "FLUSH_SLAVE_TIMEOUT", "SLAVE_NOT_AVAILA
 NOT_ENOUGH = "IN_SYNC_REPLICAS_NOT_ENOUGH"
 
 
-@dataclass(frozen=True)
+@event
 class SendAttempted:
     """A producer sent the message `id` for the `attempt`-th time.
 
@@ -31,7 +32,7 @@ class SendAttempted:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class SendReceived:
     """A broker read a send. `wait` is False if the message asked the broker not to wait for flush or replication."""
 
@@ -41,7 +42,7 @@ class SendReceived:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class SendAbandoned:
     """The connection of a send ended before the broker answered."""
 
@@ -50,7 +51,7 @@ class SendAbandoned:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class SendAnswered:
     """A broker sent its answer to a send. `end` is the end of the record, or 0 if the broker stored none."""
 
@@ -62,7 +63,7 @@ class SendAnswered:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class AnswerReceived:
     """The producer read the answer to a send."""
 
@@ -72,7 +73,7 @@ class AnswerReceived:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class SendFinished:
     """The result of a send for the caller: OK, one of `LATE`, FAILED (definitely not stored) or UNKNOWN.
 
@@ -89,7 +90,7 @@ class SendFinished:
     queue_offset: int = -1
 
 
-@dataclass(frozen=True)
+@event
 class DelayRequested:
     """A broker read a send with this delay level."""
 
@@ -100,7 +101,7 @@ class DelayRequested:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class FinalRead:
     """At the end of a run: every id that is still readable somewhere, once per copy."""
 
@@ -110,7 +111,7 @@ class FinalRead:
     at: float = 0.0
 
 
-@dataclass(frozen=True)
+@event
 class QueueRead:
     """At the end of a run a client read a whole queue. `ids` are the messages at `start`, `start` + 1, ..."""
 
