@@ -71,6 +71,7 @@ BOTH: tuple[str, ...] = (
 CORES: tuple[str, ...] = (
     "too few in sync: refused",  # level "shell" uses the default minInSyncReplicas; hand-written scenarios use others
     "a slave had no disk space",
+    "a slave was promoted on its open store",
     "a slave's log was found to differ from its master's",  # not visible outside the broker
 )
 SHELL: tuple[str, ...] = (

@@ -20,7 +20,7 @@ Level = Literal["cores", "shell"]
 LEVELS: tuple[Level, ...] = ("cores", "shell")
 Play = Callable[[Scenario], ScenarioRun]
 CORES: tuple[str, ...] = (
-    *(f"P-ACK-{n}" for n in (*range(1, 11), "R1")),
+    *(f"P-ACK-{n}" for n in (*range(1, 12), "R1")),
     *(f"P-HA-{n}" for n in (1, 2, 3, 4, 5, 6, 8, 9)),
     "P-LOSS-1",
     "P-LOSS-2",

@@ -252,7 +252,7 @@ def gives_up_without_trying(patch: Patch) -> None:
     async def choose(original: Any, self: Sender, message: Any, *args: Any) -> Any:
         found = await original(self, message, *args)
         route = self.instance.known_route(message.topic)
-        lost_at = self.instance.health._lost_at
+        lost_at = self.instance.health.down._lost_at
         if route is not None and all(trio.current_time() - lost_at.get(address, -60) < 10 for address in route.addresses()):
             raise ConnectionLost("every broker was bad a moment ago", definite=True)
         return found

@@ -60,6 +60,11 @@ def test_a_run_that_was_judged_wrongly() -> None:
     looked(SearchOptions("cores"), 91038421, 1)
 
 
+def test_a_retry_at_a_restarted_master_has_its_own_time() -> None:
+    """P-ACK-9 measured the answer to a second attempt from the first one, which the killed process had read."""
+    looked(SearchOptions("cores"), 7425, 1)
+
+
 PRINT = (
     "from trmq_lab import atlas; from trmq_lab.event_sim.play import play;"
     " print(*(play(atlas.draw(seed)).fingerprint for seed in range({first}, {first} + 40)))"

@@ -204,7 +204,7 @@ def brokers_that_left_the_route_never_were(patch: Patch) -> None:
 
 @caught_by(partial(restarts.test_a_send_outlives_the_restart_of_a_lone_broker, False))
 def a_send_waits_for_nobody(patch: Patch) -> None:
-    async def fail_at_once(*_: object) -> bool:
+    async def fail_at_once(*_: object, definite: bool) -> bool:
         return False
 
     patch.setattr(PublishRoutes, "master_is_back", fail_at_once)

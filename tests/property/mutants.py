@@ -23,6 +23,7 @@ from trmq.log import checkpoint, commit_log, config_file, opening, recovery, sca
 from trmq.log.batch import Batch
 from trmq.log.commit_log import CommitLog
 from trmq.log.dispatch import tags_and_keys
+from trmq.log.flush_schedule import FlushSchedule
 from trmq.log.key_index import KeyIndex
 from trmq.log.log_end import LogEnd
 from trmq.log.queue_index import QueueIndex
@@ -67,11 +68,10 @@ def wrap(patch: Patch, owner: Any, name: str, around: Callable[..., Any]) -> Non
 
 @mutant("P-FLUSH-1", "P-REC-3", scenarios=("quiet_days", "crash_while_writing", "crash_anywhere"))
 def ack_before_fsync(patch: Patch) -> None:
-    def committed(original: Any, self: StoreService, end: int) -> None:
-        original(self, end)
-        self.flushed.advance(end)
+    def schedule(original: Any, self: FlushSchedule, durability: Any, on_written: Any, hurry: Any) -> None:
+        original(self, durability, lambda end: (on_written(end), durability.on_flushed(end)), hurry)
 
-    wrap(patch, StoreService, "_on_commit", committed)
+    wrap(patch, FlushSchedule, "__init__", schedule)
 
 
 @mutant("P-FLUSH-2", scenarios=("stalled_sync", "crash_while_writing"))

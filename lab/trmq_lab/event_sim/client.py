@@ -1,40 +1,45 @@
-"""The simulated producer: drives the shipped `SendTries` and `QueueChooser` from the event queue."""
+"""The simulated producer: drives the shipped `SendTries`, `QueueChooser` and `LostBrokers` from the event queue."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 
 from trmq.client.failover import RETRIES, QueueChooser, SendTries
+from trmq.client.lost_brokers import ANSWER, PROBE, LostBrokers
 from trmq.client.retry import Verdict
 from trmq.message import MessageQueue
+from trmq_lab.event_sim.invariants import Invariant
 from trmq_lab.event_sim.node import BrokerGroup, BrokerNode
 from trmq_lab.event_sim.role import Request
+from trmq_lab.event_sim.store import QUEUES
 from trmq_lab.event_sim.world import MS, Conn, EventWorld, Machine, S
 from trmq_specs.history import AnswerReceived, SendAttempted, SendFinished
 
 TIMEOUT = 6 * S
 """This producer waits longer than the default, so that it gets the answers after a flush timeout or a slave timeout."""
-QUEUES = 2
 SIZES = (10, 10, 40, 40, 100, 300, 700, 1500)
 REFUSED_US = 200
+ROUTE_US = 1 * S
+"""The client learns of a new master after this time, or after a failed try."""
 NO_CLIENT = "client"
 
 
 class Sending:
     """One send, over all its tries."""
 
-    __slots__ = ("attempt", "began", "body", "conn", "id", "tries", "wait")
+    __slots__ = ("attempt", "began", "body", "conn", "failed_at", "id", "tries", "wait")
 
     def __init__(self, id: str, body: bytes, wait: bool, began: int) -> None:
         self.id, self.body, self.wait, self.began = id, body, wait, began
         self.tries = SendTries(RETRIES)
         self.attempt = 0
+        self.failed_at: frozenset[str] = frozenset()
+        """The groups whose connection failed. The history has no event for a failed connect, so it lists them as bad."""
         self.conn: Conn | None = None
 
 
 class Client(Machine):
-    __slots__ = ("begun", "chooser", "groups", "links", "lost", "queues", "rng", "route", "sending", "world", "writable")
-
     def __init__(self, world: EventWorld, groups: Mapping[str, BrokerGroup]) -> None:
         super().__init__(NO_CLIENT, 9)
         self.up = True
@@ -42,13 +47,20 @@ class Client(Machine):
         self.groups = groups
         self.rng = world.stream("client")
         self.chooser = QueueChooser(self.rng.randrange(4))
-        self.route: dict[str, BrokerNode] = {}
+        self.nodes = {node.name: node for group in groups.values() for node in group.nodes}
+        self.route: dict[str, str] = {}
+        """Broker group -> its master. The name of a node is its address."""
         self.queues: list[MessageQueue] = []
         self.writable: dict[str, int] = {}
         self.links: dict[str, Conn] = {}
-        self.lost: dict[str, int] = {}
+        self.down = LostBrokers()
+        self.unreachable: set[str] = set()
+        """The nodes that failed this client and have not answered a probe since. Only the history uses this."""
+        self.waiting: dict[Sending, None] = {}
         self.begun = 0
         self.sending: dict[str, Sending] = {}
+        for group in groups.values():
+            group.on_master = partial(world.after, ROUTE_US, self, self.refresh)
 
     def send(self, count: int) -> None:
         for number in range(count):
@@ -62,21 +74,41 @@ class Client(Machine):
         self.sending[id] = sending
         self.try_once(sending)
 
-    # --- one try
+    # --- routes and lost brokers
 
     def refresh(self) -> None:
         """Fetch the current route from the simulated name servers."""
-        route = {name: master for name, group in self.groups.items() if (master := group.registered_master) is not None}
+        route = {name: master.name for name, group in self.groups.items() if (master := group.registered_master) is not None}
         if route == self.route:
             return
+        if not route.items() <= self.route.items():
+            self.broker_appeared()
         self.route = route
         self.writable = dict.fromkeys(sorted(self.route), QUEUES)
         self.queues = [MessageQueue("T", name, number) for name in self.writable for number in range(QUEUES)]
 
-    def down(self) -> set[str]:
-        """The broker groups whose master could not be reached and has not started again since."""
-        lost = self.lost
-        return {name for name, master in self.route.items() if name in lost and (lost[name] == master.incarnation or not master.up)}
+    def lose(self, node: BrokerNode) -> None:
+        self.unreachable.add(node.name)
+        if (pause_s := self.down.add(node.name, self.world.seconds)) is not None:
+            self.world.after(int(pause_s * S) + REFUSED_US, self, self.probe, node)
+
+    def probe(self, node: BrokerNode) -> None:
+        """A heartbeat to a lost broker."""
+        silent = node.paused or not node.powered or not self.world.way(self.name, node.name)
+        if node.name in self.route.values() and (silent or not node.up):
+            self.world.after(int((PROBE + ANSWER * silent) * S), self, self.probe, node)
+        else:
+            self.unreachable.discard(node.name)
+            self.down.remove(node.name, self.world.seconds)
+            self.broker_appeared()
+
+    def broker_appeared(self) -> None:
+        waiting, self.waiting = self.waiting, {}
+        for sending in waiting:
+            sending.tries.master_changed()
+            self.world.after(1 * MS, self, self.try_once, sending)
+
+    # --- one try
 
     def try_once(self, sending: Sending) -> None:
         world, tries = self.world, sending.tries
@@ -86,19 +118,21 @@ class Client(Machine):
             return
         if not self.route:
             self.refresh()
-        queue = self.chooser.choose(self.queues, tries.avoid, self.down() if self.lost else (), world.now / MS)
+        down = self.down.groups(self.route, self.route.get) if self.down.addresses else ()
+        queue = self.chooser.choose(self.queues, tries.avoid, down, world.now / MS)
         if queue is None:
-            tries.unanswered(None, definite=True)
-            world.after(50 * MS, self, self.try_once, sending)
+            self.unanswered(sending, None, definite=True)
             return
-        node = self.route[queue.broker_name]
+        node = self.nodes[self.route[queue.broker_name]]
         if (conn := self.links.get(node.name) or self.reach(sending, node, left)) is not None:
             self.transmit(sending, queue, conn, left)
 
     def reach(self, sending: Sending, node: BrokerNode, left: int) -> Conn | None:
         """Connect to the node, or schedule the failure of this try."""
         if not node.powered or not self.world.way(self.name, node.name):
-            self.world.after(max(1, left // sending.tries.left), self, self.failed, sending, node)
+            connect_s = sending.tries.connect_s(left / S)
+            Invariant.CONNECT_TIME.check(self.name, holds=sending.tries.left == 1 or connect_s < left / S)
+            self.world.after(max(1, int(connect_s * S)), self, self.failed, sending, node)
         elif not node.up:
             self.world.after(REFUSED_US, self, self.failed, sending, node)
         else:
@@ -107,11 +141,10 @@ class Client(Machine):
 
     def transmit(self, sending: Sending, queue: MessageQueue, conn: Conn, left: int) -> None:
         world = self.world
-        if queue.broker_name in self.lost:
-            del self.lost[queue.broker_name]
         sending.attempt += 1
-        slow = set() if self.chooser.faults is None else self.chooser.slow(world.now / MS)
-        bad = frozenset(slow | self.down() if self.lost else slow)
+        bad = sending.failed_at.union(self.chooser.slow(world.now / MS))
+        if self.unreachable:
+            bad = bad.union(name for name, master in self.route.items() if master in self.unreachable)
         world.note(
             SendAttempted(
                 sending.id, self.name, queue.broker_name, queue.queue_id, sending.attempt, "T", self.writable, bad, at=world.seconds
@@ -163,17 +196,30 @@ class Client(Machine):
     def link_lost(self, node: BrokerNode, conn: Conn) -> None:
         if self.links.get(node.name) is conn:
             del self.links[node.name]
+        self.lose(node)
         for sending in list(self.sending.values()):
             if sending.conn is conn:
                 sending.conn = None
                 self.failed(sending, node, definite=False)
 
     def failed(self, sending: Sending, node: BrokerNode, *, definite: bool = True) -> None:
-        name = node.name[0]
-        self.lost[name] = node.incarnation
+        sending.failed_at |= {node.group.name}
+        self.lose(node)
+        self.unanswered(sending, node.group.name, definite=definite)
+
+    def unanswered(self, sending: Sending, name: str | None, *, definite: bool) -> None:
         sending.tries.unanswered(name, definite=definite)
+        if self.down.send_waits(self.route, self.route.get, definite=definite):
+            self.waiting[sending] = None
+            self.world.after(max(0, sending.began + TIMEOUT - self.world.now), self, self.no_master_came, sending)
+        else:
+            self.world.after(1 * MS, self, self.try_once, sending)
         self.refresh()
-        self.world.after(1 * MS, self, self.try_once, sending)
+
+    def no_master_came(self, sending: Sending) -> None:
+        if sending in self.waiting:
+            del self.waiting[sending]
+            self.give_up(sending)
 
     def timed_out(self, sending: Sending, attempt: int, name: str) -> None:
         if sending.conn is None or sending.attempt != attempt or sending.id not in self.sending:

@@ -86,7 +86,6 @@ class EventSimFile:
         data = bytes(data)
         cache, end = inode.cache, offset + len(data)
         if disk.full and end > len(cache):
-            disk.refused += 1
             short = data[: max(0, len(cache) - offset)]  # a short write, then the error
             if short:
                 cache[offset : offset + len(short)] = short
@@ -110,8 +109,6 @@ class EventSimFile:
 class EventSimDisk:
     """Implements `host.Disk`. Each operation in `failing` fails once, on a file of the log. While `full` is set, no file grows."""
 
-    __slots__ = ("changes", "durable_names", "failing", "full", "memory_only", "names_now", "random", "refused", "struck", "sync_start")
-
     def __init__(self, rng: random.Random) -> None:
         self.random = rng
         self.names_now: dict[str, Inode] = {}
@@ -119,8 +116,8 @@ class EventSimDisk:
         self.changes: list[tuple[str, str, Inode | None]] = []
         self.failing: list[str] = []
         self.full = self.memory_only = False
-        self.refused = 0
-        self.struck = 0
+        self.latency = 0
+        """Microseconds that a fault adds to each flush."""
         self.sync_start: SyncStart | None = None
 
     # --- host.Disk
@@ -139,7 +136,6 @@ class EventSimDisk:
         inode = self.names_now.get(path)
         if inode is None:
             if self.full and size:
-                self.refused += 1
                 raise DiskFull(f"{path}: no space left")
             inode = self.names_now[path] = Inode(size)
             self.changes.append((path, path, inode))
@@ -200,7 +196,7 @@ class EventSimDisk:
         return 0.1
 
     def space(self, folder: str) -> tuple[int, int]:
-        return 1 << 40, 1 << 39
+        return 1 << 40, 0 if self.full else 1 << 39
 
     # --- durability
 
@@ -252,7 +248,6 @@ class EventSimDisk:
         """Raise `DiskFailed` if a fault is planned for this operation."""
         if op in self.failing and path.startswith("commitlog/"):
             self.failing.remove(op)
-            self.struck += 1
             raise DiskFailed(f"{path}: {op} failed: input/output error")
 
     # --- crashes

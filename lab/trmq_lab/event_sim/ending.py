@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from itertools import permutations
 
+from trmq_lab.event_sim.invariants import Invariant
 from trmq_lab.event_sim.node import BrokerGroup, BrokerNode
-from trmq_lab.event_sim.store import records_of, visible
+from trmq_lab.event_sim.store import QUEUES, TOPIC, records_of, visible
 from trmq_lab.event_sim.world import EventWorld, S
-from trmq_specs.history import FinalRead, LogCorrupted, LogSnapshot, ReplicasIdle
+from trmq_specs.history import FinalRead, LogCorrupted, LogRecord, LogSnapshot, ReplicasIdle
 
 SETTLE = 15 * S
 MOMENT = 1
@@ -22,13 +23,18 @@ def restore(world: EventWorld, groups: Collection[BrokerGroup]) -> None:
     world.run(world.now + 3 * S)
     for group in groups:
         if successor := next((node for node in group.slaves() if not node.lost and should_take_over(node)), None):
-            group.master.close()
             group.promote(successor)
             start_all(group.nodes)
     world.run(world.now + SETTLE)
+    if not all(is_settled(node) for group in groups for node in group.nodes):
+        world.run(world.now + SETTLE)  # a dead slave holds dispatch back until the master drops its connection
     for group in groups:
         ends = {node.name: node.end for node in group.nodes if node.up and node.observe() == node.end} if group.master.up else {}
         world.note(ReplicasIdle(SETTLE / S, group.name, ends, True, world.seconds))
+
+
+def is_settled(node: BrokerNode) -> bool:
+    return node.store is None or node.end == node.store.store.flushed == node.store.store.confirm == node.store.durability.indexed
 
 
 def start_all(nodes: Iterable[BrokerNode]) -> None:
@@ -69,6 +75,21 @@ def snapshot(world: EventWorld, node: BrokerNode) -> dict[int, str]:
     world.note(LogSnapshot(node.name, node.group.name, MOMENT, *seen, () if observer.damaged else records, world.seconds))
     if observer.damaged:  # a reader that uses the index finds all records but the damaged ones
         bad = frozenset(r.phy_offset for r in records if observer.raw(r.phy_offset, r.end) != data[r.phy_offset - start : r.end - start])
+    elif not bad:
+        check_store(node, records, start, data)
     if bad and node.up:
         world.sometimes["a damaged record was not delivered"] += 1
     return {r.phy_offset: r.id for r in records if r.phy_offset not in bad}
+
+
+def check_store(node: BrokerNode, records: tuple[LogRecord, ...], start: int, data: bytes) -> None:
+    """Compare a running broker's marks and queues with the undamaged log on its disk."""
+    if node.store is not None:
+        store = node.store.store
+        Invariant.SETTLED.check(node.name, holds=is_settled(node))
+        for queue_id in range(QUEUES):
+            stored = [data[r.phy_offset - start : r.end - start] for r in records if r.queue[1] == queue_id]
+            index = store.open_queue(TOPIC, queue_id).index
+            Invariant.QUEUES.check(node.name, holds=index.max_offset - index.min_offset == len(stored))
+            pulled = store.pull(TOPIC, queue_id, index.min_offset, len(stored), 1 << 30)
+            Invariant.QUEUES.check(node.name, holds=b"".join(pulled.slices) == b"".join(stored))

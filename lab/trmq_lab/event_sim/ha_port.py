@@ -31,10 +31,12 @@ class HaLink:
 
 
 class HaPort:
-    def __init__(self, node: BrokerNode, log: CommitLog, replicas: Replicas, on_ack: Callable[[], None]) -> None:
+    def __init__(
+        self, node: BrokerNode, log: CommitLog, replicas: Replicas, on_ack: Callable[[], None], on_lag: Callable[[], None]
+    ) -> None:
         self.node, self.world, self.log = node, node.world, log
         clock, bits = node.world.clock, node.world.rng.getrandbits
-        self.sessions = MasterSessions(node.config, log, replicas, clock, bits, self.replaced, on_ack, batch_bytes=FRAME_BYTES)
+        self.sessions = MasterSessions(node.config, log, replicas, clock, bits, self.replaced, on_ack, on_lag, batch_bytes=FRAME_BYTES)
         self.links: dict[MasterSession, HaLink] = {}
         self.segment = log.max_phy // log.segment_size
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from functools import partial
 
 from trmq.broker.pending_acks import PendingAcks, PendingBatch
 from trmq.errors import DiskFailed, DiskFull
@@ -10,10 +11,11 @@ from trmq.replica.quorum import Replicas
 from trmq.replica.write_policy import WritePolicy
 from trmq.wire.codes import ResponseCode
 from trmq_lab.event_sim.ha_port import HaPort
+from trmq_lab.event_sim.invariants import Invariant
 from trmq_lab.event_sim.node import BrokerNode
 from trmq_lab.event_sim.role import ANSWER_BYTES, CodeAnswer, Request, Role
 from trmq_lab.event_sim.world import Conn
-from trmq_specs.history import NOT_ENOUGH, SendAbandoned, SendAnswered, SendReceived
+from trmq_specs.history import NOT_ENOUGH, PullAnswered, SendAbandoned, SendAnswered, SendReceived
 
 STATUSES = {code.value: code.name for code in ResponseCode} | {0: "OK"}
 GATHER_US = 20
@@ -24,20 +26,24 @@ class MasterRole(Role):
     def __init__(self, node: BrokerNode) -> None:
         assert node.store is not None
         self.node, self.world, self.store = node, node.world, node.store
-        replicas = Replicas()
+        store, replicas = node.store.store, Replicas()
+        Invariant.MASTER_WRITES.check(node.name, holds=store.follower is None and not store.follows and not store.behind)
+        node.note_role()
+        node.observer.own_tail = True
         self.policy = WritePolicy(node.config, node.store.log, replicas)
         self.policy.registered = node.group.registered
-        self.acks = PendingAcks(node.config, replicas, node.world.clock, lambda end: None, self.set_timer)  # every commit asks for a flush
-        self.port = HaPort(node, node.store.log, replicas, self.acks.replicated)
+        self.acks = PendingAcks(node.config, replicas, node.world.clock, node.timers.schedule.request, self.set_timer)
+        self.port = HaPort(node, node.store.log, replicas, self.acks.replicated, partial(self.policy.confirm, store))
         self.gathered: list[Request] = []
         self.unanswered: dict[Request, None] = {}
+        store.on_arrival = self.arrived if self.policy.sync else None
 
     def request(self, request: Request) -> None:
         world = self.world
         world.note(SendReceived(request.id, self.node.name, request.wait, world.seconds))
         request.began, request.on_code = world.seconds, self.answer_stored
         self.unanswered[request] = None
-        if self.policy.gated and request.wait and (refusal := self.policy.refusal()):
+        if request.wait and (refusal := self.policy.refusal()):
             world.sometimes["too few in sync: refused"] += 1
             self.answer(request, NOT_ENOUGH, ResponseCode.SYSTEM_ERROR, refusal)
         else:
@@ -45,12 +51,13 @@ class MasterRole(Role):
 
     def append(self, request: Request) -> None:
         try:
-            _, request.end, request.queue_offset = self.store.append(request.id, request.queue_id, request.body, self.node.wall_ms())
+            put = self.store.append(request.id, request.queue_id, request.body, self.node.wall_ms())
         except DiskFull:
             self.no_room([request])
         except DiskFailed:
             self.node.failed()
         else:
+            request.end, request.queue_offset = put.phy_offset + put.size, put.queue_offset
             if not self.gathered:
                 self.world.after(GATHER_US, self.node, self.commit)
             self.gathered.append(request)
@@ -58,12 +65,12 @@ class MasterRole(Role):
     def commit(self) -> None:
         requests, self.gathered, quorum = self.gathered, [], self.policy.quorum()
         try:
-            self.store.commit()
+            self.store.store.commit()
         except DiskFull:
             return self.no_room(requests)
         except DiskFailed:
             return self.node.failed()
-        self.node.written()
+        self.port.written()
         for request in requests if self.node.role is self else ():
             for frame in self.acks.add(PendingBatch(request, [CodeAnswer.of(request.end, request.wait)], request.began, quorum)):
                 self.answer_stored(request, frame[0])
@@ -77,6 +84,13 @@ class MasterRole(Role):
         if self.world.seconds >= self.acks.tick_at:  # otherwise an earlier timer has replaced this one
             self.acks.tick(self.world.seconds)
             self.set_timer()
+
+    def arrived(self, topic: str, queue_id: int, end: int) -> None:
+        """Write into the history the newest record that a waiting pull gets now."""
+        node, queue = self.node, self.store.store.open_queue(topic, queue_id)
+        phy = int.from_bytes(queue.index.units(end - 1, 1)[:8])
+        pull = "consumer", node.name, (topic, queue_id), node.group.name, end - 1
+        self.world.note(PullAnswered(*pull, "FOUND", end, 0, ((end - 1, phy, 0),), self.store.log.max_phy - phy, at=self.world.seconds))
 
     # --- answers
 
@@ -115,15 +129,13 @@ class MasterRole(Role):
     def client_ended(self, conn: Conn) -> None:
         self.abandon([request for request in self.unanswered if request.conn is conn])
 
-    def written(self) -> None:
-        self.port.written()
-
     def flushed(self) -> None:
-        self.acks.flushed(self.store.flushed)
+        self.acks.flushed(self.store.store.flushed)
 
     def closing(self) -> None:
         if self.gathered:
             self.commit()
+        self.store.store.on_arrival = None  # consumers are disconnected before the store is drained
 
     def ended(self) -> None:
         self.abandon(list(self.unanswered))

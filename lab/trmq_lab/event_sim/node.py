@@ -1,16 +1,22 @@
-"""One simulated broker in either role: its machine, disk and clock, its start and end, and the timers of its store."""
+"""One simulated broker in either role: its machine, disk and clock, its start and end, and its rounds."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
+from trmq.broker.identity import Identity
 from trmq.config import BrokerConfig
-from trmq.errors import DiskFailed, TrmqError
-from trmq_lab.event_sim.disk import EventSimDisk
+from trmq.errors import DiskFailed, DiskFull, TrmqError
+from trmq.log.truncate import remove_tail
+from trmq.replica.slave_session import TruncationNeeded
+from trmq_lab.event_sim.disk import EventSimDisk, at_once
+from trmq_lab.event_sim.invariants import Invariant
 from trmq_lab.event_sim.observer import LogObserver
 from trmq_lab.event_sim.role import Role
-from trmq_lab.event_sim.store import CONFIGS, SEGMENT, EventSimStore, RunningFlush, visible
-from trmq_lab.event_sim.world import EventWorld, Machine, S
+from trmq_lab.event_sim.store import SEGMENT, EventSimStore, visible
+from trmq_lab.event_sim.store_timers import StoreTimers
+from trmq_lab.event_sim.world import EventWorld, Machine
 from trmq_specs.history import BrokerStarted, LogCorrupted, LogEndSeen, NodeStopped, TailTruncated
 
 
@@ -25,6 +31,7 @@ class BrokerGroup:
         self.registered_master: BrokerNode | None = None
         self.registered: dict[int, str] = {}
         """broker id -> name of the running slaves."""
+        self.on_master: Callable[[], None] = lambda: None
 
     def slaves(self) -> list[BrokerNode]:
         return [node for node in self.nodes if node is not self.master]
@@ -32,6 +39,7 @@ class BrokerGroup:
     def register(self, node: BrokerNode) -> None:
         if node is self.master:
             self.registered_master = node
+            self.on_master()
         else:
             self.registered[node.config.broker_id] = node.name
 
@@ -42,10 +50,14 @@ class BrokerGroup:
             self.registered_master = None
 
     def promote(self, node: BrokerNode) -> None:
-        """Stop a node in order, and start it as the master."""
-        node.close()
-        self.replaced.add(self.master)
+        """Make a node the master, and end the present master's role. A random half of the changes keep the stores open."""
+        former, restart = self.master, node.world.random() < 0.5
+        for one in (former, node):
+            one.end_round(close=restart)
+        self.replaced.add(former)
         self.master = node
+        if node.store is not None:
+            node.world.sometimes["a slave was promoted on its open store"] += 1
         if node.start():
             node.world.sometimes["a slave was promoted"] += 1
 
@@ -65,17 +77,15 @@ class BrokerNode(Machine):
         self.group = group
         self.configs, self.config = configs, configs[0]
         self.sync_flush = self.config.flush_disk_type == "SYNC_FLUSH"
-        self.disks_lost = 0
         self.disk = EventSimDisk(world.stream(f"disk/{name}"))
         self.store: EventSimStore | None = None
         self.role: Role = Role()
         self.lost = False
-        self.was_master = False
+        self.identity = Identity(store_id=name)
+        """The content of `trmq/role.json`. This level treats it as durable at once."""
+        self.timers: StoreTimers
         self.observer = LogObserver(self.disk)
-        self.latency = 0
         self.skew_ms, self.rate = 0, 1.0
-        self.flushing: RunningFlush | None = None
-        self.flush_due = self.checkpointing = False
         self.seen = (0, 0)
 
     def wall_ms(self) -> int:
@@ -96,23 +106,28 @@ class BrokerNode(Machine):
         return store
 
     def start(self) -> bool:
-        """Start in the role that the group gives this node. False if the store cannot be opened."""
-        world, group, master = self.world, self.group, self.group.master is self
-        self.powered, self.seen = True, (0, 0)
-        group.reset_observers(self)
-        store = self.store = self._open_store()
-        if store is None:
-            return False
+        """Begin a round in the role that the group gives this node. False if the store is closed and cannot be opened."""
+        self.powered = True
+        self.group.reset_observers(self)
+        self.store = self.store or self._open_store()
+        if self.store is not None:
+            self.config, self.seen = self.configs[self.group.master is not self], (0, 0)
+            self.world.note(self._started(self.store.log.min_phy, self.store.log.max_phy))
+            self._begin_round(self.store)
+        return self.up
+
+    def _begin_round(self, store: EventSimStore) -> None:
         self.observer.truncated(store.log.max_phy)
         self.up = True
-        self.flushing = None
-        self.flush_due = self.checkpointing = False
-        self.config = self.configs[not master]
-        self.was_master |= master
-        world.note(self._started(store.log.min_phy, store.log.max_phy))
-        group.register(self)
-        self.role = group.make_role(self)
-        return True
+        self.timers = StoreTimers(self.world, self, store, self._flushed, self.failed)
+        self.group.register(self)
+        self.role = self.group.make_role(self)
+
+    def _flushed(self) -> None:
+        self.role.flushed()
+
+    def note_role(self, *, stands_back: bool = False) -> None:
+        self.identity = self.identity.in_role(self.config, "", stands_back=stands_back)
 
     def _started(self, log_min: int, log_end: int) -> BrokerStarted:
         config = self.config
@@ -128,6 +143,7 @@ class BrokerNode(Machine):
             return False
         world.note(NodeStopped(self.name, how, world.seconds))
         self._end(silent=how not in ("kill", "close"))
+        self.store = None
         if how in ("os", "power", "machine"):
             self.powered = False
             if self.disk.lose_power(torn=how != "os"):
@@ -135,8 +151,7 @@ class BrokerNode(Machine):
         elif how == "disk":
             self.powered = False
             self.disk.destroy()
-            self.disks_lost += 1
-            self.was_master = False
+            self.identity = Identity(store_id=f"{self.name}/{self.incarnation}")
         self.lost = self.lost or how == "machine"
         return True
 
@@ -144,8 +159,7 @@ class BrokerNode(Machine):
         self.group.unregister(self, silent=silent)
         self.role.ended()
         self.world.kill(self, silent=silent)
-        self.store, self.role = None, Role()
-        self.flushing = None
+        self.role = Role()
 
     def failed(self) -> None:
         """The disk has failed: the broker stops at once, and writes nothing more."""
@@ -153,70 +167,24 @@ class BrokerNode(Machine):
         self.world.hits["io-error"] += 1
         self.die("kill")
 
-    def close(self) -> bool:
-        """Stop the broker in order. False if it is down or paused."""
+    def end_round(self, *, close: bool) -> bool:
+        """End the role and its connections in order, and with `close` the process too. False if the broker is down or paused."""
         if not self.up or self.paused:
             return False
-        self.role.closing()
-        if self.store is None:  # the last commit failed
-            return True
-        try:
-            if self.flushing is not None:
-                self.store.end_flush(self.flushing)
-            self.store.close()
-        except DiskFailed:
-            self.failed()
-            return True
-        except TrmqError:
-            pass  # no space for the last checkpoint: the next start recovers the log
-        self.world.note(NodeStopped(self.name, "close", self.world.seconds))
-        self._end(silent=False)
+        self._release_store(close=close)
+        if self.up:
+            self.world.note(NodeStopped(self.name, "close", self.world.seconds))
+            self._end(silent=False)
         return True
 
-    # --- flushing
-
-    def written(self) -> None:
-        self._plan_flush()
-        self.role.written()
-
-    def _plan_flush(self) -> None:
-        if self.sync_flush:
-            self.flush()
-        elif not self.flush_due:
-            self.flush_due = True
-            self.world.after(int(CONFIGS[False].flush_interval_s * S), self, self.flush)
-
-    def flush(self) -> None:
-        self.flush_due = False
-        if self.flushing is None and self.store is not None:
-            self.flushing = self.store.begin_flush()
-            self.world.after(self.latency + 500 + int(self.world.random() * 2000), self, self.end_flush)
-
-    def end_flush(self) -> None:
-        group, self.flushing = self.flushing, None
-        if self.store is None or group is None:
-            return  # a truncation has finished this flush
+    def _release_store(self, *, close: bool) -> None:
         try:
-            self.store.end_flush(group)
+            self.role.closing()
+            if self.store is not None and (close or not self.store.drain()):
+                self.store.close()
+                self.store = None
         except DiskFailed:
             self.failed()
-            return
-        if not self.checkpointing:
-            self.checkpointing = True
-            self.world.after(int(CONFIGS[self.sync_flush].write_back_interval_s * S), self, self.checkpoint)
-        self.role.flushed()
-        if self.store is not None and self.store.unflushed:
-            self._plan_flush()
-
-    def checkpoint(self) -> None:
-        self.checkpointing = False
-        assert self.store is not None
-        try:
-            self.store.checkpoint()
-        except DiskFailed:
-            self.failed()
-        except TrmqError:
-            self.world.sometimes["a checkpoint found no room"] += 1
 
     # --- the log
 
@@ -237,20 +205,31 @@ class BrokerNode(Machine):
             self.world.note(LogEndSeen(self.name, common, durable, self.world.seconds))
         return common
 
-    def truncate(self, at: int, *, aside: bool) -> None:
-        """Truncate the log at `at`. With `aside`, save the tail to a file first. Raises `TrmqError`."""
-        assert self.store is not None
-        end = self.store.log.max_phy
-        dropped = self.observer.raw(at, end)
-        if self.flushing is not None:
-            self.store.end_flush(self.flushing)
-            self.flushing = None
-        if aside:
-            self.store.save_and_truncate(at)
-            kept = self.disk.names_now.get(f"trmq/tail-{at}-{end}.log")
-            self.world.note(TailTruncated(self.name, at, end, dropped, None if kept is None else bytes(kept.cache), self.world.seconds))
-            self.world.sometimes["an old master saved its diverged tail"] += 1
+    def truncate(self, needed: TruncationNeeded) -> None:
+        """End a slave's round, truncate its log, and begin the next round."""
+        Invariant.OWN_TAIL.check(self.name, holds=not needed.aside or self.observer.own_tail)
+        self._release_store(close=needed.reopens_store)
+        if self.up and (store := self._truncated_store(needed)) is not None:
+            self._end(silent=False)
+            self.group.reset_observers(self)
+            self._begin_round(store)
         else:
-            self.store.truncate(at)
-        self.observer.truncated(at)
-        self.group.reset_observers(self)
+            self.die("kill")
+
+    def _truncated_store(self, needed: TruncationNeeded) -> EventSimStore | None:
+        store = self.store = self.store or self._open_store()
+        try:
+            if store is not None:
+                at_once(remove_tail(store.log, needed.at, partial(self._tail_saved, needed.at), store.truncate, aside=needed.aside))
+        except DiskFull:
+            pass  # the next round finds the same tail
+        except DiskFailed:
+            self.failed()
+        return self.store
+
+    def _tail_saved(self, at: int, path: str) -> None:
+        world, end, kept = self.world, self.end, self.disk.durable_names.get(path)
+        world.note(
+            TailTruncated(self.name, at, end, self.observer.raw(at, end), None if kept is None else bytes(kept.durable), world.seconds)
+        )
+        world.sometimes["an old master saved its diverged tail"] += 1

@@ -15,6 +15,8 @@ class LogObserver:
         """Log offset of each altered sector -> its bytes before and after."""
         self.same = self.safe = 0
         """The log is known to equal the master's below `same`, and to be durable below `safe`."""
+        self.own_tail = False
+        """The node was a master, and has sent no report since."""
 
     def common_end(self, master: LogObserver, end: int) -> int:
         """The offset, at most `end`, up to which this log equals the master's."""

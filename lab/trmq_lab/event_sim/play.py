@@ -1,10 +1,11 @@
 """Level 2: a discrete-event simulation of the shipped classes, without Trio. The same scenario always gives the same run.
 
-    world    the event queue and the network      master   drives `WritePolicy` and `PendingAcks`
-    disk     page cache and platter               ha_port  drives `MasterSessions`
-    node     a broker's machine and process       slave    drives `join_protocol`, `SlaveSession` and `Follower`
-    observer reads and damages logs on the disk   store    drives recovery, `Store` and `Durability`
-    ending   the operator and the final read      client   drives `SendTries` and `QueueChooser`
+    world       the event queue and the network      master        drives `WritePolicy` and `PendingAcks`
+    disk        page cache and platter               ha_port       drives `MasterSessions`
+    node        a broker's machine and rounds        slave         drives `SlaveJoin`, `SlaveSession` and `Follower`
+    observer    reads and damages logs on the disk   store         drives recovery, `Store` with its queues, and `Durability`
+    ending      the operator and the final read      store_timers  drives `FlushSchedule` and `WriteBackSchedule`
+    invariants  checks beside the clauses            client        drives `SendTries`, `QueueChooser` and `LostBrokers`
 
 The shipped classes decide. These modules carry bytes, keep timers and write the history. So this level finds wrong decisions fast.
 The next level (`trmq_lab.cluster_sim`) checks the Trio tasks too.
@@ -106,7 +107,7 @@ class Player:
         group.promote(node)
 
     def do_close(self, name: str) -> bool:
-        return self.nodes[name].close()
+        return self.nodes[name].end_round(close=True)
 
     def _die(self, name: str, verb: str) -> bool:
         node = self.nodes[name]
@@ -190,7 +191,7 @@ class Player:
         self.nodes[name].disk.full = False
 
     def do_slow_disk(self, name: str, seconds: str) -> bool:
-        self.nodes[name].latency = int(float(seconds) * S)
+        self.nodes[name].disk.latency = int(float(seconds) * S)
         return self.nodes[name].up
 
     def do_sync_fails(self, name: str) -> None:
@@ -245,7 +246,7 @@ class Player:
         world = self.world
         for name, node in self.nodes.items():
             self.do_resume(name)
-            node.disk.full, node.latency = False, 0
+            node.disk.full, node.disk.latency = False, 0
             node.disk.failing.clear()
         world.heal()
         world.split = False

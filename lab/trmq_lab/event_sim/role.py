@@ -44,11 +44,10 @@ class Role:
 
     def request(self, request: Request) -> None: ...
     def client_ended(self, conn: Conn) -> None: ...
-    def written(self) -> None: ...
     def flushed(self) -> None: ...
 
     def closing(self) -> None:
-        """An orderly stop begins."""
+        """The round ends in order, for a stop or for the next round."""
 
     def ended(self) -> None:
-        """The process ends."""
+        """The round or the process has ended."""

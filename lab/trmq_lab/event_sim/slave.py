@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from trmq.broker.divergence import Records
-from trmq.broker.join_protocol import ASK_S, answer_join, join_request, truncation_for
+from trmq.broker.join_protocol import ASK_S, SlaveJoin, answer_join, join_request
 from trmq.errors import CorruptRecord, DiskFailed, DiskFull, RemoteProtocolError
-from trmq.replica.slave_session import Backoff, CannotFollow, MasterAddress, SlaveSession, TruncationNeeded, repair_for
+from trmq.log.follower import Follower
+from trmq.log.index_files import CorruptIndex
+from trmq.replica.slave_session import Backoff, CannotFollow, MasterAddress, SlaveSession, repair_for
 from trmq.replica.transfer import REPORT, PeerRefused
 from trmq.wire.codes import ResponseCode
 from trmq.wire.headers.replica import Join, JoinResponse
 from trmq_lab.event_sim.disk import at_once
 from trmq_lab.event_sim.ha_port import HaLink
+from trmq_lab.event_sim.invariants import Invariant
 from trmq_lab.event_sim.master import MasterRole
 from trmq_lab.event_sim.node import BrokerNode
 from trmq_lab.event_sim.role import ANSWER_BYTES, Request, Role
@@ -20,13 +22,16 @@ from trmq_lab.event_sim.world import MS, S
 from trmq_specs.history import AckSent, SendAnswered, SendReceived
 
 JOIN_LATENCY_US = 300
+REOPEN_US = 40 * MS
 
 
 class SlaveRole(Role):
     def __init__(self, node: BrokerNode) -> None:
         assert node.store is not None
-        self.node, self.world, self.store, self.log = node, node.world, node.store, node.store.log
-        self.follower = node.store.follow()
+        self.node, self.world, self.store, self.log = node, node.world, node.store.store, node.store.log
+        self.durability, self.follower = node.store.durability, Follower(self.store)
+        self.rules = SlaveJoin(self.store, was_master=node.identity.was_master)
+        node.note_role(stands_back=self.rules.was_master)
         self.link: HaLink | None = None
         self.session: SlaveSession
         self.backoff = Backoff()
@@ -53,9 +58,9 @@ class SlaveRole(Role):
 
     def dial(self) -> None:
         node, world, master = self.node, self.world, self.node.group.registered_master
-        if node.sync_flush and self.store.unflushed:  # the first report must be the log's end
-            node.flush()
-            world.after(2 * MS + node.latency, node, self.dial)
+        if self.rules.flushes_first and self.durability.unflushed:
+            node.timers.flush()
+            world.after(2 * MS + node.disk.latency, node, self.dial)
             return
         self.attempt = world.seconds, self.log.max_phy
         if master is None or master is node or not master.up or not world.way(node.name, master.name):
@@ -66,7 +71,7 @@ class SlaveRole(Role):
     def ask(self, master: BrokerNode) -> None:
         node, world = self.node, self.world
         try:
-            self.asking = join_request(node.config, self.log, node.name, f"{node.name}/{node.disks_lost}")
+            self.asking = join_request(node.config, self.log, node.name, node.identity.store_id)
         except DiskFailed:
             node.failed()
             return
@@ -100,22 +105,17 @@ class SlaveRole(Role):
     def diverged(self, master: MasterRole, answer: JoinResponse) -> None:
         async def same(start: int, record: bytes) -> bool:
             try:
-                return start + len(record) <= master.store.log.max_phy and master.store.read(start, start + len(record)) == record
+                return master.store.store.record(start) == memoryview(record)
             except DiskFailed:
                 master.node.failed()
                 raise CannotFollow("the master has stopped") from None
 
         self.world.sometimes["a slave's log was found to differ from its master's"] += 1
         try:
-            with suppress(CannotFollow, DiskFull):
-                at = at_once(Records(self.log).consistent_point(same, answer.min_offset))
-                self.truncate(truncation_for(self.log.max_phy, master.node.name, answer.max_offset, at, was_master=self.node.was_master))
+            with suppress(CannotFollow):
+                self.node.truncate(at_once(self.rules.truncation(master.node.name, answer.min_offset, answer.max_offset, same)))
         except DiskFailed:
             self.node.failed()
-
-    def truncate(self, needed: TruncationNeeded) -> None:
-        self.node.truncate(min(needed.at, self.log.max_phy), aside=needed.aside)
-        self.follower = self.store.follow()
 
     # --- one connection
 
@@ -123,17 +123,21 @@ class SlaveRole(Role):
         node, world, name = self.node, self.world, master.node.name
         self.session = SlaveSession(node.config, self.log, MasterAddress((name, 0), name, token), self.follower.end, world.clock)
         self.link = master.port.accept(node, self.receive, self.retry)
-        node.was_master = False
+        self.rules.connected()
+        node.note_role(stands_back=self.rules.was_master)
         world.at(self.session.deadline, node, self.check_silence, self.link)
         world.at(self.session.heartbeat_at, node, self.heartbeat, self.link)
-        self.send(self.session.hello(self.store.flushed, self.store.durable_flushed))
+        hello = self.session.hello(self.store.flushed, self.durability.durable_flushed)
+        Invariant.FIRST_REPORT.check(node.name, holds=hello.endswith(REPORT.pack(node.end)))
+        node.observer.own_tail = False
+        self.send(hello)
 
     def receive(self, data: bytes) -> None:
         self.session.heard(self.world.seconds)
         try:
             if found := self.session.receive(data):
                 self.follower.append(*found)
-                self.node.written()
+                self.report_and_dispatch()
         except (PeerRefused, DiskFull) as error:
             if isinstance(error, DiskFull):
                 self.world.hits["disk-full"] += 1
@@ -142,27 +146,30 @@ class SlaveRole(Role):
         except DiskFailed:
             self.node.failed()
 
-    def written(self) -> None:
-        if not self.session.sync_flush:
-            self.report_and_dispatch()
-
     def flushed(self) -> None:
-        if self.node.sync_flush:
-            self.report_and_dispatch()
+        self.report_and_dispatch()
 
     def report_and_dispatch(self) -> None:
-        if self.link is not None:
-            self.send(self.session.report(self.store.flushed, self.store.durable_flushed))
+        """The session and the follower know whether they must wait for the flush."""
+        if self.link is not None and (report := self.session.report(self.store.flushed, self.durability.durable_flushed)):
+            self.send(report)
         try:
-            while self.follower.dispatch(1 << 20):
-                pass
-            self.follower.write_checksums()
+            self.dispatch()
         except DiskFailed:
             self.node.failed()
-        except CorruptRecord as error:
+        except (CorruptRecord, CorruptIndex) as error:
             self.world.sometimes["a slave cut what was damaged"] += 1
             self.hang_up()
-            self.truncate(repair_for(error, self.store.confirm))
+            self.world.after(REOPEN_US, self.node, self.node.truncate, repair_for(error, self.store.confirm))
+
+    def dispatch(self) -> None:
+        while self.follower.dispatch(1 << 20):
+            pass
+
+    def closing(self) -> None:
+        with suppress(CorruptRecord, CorruptIndex):  # recovery meets the damage
+            self.dispatch()
+        self.follower.release()
 
     def send(self, data: bytes) -> None:
         """Send bytes that end with a report. The history gets the report, and what the disk really holds."""
@@ -174,7 +181,7 @@ class SlaveRole(Role):
 
     def heartbeat(self, link: HaLink) -> None:
         if link is self.link:
-            self.send(self.session.heartbeat(self.store.flushed, self.store.durable_flushed))
+            self.send(self.session.heartbeat(self.store.flushed, self.durability.durable_flushed))
             self.world.at(self.session.heartbeat_at, self.node, self.heartbeat, link)
 
     def check_silence(self, link: HaLink) -> None:

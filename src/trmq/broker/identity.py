@@ -62,6 +62,20 @@ class Identity(Body):
         """Whether another broker was the master before this one."""
         return self.role == "SLAVE" or self.stood_back
 
+    def in_role(self, config: BrokerConfig, boot_id: str, *, stands_back: bool) -> Identity:
+        """The identity of this store in the configured role. A former master that `stands_back` keeps its old role."""
+        if stands_back:
+            return replace(self, stood_back=True)
+        place = config.broker_role, config.broker_cluster_name, config.broker_name, config.broker_id, self.store_id
+        return Identity(
+            *place,
+            offsets_follow_log=True,
+            boot_id=boot_id,
+            parted_at=self.parted_at,
+            parted_ms=self.parted_ms,
+            began_empty=self.began_empty,
+        )
+
     def may_lack(self, host: Host, how: str) -> bool:
         """Whether consumers may have read more than this new master's log holds. `how` is the last stop, as recovery reports it."""
         return self.takes_over or how == "new" or (how not in CLEAN and (not host.boot_id or self.boot_id != host.boot_id))
@@ -104,20 +118,7 @@ async def save_identity(
     """Save the configured role durably, unless the file has it already. On a full disk the file is written later, after the role's tables,
     because only a running broker can free space. `stands_back` sets `stoodBack` and keeps the old role. `changed` means that `identity` is
     newer than the file."""
-    wanted = Identity(
-        config.broker_role,
-        config.broker_cluster_name,
-        config.broker_name,
-        config.broker_id,
-        identity.store_id,
-        offsets_follow_log=True,
-        boot_id=host.boot_id,
-        parted_at=identity.parted_at,
-        parted_ms=identity.parted_ms,
-        began_empty=identity.began_empty,
-    )
-    if stands_back:
-        wanted = replace(identity, stood_back=True)
+    wanted = identity.in_role(config, host.boot_id, stands_back=stands_back)
     if changed or identity != wanted or not host.disk.exists(PATH):
         await _write(host, metadata, encode_body(wanted))
     return wanted

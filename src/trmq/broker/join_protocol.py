@@ -16,10 +16,13 @@ from typing import Literal
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
 from trmq.log.commit_log import CommitLog
+from trmq.log.store import Store
 from trmq.replica.master_session import MasterSessions, SlaveIdentity
 from trmq.replica.slave_session import CannotFollow, TruncationNeeded
 from trmq.wire.codes import ResponseCode
 from trmq.wire.headers.replica import Join, JoinResponse
+
+from .divergence import Records, Same
 
 Verdict = Literal["follow", "longer", "diverged", "shorter tail"]
 ASK_S = 3.0
@@ -77,6 +80,36 @@ def truncation_for(end: int, master: str, master_end: int, common: int | None, *
             f"brokerId=0) to keep it, or {RESYNC} to give it up"
         )
     return TruncationNeeded(common, f"{ends}; both are the same up to {common}", aside=True)
+
+
+class SlaveJoin:
+    """A slave's decisions around its JOIN requests. After a truncation the driver makes a new one."""
+
+    def __init__(self, store: Store, *, was_master: bool) -> None:
+        self.records = Records(store.log)
+        self.was_master = was_master
+        """This store was a master's and has followed no other master since. The driver keeps this in the store's `Identity`."""
+        self._store = store
+
+    @property
+    def flushes_first(self) -> bool:
+        """The log must be flushed before JOIN: the first report must be the log's end, and under SYNC_FLUSH only flushed bytes count."""
+        return self._store.config.sync_flush
+
+    def connected(self) -> None:
+        """The HA connection is open. From now on the log may hold records that another master acknowledged."""
+        self.was_master = False
+
+    async def truncation(self, master: str, low: int, high: int, same: Same) -> TruncationNeeded:
+        """Compare the log with the master's, which reaches from `low` to `high`. Raises `CannotFollow` if the operator must decide."""
+        common = await self.records.consistent_point(same, low)
+        truncation = truncation_for(self._store.max_phy, master, high, common, was_master=self.was_master)
+        needed, (_, free) = self._store.max_phy - truncation.at, self._store.disk.space("")
+        if needed > free:
+            raise CannotFollow(
+                f"{truncation}, and the disk has no room to save the {needed} bytes of the diverged tail: {free} are free, make room on it"
+            )
+        return truncation
 
 
 # --- the master

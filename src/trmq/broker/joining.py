@@ -25,8 +25,7 @@ from trmq.wire.headers.replica import Join, JoinResponse
 
 from .apache_master import ApacheMaster
 from .cluster_lookup import cluster_info, is_master
-from .divergence import Records
-from .join_protocol import ASK_S, RESYNC, join_request, truncation_for
+from .join_protocol import ASK_S, RESYNC, SlaveJoin, join_request
 from .state import BrokerState
 
 FIRST_ANSWER_S = 1.0
@@ -37,10 +36,8 @@ class Joining:
 
     def __init__(self, broker: BrokerState, follower: Follower, was_master: bool) -> None:
         self._broker = broker
-        self._records = Records(broker.store.log)
+        self.rules = SlaveJoin(broker.store, was_master=was_master)
         self.follower = follower
-        self.was_master = was_master
-        """This store was a master's when it was last used."""
         self.client: RemotingClient
         self.master = ""
         """The master's client address, or "" if only its HA port is known."""
@@ -62,7 +59,7 @@ class Joining:
 
     async def _is_copy(self) -> bool:
         if self.apache:
-            return await ApacheMaster(self.client, self.master).continues(self._records)
+            return await ApacheMaster(self.client, self.master).continues(self.rules.records)
         answer = await self._ask_to_join(0)
         return answer.code == ResponseCode.SUCCESS and answer.header(JoinResponse).verdict == "follow"
 
@@ -71,8 +68,8 @@ class Joining:
         broker = self._broker
         ha, registered = await self._locate()
         self.parted_at = None
-        if broker.store.config.sync_flush:
-            await broker.store_service.flush()  # the first report must be the log's end
+        if self.rules.flushes_first:
+            await broker.store_service.flush()
         try:
             conn = await self.client.connection(self.master, timeout=ASK_S)
             answer = await self._ask_to_join(0)
@@ -179,7 +176,7 @@ class Joining:
             if not self._broker.config.sync_from_last_file:
                 start = await apache.start(self._broker.store_service, self.follower, low, high)
             return MasterAddress(parse_address(ha), self.master, start=start)
-        if not await apache.continues(self._records):
+        if not await apache.continues(self.rules.records):
             await self._differs(high, low)
         if log.max_phy < low:
             raise CannotFollow(expired(log.max_phy, low))
@@ -187,15 +184,8 @@ class Joining:
 
     async def _differs(self, high: int, low: int) -> None:
         """This log is longer than the master's, or has diverged. Raises `TruncationNeeded` or `CannotFollow`."""
-        log = self._broker.store.log
         master = ApacheMaster(self.client, self.master)  # every broker answers these requests
-        at = await self._records.consistent_point(master.holds, low)
-        truncation = truncation_for(log.max_phy, self.master, high, at, was_master=self.was_master)
-        needed, (_, free) = log.max_phy - truncation.at, self._broker.host.disk.space("")
-        if needed > free:
-            raise CannotFollow(
-                f"{truncation}, and the disk has no room to save the {needed} bytes of the diverged tail: {free} are free, make room on it"
-            )
+        truncation = await self.rules.truncation(self.master, low, high, master.holds)
         until, why = self._broker.rounds.truncation_failure
         if trio.current_time() < until:
             raise CannotFollow(f"{truncation}, and the diverged tail cannot be saved: {why}; make room for it")

@@ -52,11 +52,9 @@ class Replication:
         """Let consumers read up to `WritePolicy.confirm_limit`, and serve the pulls that waited for it."""
         if not self.policy.sync:
             return
-        store = self._store
-        store.confirm_limit = self.policy.confirm_limit()
         self._holds.quiet = True
         try:
-            store.set_confirm(store.flushed if store.config.sync_flush else store.log.max_phy)
+            self.policy.confirm(self._store)
         finally:
             self._holds.quiet = False
         self._holds.serve_at_once()

@@ -80,7 +80,7 @@ class SlaveRole:
         broker.handlers = handlers(as_slave)
 
     async def prepare(self) -> None:
-        await self._broker.note_role(stands_back=self._broker.identity.was_master)
+        await self._broker.note_role(stands_back=self._joining.rules.was_master)
         await trim_epochs(self._broker.host.disk, self._broker.store.max_phy)
 
     async def start(self, nursery: trio.Nursery) -> None:
@@ -93,9 +93,9 @@ class SlaveRole:
         """Index all copied records. If that fails, the store is repaired before the next round."""
         broker = self._broker
         self.follower.release()
-        await broker.store_service.drain()
+        usable = await broker.store_service.drain()
         broker.offsets.log_end = self._progress.log_end()
-        if broker.store.follows:
+        if not usable:
             broker.rounds.repair()
 
     async def finish(self) -> None:
@@ -138,7 +138,7 @@ class SlaveRole:
 
     def _link_changed(self) -> None:
         if self.slave.master is not None:
-            self._joining.was_master = False
+            self._joining.rules.connected()
             self._of_this_log.cancel()
             self._progress.link_began()
             self._broker.nursery.start_soon(self._note_role)
@@ -156,7 +156,7 @@ class SlaveRole:
     async def _note_role(self) -> None:
         async with self._noting:
             news = self._broker.identity.follow(self._joining.parted_at, self._broker.now_ms())
-            await self._broker.note_role(changed=news)
+            await self._broker.note_role(stands_back=self._joining.rules.was_master, changed=news)
 
     def _on_request(self, conn: Connection, command: Command) -> Answer:
         """The master says that a table changed."""

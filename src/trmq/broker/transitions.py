@@ -55,7 +55,7 @@ class Transitions:
     def truncate(self, truncation: TruncationNeeded) -> None:
         self.truncation = truncation
         self.leaving.set()
-        if not truncation.aside:  # the tail is damaged, not diverged
+        if truncation.reopens_store:
             self.repair()
 
     def repair(self) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
+from functools import partial
 
 import trio
 
@@ -18,7 +19,7 @@ from trmq.log.dispatch import UNQUEUED
 from trmq.log.durability import ReopenNeeded
 from trmq.log.index_files import UNUSABLE
 from trmq.log.scan import Scan, Scanned, good_after
-from trmq.log.truncate import save_tail
+from trmq.log.truncate import remove_tail
 from trmq.message import TRANSACTION_MASK
 from trmq.replica.slave_session import TruncationNeeded
 
@@ -39,22 +40,21 @@ async def truncate_log(broker: BrokerState, cut: TruncationNeeded) -> None:
 
     Raises `ReopenNeeded` if recovery has to finish the work.
     """
-    if cut.at >= broker.store.max_phy:
-        return
+    saved = partial(logger.warning, "%s: the messages that only this broker held as the master are kept in %s", cut)
     try:
-        if cut.aside:
-            path = await save_tail(broker.host.disk, broker.store.log, cut.at)
-            logger.warning("%s: the messages that only this broker held as the master are kept in %s", cut, path)
-        await end_tables(broker, cut.at)
-        await broker.store_service.truncate(cut.at)
+        await remove_tail(broker.store.log, cut.at, saved, partial(_truncate, broker), aside=cut.aside)
     except (DiskFull, OffsetOutOfRange, ReopenNeeded) as error:
         if broker.store.max_phy > cut.at:
             broker.rounds.truncation_failure = trio.current_time() + RETRY_S, str(error)
             logger.error("the log was not cut at %d: %s", cut.at, error)
         if isinstance(error, ReopenNeeded):
             raise
-        return
-    broker.phy_at_start = min(broker.phy_at_start, cut.at)
+
+
+async def _truncate(broker: BrokerState, at: int) -> None:
+    await end_tables(broker, at)
+    await broker.store_service.truncate(at)
+    broker.phy_at_start = min(broker.phy_at_start, at)
 
 
 async def end_tables(broker: BrokerState, at: int) -> None:

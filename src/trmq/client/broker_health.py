@@ -29,7 +29,6 @@ import logging
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from math import inf
 
 import attrs
 import trio
@@ -39,15 +38,12 @@ from trmq.remoting import Connection, RemotingClient
 from trmq.signals import Broadcast
 from trmq.wire.codes import RequestCode, ResponseCode
 
+from .lost_brokers import ANSWER, PROBE, LostBrokers
 from .routes import MASTER, UNLISTED, TopicRoute
 
 logger = logging.getLogger("trmq.client")
 
 QUIET, QUIET_ALONE = 1.0, 3.0
-ANSWER = 3.0
-PROBE = 1.0
-RELAPSE = 5.0
-"""If a broker is lost again within this many seconds, the first probe is delayed."""
 UNREACHABLE_HINT = "; it registered with this address, which must be reachable from here: see its brokerIP1"
 INTRODUCED, NAMED = "groups", "named"
 """Keys in a connection's `state`: the consumer groups that the broker knows, and whether it was asked for its name."""
@@ -89,9 +85,8 @@ class BrokerHealth:
         self._bodies = bodies
         self._known = known
         self._changed = changed
-        self._lost: dict[str, None] = {}
-        self._lost_at: dict[str, float] = {}
-        self._back_at: dict[str, float] = {}
+        self.down = LostBrokers()
+        self._lost = self.down.addresses
         self._names: dict[str, str] = {}
         """Address -> the name of the broker that answers there after a loss."""
         self._mismatched: set[tuple[str, str]] = set()
@@ -114,7 +109,7 @@ class BrokerHealth:
 
     def is_stable(self, address: str) -> bool:
         """Whether the broker is connected and has not returned recently. Then its name and role are unchanged."""
-        if address in self._lost or trio.current_time() - self._back_at.get(address, -inf) <= UNLISTED:
+        if self.down.was_lost(address, trio.current_time() - UNLISTED):
             return False
         return self._remoting.connected(address) is not None
 
@@ -129,10 +124,6 @@ class BrokerHealth:
     def silent(self) -> list[str]:
         """Lost brokers whose machines do not even refuse a connection."""
         return [address for address in self._lost if address not in self._refuses]
-
-    @property
-    def none_lost(self) -> bool:
-        return not self._lost
 
     def order(self, route: TopicRoute | None, broker_name: str, wanted: int = MASTER) -> list[BrokerChoice]:
         """All brokers of the group, the best first and the lost ones last."""
@@ -158,20 +149,16 @@ class BrokerHealth:
 
     def lost(self, address: str) -> None:
         """Mark a broker as lost: it cannot be reached, or it is silent."""
-        if address in self._lost:
+        if (pause := self.down.add(address, trio.current_time())) is None:
             return
-        self._lost[address] = None
         self._names.pop(address, None)
         if self._remoting.closed:
             return
-        now = trio.current_time()
-        again = now - self._lost_at.get(address, -RELAPSE) < RELAPSE
-        self._lost_at[address] = now
         logger.info("the connection to broker %s is lost", address)
         for scope in self._held.get(address, ()):
             scope.cancel()
         self._changed()
-        self._nursery.start_soon(self._probe, address, PROBE if again else 0.0)
+        self._nursery.start_soon(self._probe, address, pause)
 
     def broker_appeared(self) -> None:
         """A broker has returned or is new in a route. Pulls at a fallback choose their broker again."""
@@ -202,8 +189,7 @@ class BrokerHealth:
             if silent == 2:
                 self._remoting.abandon(address)
             pause = PROBE
-        del self._lost[address]
-        self._back_at[address] = trio.current_time()
+        self.down.remove(address, trio.current_time())
         self._refuses.discard(address)
         self.broker_appeared()
 

@@ -39,6 +39,10 @@ class SendTries:
         self._used = 0
         self._retry_not_ok = retry_not_ok
 
+    def connect_s(self, time_left_s: float) -> float:
+        """The time that the next try may take to connect. Each later try keeps an equal share."""
+        return time_left_s / self.left
+
     def answered(self, broker_name: str, code: int, remark: str | None) -> Verdict:
         """Count a try that the broker answered."""
         verdict = judge_send(code)

@@ -124,7 +124,7 @@ class Instance:
         return self._routes.get(topic)
 
     def _master_lost(self) -> bool:
-        if self.health.none_lost:
+        if not self.health.down.addresses:
             return False
         masters = {members.get(MASTER) for route in self._routes.values() for members in route.brokers.values()}
         return any(address is not None and self.health.is_lost(address) for address in masters)

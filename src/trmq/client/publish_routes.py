@@ -99,23 +99,22 @@ class PublishRoutes:
 
     def lost(self, route: TopicRoute) -> set[str]:
         """The broker groups of the route that have no master, or a master that does not answer."""
-        return {name for name in route.brokers if (master := route.address(name)) is None or self._instance.health.is_lost(master)}
+        return self._instance.health.down.groups(route.brokers, route.address)
 
     def lost_or_full(self, route: TopicRoute) -> set[str]:
         """The broker groups that can take no message now."""
         windows = self._instance.windows
         return self.lost(route).union(name for name in route.brokers if windows.waiting and windows[name].full)
 
-    async def master_is_back(self, topic: str, wanted: MessageQueue | None, deadline: float) -> bool:
+    async def master_is_back(self, topic: str, wanted: MessageQueue | None, deadline: float, *, definite: bool) -> bool:
         """If no master can take the message now, wait for one. `wanted` is the fixed queue of the send, if it has one.
 
-        Returns False if a master can be tried at once, or if no master returned in time.
+        Returns False if the failure was not `definite`, if a master can be tried at once, or if no master returned in time.
         """
         route, health = self._instance.known_route(topic), self._instance.health
         if route is None:
             return False
-        masters = [route.address(name) for name in (route.brokers if wanted is None else (wanted.broker_name,))]
-        if any(address is not None and not health.is_lost(address) for address in masters):
+        if not health.down.send_waits(route.brokers if wanted is None else (wanted.broker_name,), route.address, definite=definite):
             return False
         with trio.move_on_at(deadline):
             await health.wait_for_change()

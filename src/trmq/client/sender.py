@@ -220,7 +220,7 @@ class Sender:
     async def _try(self, send: _Send, window: Window, target: MessageQueue, address: str, left: float) -> None:
         """Send the message once, and leave the window."""
         message, began, batch = send.message, trio.current_time(), send.code == RequestCode.SEND_BATCH_MESSAGE
-        size, dial_s = len(message.body), left / send.tries.left
+        size, dial_s = len(message.body), send.tries.connect_s(left)
         send.deadline = began + left  # the search for the route and the time in line do not count
         try:
             try:
@@ -260,7 +260,7 @@ class Sender:
         send.tries.unanswered(None if target is None else target.broker_name, definite=error.definite)
         self.instance.refresh_soon(send.message.topic)
         wanted = (send.queue or target) if send.fixed_queue else None
-        if error.definite and await self.routes.master_is_back(send.message.topic, wanted, send.deadline):
+        if await self.routes.master_is_back(send.message.topic, wanted, send.deadline, definite=error.definite):
             send.tries.master_changed()
 
     def _note_failure(self, broker_name: str, address: str, error: TrmqError) -> None:
@@ -295,7 +295,7 @@ class Sender:
             elif message.sharding_key is not None:
                 queue = shard(route.publish, java_hash(message.sharding_key))
             else:
-                normal = not avoid and self.instance.health.none_lost and not self.instance.windows.waiting
+                normal = not avoid and not self.instance.health.down.addresses and not self.instance.windows.waiting
                 if normal and self.chooser.faults is None:
                     queue = self.chooser.turns.choose(route.publish)
                 else:

@@ -32,6 +32,20 @@ async def settle_checksums(log: CommitLog) -> None:
             log.checksums.settle()
 
 
+async def flush_all(store: Store, flush: Callable[[], Awaitable[object]]) -> None:
+    """Wait for a held write, then run the driver's `flush`."""
+    with suppress(DiskFull):  # the held records do not exist
+        await settle_writes(store)
+    await flush()
+
+
+async def drain(store: Store, flush: Callable[[], Awaitable[object]], pause: Callable[[], Awaitable[None]]) -> bool:
+    """Prepare an open store for the next role. False if it must be closed and recovered instead. See `StoreService.drain`."""
+    await flush_all(store, flush)
+    await finish_dispatch(store, store.max_phy, pause)
+    return not store.follows
+
+
 async def finish_dispatch(store: Store, end: int, pause: Callable[[], Awaitable[None]]) -> None:
     """Dispatch a flushed log and detach its released follower, which may stop at `end`.
 

@@ -86,10 +86,9 @@ class Recovery(Slices):
     This class is long because each kind of stop has its own case, and all cases decide by the same marks and queue ends.
     """
 
-    def __init__(self, disk: Disk, config: StoreConfig, now_ms: Callable[[], int], indexes: QueueIndexSet | None = None) -> None:
-        """`indexes` replaces the table of queues that `config` describes."""
+    def __init__(self, disk: Disk, config: StoreConfig, now_ms: Callable[[], int]) -> None:
         files_max = min(config.open_files_max, disk.files_max // 4)
-        self.indexes = QueueIndexSet(disk, QUEUE_FOLDER, config.queue_units, open_files_max=files_max) if indexes is None else indexes
+        self.indexes = QueueIndexSet(disk, QUEUE_FOLDER, config.queue_units, open_files_max=files_max)
         self.disk = disk
         self.config = config
         self.now_ms = now_ms

@@ -1,4 +1,4 @@
-"""`StoreService`: the Trio tasks of an open store. They decide when to sync; `Durability` decides what, and in which order.
+"""`StoreService`: the Trio tasks of an open store. `flush_schedule` decides when they sync; `Durability` decides what, and in which order.
 
     flusher       waits for bytes above `flushed`, then flushes one group. ASYNC_FLUSH lets the group grow for `flush_interval_s`
     dispatcher    dispatches a large backlog, a part in each round of the event loop
@@ -15,8 +15,6 @@ Source: `GroupCommitService`, `FlushRealTimeService`, `CleanCommitLogService`; r
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 import trio
 
 from trmq.errors import DiskFailed, DiskFull, OffsetOutOfRange
@@ -24,9 +22,10 @@ from trmq.host import Host
 from trmq.log.cleaner import Cleaner
 from trmq.log.clock import SlowestClock
 from trmq.log.config import StoreConfig
-from trmq.log.draining import finish_dispatch, settle_writes
+from trmq.log.draining import drain, flush_all, settle_writes
 from trmq.log.durability import Durability
-from trmq.log.index_keeper import SPACE_RETRY_S, keep_indexes
+from trmq.log.flush_schedule import SPACE_RETRY_S, FlushSchedule
+from trmq.log.index_keeper import keep_indexes
 from trmq.log.recovery import RecoveryReport
 from trmq.log.scheduling import Scheduling
 from trmq.nursery import first_cause
@@ -56,7 +55,8 @@ class StoreService:
         self._flush_done = Broadcast()
         self._clock = SlowestClock()
         self._closed = False
-        self.store.on_commit = self._on_commit
+        self._schedule = FlushSchedule(durability, self.written.advance, self._flush_now.set)
+        self.request_flush = self._schedule.request
         self.store.on_backlog = self._backlog.set
         durability.on_flushed = self.flushed.advance
 
@@ -89,16 +89,6 @@ class StoreService:
 
     # --- flush
 
-    def _on_commit(self, end: int) -> None:
-        self.written.advance(end)
-        if end > self.store.log.write_limit - self.durability.marks.margin:
-            self._flush_now.set()  # the flush also raises the limit
-
-    def request_flush(self, end: int) -> None:
-        """Flush everything below `end` soon, without waiting for the group to grow."""
-        if end > self.flushed.value:
-            self._flush_now.set()
-
     async def flush(self) -> int:
         """Make everything written so far durable and return the mark. Raises `DiskFailed`, which is final."""
         while self._flushing:
@@ -129,8 +119,8 @@ class StoreService:
                 await self.written.reach(self.flushed.value + 1)
             except OffsetOutOfRange:  # the log was truncated
                 continue
-            if not self.config.sync_flush:
-                with trio.move_on_after(self.config.flush_interval_s):
+            if (delay_s := self._schedule.delay_s) is not None:
+                with trio.move_on_after(delay_s):
                     await self._flush_now.wait()
                 self._flush_now.clear()
             await self.flush()
@@ -173,24 +163,18 @@ class StoreService:
 
     # --- role changes
 
-    async def drain(self) -> None:
+    async def drain(self) -> bool:
         """End a role, after its last append: flush and dispatch the log, lift `confirm_limit`, detach a released follower.
 
-        If copied records cannot be dispatched, `store.follows` stays true and the store refuses appends. Raises `DiskFailed`."""
-        await self._flush_held()
-        await finish_dispatch(self.store, self.store.max_phy, trio.lowlevel.checkpoint)
-
-    async def _flush_held(self) -> None:
-        with suppress(DiskFull):  # the held records do not exist
-            await self.settle()
-        await self.flush()
+        If copied records cannot be dispatched, it returns False, and the store refuses appends. Raises `DiskFailed`."""
+        return await drain(self.store, self.flush, trio.lowlevel.checkpoint)
 
     async def truncate(self, at: int) -> None:
         """End the log at `at`, a record's end, durably. Pulls may go on. Appends must have ended, and a follower must be released.
 
         A crash leaves a log that ends at some record from `at` on. Tasks that wait for `flushed` or `written` get `OffsetOutOfRange`.
         Raises `DiskFull` or `OffsetOutOfRange` (nothing has changed), `ReopenNeeded`, `DiskFailed`."""
-        await self._flush_held()
+        await flush_all(self.store, self.flush)
         self._flushing = True  # a flush would move the marks up again
         try:
             await self.durability.truncate(at)

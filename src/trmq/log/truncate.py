@@ -8,6 +8,7 @@ Source: ref:design#D7; Apache truncates (`AutoSwitchHAService#truncateInvalidMsg
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import closing
 from functools import partial
 from itertools import count
@@ -25,6 +26,16 @@ UNFINISHED = "trmq/tail.new"
 def tail_path(start: int, end: int, number: int = 1) -> str:
     """`number` distinguishes tails with the same offsets."""
     return f"trmq/tail-{start}-{end}{'' if number == 1 else f'-{number}'}.log"
+
+
+async def remove_tail(
+    log: CommitLog, at: int, saved: Callable[[str], None], truncate: Callable[[int], Awaitable[None]], *, aside: bool
+) -> None:
+    """Run the driver's `truncate` if the log reaches beyond `at`. With `aside`, save the tail first and give its path to `saved`."""
+    if at < log.max_phy:
+        if aside:
+            saved(await save_tail(log.disk, log, at))
+        await truncate(at)
 
 
 async def save_tail(disk: Disk, log: CommitLog, at: int) -> str:

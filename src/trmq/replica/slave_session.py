@@ -44,6 +44,11 @@ class TruncationNeeded(ReplicaError):
         self.at = at
         self.aside = aside
 
+    @property
+    def reopens_store(self) -> bool:
+        """The store is damaged, not diverged. So it is closed and recovered before the truncation."""
+        return not self.aside
+
 
 def repair_for(error: CorruptRecord | CorruptIndex, confirm: int) -> TruncationNeeded:
     """The repair for damage that dispatch found. A damaged or unreadable index costs no record: recovery builds it again."""

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 
 from trmq.config import BrokerConfig
 from trmq.log.commit_log import CommitLog
+from trmq.log.store import Store
 
 from . import quorum
 from .quorum import ALL, MASTER_ONLY, Quorum, Replicas
@@ -60,6 +61,12 @@ class WritePolicy:
         if self.gated and (found := self.in_sync()) < least:
             return f"IN_SYNC_REPLICAS_NOT_ENOUGH: {found} copies are in sync, minInSyncReplicas={least}; nothing was stored"
         return None
+
+    def confirm(self, store: Store) -> None:
+        """Let consumers read up to `confirm_limit`. Call it for `MasterSessions.on_lag`."""
+        if self.sync:
+            store.confirm_limit = self.confirm_limit()
+            store.set_confirm(store.flushed if store.config.sync_flush else store.log.max_phy)
 
     def confirm_limit(self) -> int | None:
         """The offset up to which consumers may read: a change of masters cannot take these records away. None means no limit.
