@@ -13,13 +13,15 @@ from trio.testing import MockClock
 import trmq
 from broker.harness import bodies
 from broker.pair import OK, Pair, pair, put
-from trmq.broker import service
+from trmq.broker import departures, service
 from trmq.broker.service import Broker
 from trmq.broker.transitions import RoleChange
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError
+from trmq.log import limits
 from trmq.message import MessageQueue
 from trmq.sim.disk import Call, Crash
+from trmq.wire.codes import RequestCode
 
 
 def members(two: Pair) -> tuple[Broker, Broker]:
@@ -105,6 +107,45 @@ async def test_a_round_leaves_nothing_behind(autojump_clock: MockClock) -> None:
         assert master.locks.lock("g", [queue], "second", master.clock_ms()) == [queue]
         assert watchers == (len(master.store_service.flushed._watchers), len(master.store_service.written._watchers))
         assert b"logEnd" not in b"".join(master.metadata._encoders["config/consumerOffset.json"]())
+
+
+async def test_a_client_in_many_groups_leaves_them_all_with_its_round(autojump_clock: MockClock) -> None:
+    async with pair(slaves=0) as two:
+        master, client = two.lab.brokers["a"], await two.client()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(departures, "AT_ONCE", 1)
+            for number in range(30):
+                await client.heartbeat(f"g{number}")
+            await master.change_role("ASYNC_MASTER")
+            await trio.sleep(1)
+        assert list(master.clients.consumers) == []
+
+
+async def test_a_promotion_keeps_a_copied_record_that_looks_torn(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The promotion cancels the slave before a checkpoint covers the record. Recovery must not end the log there."""
+    monkeypatch.setattr(limits, "LOST_SECTOR", b"nothing is refused")
+    async with pair(slaves=0, broker_role="ASYNC_MASTER") as two:
+        client, master = await two.client(), two.lab.brokers["a"]
+        master.handlers = {code: handler for code, handler in master.handlers.items() if code != RequestCode.TRMQ_JOIN}
+        slave, host = await two.slave(flush_disk_type="SYNC_FLUSH"), two.lab.world.host("broker-a1")
+        await put(client, b"plain")
+        await trio.sleep(12)
+        host.disk.latency = 0.05
+        await put(client, b"zeros", note="\0" * 1100)
+        await trio.sleep(0.01)
+        two.lab.crash("a")
+        host.disk.latency = 0.0
+        await slave.change_role("ASYNC_MASTER")
+        assert (await put(await two.client("a1"), b"flushed")).code == OK
+        host.crash("power", kept="none")
+        await two.slave()
+        assert await stored(two, "a1") == [b"plain", b"zeros", b"flushed"]
+
+
+async def test_the_black_list_forbids_a_change(autojump_clock: MockClock) -> None:
+    async with pair(slaves=0, config_black_list="brokerRole") as two, two.lab.connect("operator") as mq:
+        with pytest.raises(RemoteRefused, match="brokerRole may not be changed"):
+            await mq.admin.change_role(two.lab.address("a"), "SLAVE", 2)
 
 
 async def test_a_third_member_follows_the_new_master_soon(autojump_clock: MockClock) -> None:

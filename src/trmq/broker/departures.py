@@ -62,11 +62,11 @@ class Departures:
     async def run(self) -> None:
         """Never returns."""
         while True:
-            await self._work.wait()
-            while self._unfinished:
+            while self._unfinished:  # first, because the previous round may have left some
                 await trio.lowlevel.checkpoint()
                 if self._forget_some(self._unfinished[-1]):
                     self._unfinished.pop()
+            await self._work.wait()
 
     async def watch(self) -> None:
         """Check heartbeats and memory limits at an interval, so that pulls do not have to. Never returns."""

@@ -94,6 +94,8 @@ class SlaveRole:
         broker = self._broker
         self.follower.release()
         usable = await broker.store_service.drain()
+        with suppress(DiskFull):
+            await self.slave.prove()  # the end of the round may have cancelled this, and the next role does not know of it
         broker.offsets.log_end = self._progress.log_end()
         if not usable:
             broker.rounds.repair()

@@ -183,7 +183,7 @@ class Slave:
 
     async def _follow(self, master: MasterAddress) -> None:
         if master.token is None or (self._session is not None and self._session.unproven is not None):
-            await self._prove()  # the record that `find` fetched, or those of the last connection
+            await self.prove()  # the record that `find` fetched, or those of the last connection
         stream = await self._connect(master.ha_address)
         try:
             session, reporter = self._hello(stream, master)
@@ -242,11 +242,11 @@ class Slave:
         if service.durable_flushed < service.store.log.min_phy:  # the flush saves a checkpoint that says where this log begins
             await service.flush()
         if unproven := session.unproven is not None:
-            await self._prove()
+            await self.prove()
         if unproven or not session.sync_flush:
             reporter.report()
 
-    async def _prove(self) -> None:
+    async def prove(self) -> None:
         """Save a checkpoint at the log's end. Without it, recovery mistakes some properties that Apache accepts for a lost sector."""
         if await self._service.flush() > self._service.durable_flushed:
             await self._service.save_marks()
