@@ -13,7 +13,7 @@ import pytest
 
 from source_tree import ROOT, Source, circle, import_edges, import_graph, read
 
-VALUES = {"host", "errors", "message", "message_filter", "record", "config"}
+VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles"}
 """Modules at the top that every room may use."""
 WAITING = {"watermark", "signals", "nursery", "durable_file"}
 """Modules at the top that only the shell may use."""
@@ -22,7 +22,8 @@ ARROWS: dict[str, set[str]] = {
     "host": {"errors"},
     "message": {"errors"},
     "record": {"errors", "message"},
-    "config": {"errors", "message"},
+    "broker_roles": set(),
+    "config": {"errors", "message", "broker_roles"},
     "watermark": {"errors"},
     "signals": set(),
     "message_filter": set(),

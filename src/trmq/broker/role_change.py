@@ -10,6 +10,7 @@ import logging
 
 import trio
 
+from trmq.broker_roles import ROLES
 from trmq.config import BrokerConfig, changed, noted, updates
 from trmq.errors import ConfigError
 
@@ -19,8 +20,6 @@ from .transitions import RoleChange
 from .version import next_version
 
 logger = logging.getLogger("trmq.broker")
-
-ROLES = ("SYNC_MASTER", "ASYNC_MASTER", "SLAVE")
 
 
 async def request_change(broker: BrokerState, change: RoleChange) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn, get_args
 
+from trmq.broker_roles import ROLES
 from trmq.errors import ConfigError
 from trmq.log_output import Format, Level
 
@@ -35,7 +36,7 @@ def _words(*words: str) -> dict[str, str]:
     return {word: word for word in words}
 
 
-ROLES = {"async_master": "ASYNC_MASTER", "sync_master": "SYNC_MASTER", "slave": "SLAVE"}
+ROLE_WORDS = {role.lower(): role for role in ROLES}
 FLUSHES = {"async": "ASYNC_FLUSH", "sync": "SYNC_FLUSH"}
 COMMON = (
     Option("--bind ADDRESS", "Address to listen on. Default: loopback only.", "bindAddress"),
@@ -49,7 +50,7 @@ SERVERS = {
         Option("--config -c FILE", "An Apache broker.conf, unchanged.", type=Path),
         Option("--namesrv -n ADDRESSES", "Name servers as host:port;host:port. Default: start one in this process.", "namesrvAddr"),
         Option("--store FOLDER", f"Folder of the store. Default: {DEFAULT_STORE}.", "storePathRootDir", Path),
-        Option("--role", "A slave finds its master through the name servers, or by haMasterAddress.", "brokerRole", choices=ROLES),
+        Option("--role", "A slave finds its master through the name servers, or by haMasterAddress.", "brokerRole", choices=ROLE_WORDS),
         Option("--flush", "Answer a send before (async) or after (sync) it is on disk.", "flushDiskType", choices=FLUSHES),
         Option("--listen-port PORT", "Port for clients. Default: 10911; 0 takes a free one.", "listenPort", int),
         Option("--namesrv-port PORT", "Port of the name server in this process. Default: 9876; 0 takes a free one.", type=int),

@@ -12,6 +12,7 @@ import posixpath
 
 import attrs
 
+from trmq.broker_roles import ROLES
 from trmq.errors import ConfigError
 from trmq.message import DELAY_LEVELS_MS, READ, TRACE_TOPIC, WRITE
 
@@ -34,7 +35,7 @@ class BrokerConfig(ServerConfig):
     broker_cluster_name: str = f.name("DefaultCluster", "cluster the broker belongs to")
     broker_name: str = f.name("", "name of the broker group; empty: the host's name")
     broker_id: int = f.whole(0, "0 is the master of its group", 0, f.LONG_MAX)
-    broker_role: str = f.choice("ASYNC_MASTER", ("ASYNC_MASTER", "SYNC_MASTER", "SLAVE"), "role of this broker in its group")
+    broker_role: str = f.choice("ASYNC_MASTER", ROLES, "role of this broker in its group")
     namesrv_addr: str = f.endpoints("", "name servers to register at, host:port separated by ';'; empty: none")
     broker_ip1: str = f.text("", "address announced to clients; empty: the bound address", key="brokerIP1")
     broker_ip2: str = f.text("", "address announced to slaves; empty: brokerIP1", key="brokerIP2")
