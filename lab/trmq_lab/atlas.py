@@ -36,8 +36,11 @@ FAULTS: Mapping[str, str] = MappingProxyType(
 """The fourteen kinds of fault, as the matrix of guarantees counts them."""
 ROGUE_SHARE = 0.1
 """The share of scenarios without slaves that get a rogue peer."""
-SWITCHES = 0.5
-"""The share of scenarios with cuts and kills that end with `_StepGenerator.switch`. Chance alone gave none in 5,000 runs."""
+FAILOVER_SHARE = 0.5
+"""The share of scenarios with cuts and kills that end with `_StepGenerator.failover`. Chance alone gave none in 5,000 runs."""
+SWITCH_SHARE = 0.3
+"""The share of scenarios with a slave and with drawn faults that get `with_switches`. A scenario with a corrupted copy gets none,
+because of a known defect: an old master takes damage at its successor for a diverged log."""
 KIND: Mapping[str, str] = MappingProxyType(
     {
         **{name: name for name in ("close", "kill", "os-crash", "power", "machine", "disk", "pause", "disk-full", "rot")},
@@ -80,7 +83,8 @@ def draw(
     rng = random.Random(f"swarm/{seed}")
     drawn_mode, drawn_flush = rng.choice(MODES), rng.choice(FLUSHES)
     mode, flush = mode or drawn_mode, flush or drawn_flush
-    switch = faults is None and mode in PAIRS and random.Random(f"switch/{seed}").random() < SWITCHES
+    changes_master = faults is None and mode in PAIRS
+    failover = changes_master and random.Random(f"switch/{seed}").random() < FAILOVER_SHARE
     if faults is None:
         possible = [fault for fault in FAULTS if fault != "rogue-peer" or mode in PAIRS]
         faults = rng.sample(possible, rng.choice((1, 1, 2, 2, 3, 4)))
@@ -89,11 +93,20 @@ def draw(
     check_faults(faults)
     generator = _StepGenerator(rng, random.Random(f"noise/{seed}"), mode, faults)
     steps = [step for _ in range(rng.randrange(length // 2, length + 1)) for step in generator.next()]
-    if switch and {"cut", "kill"} <= set(faults) and not (generator.lost or generator.rotten):
-        steps += generator.switch()
+    if failover and {"cut", "kill"} <= set(faults) and not (generator.lost or generator.rotten):
+        steps += generator.failover()
     scenario = Scenario(mode, flush, seed, tuple(steps), f"faults: {', '.join(faults) or 'none'}")
     check(scenario)
-    return scenario
+    switches = changes_master and not generator.rotten and random.Random(f"role/{seed}").random() < SWITCH_SHARE
+    return with_switches(scenario) if switches else scenario
+
+
+def with_switches(scenario: Scenario) -> Scenario:
+    """Add a `switch` shortly before some steps, so that these hit the role change. The other steps keep their times."""
+    rng = random.Random(f"roles/{scenario.seed}")
+    times = [step.at - rng.choice((0.0, 0.05, 0.1, 1.0)) * rng.random() for step in scenario.steps if rng.random() < 0.4]
+    switches = [Step(round(max(0.0, at), 3), "switch") for at in times]
+    return scenario.with_steps(sorted([*switches, *scenario.steps], key=lambda step: step.at))
 
 
 class _StepGenerator:
@@ -115,7 +128,7 @@ class _StepGenerator:
             return [self._repair()]
         return self._strike(rng.choice(self.faults))
 
-    def switch(self) -> list[Step]:
+    def failover(self) -> list[Step]:
         """A master is replaced by a slave that lacks the end of its log."""
         plan = (("part", "a0", "a1"), ("send", "2"), ("kill", "a0"), ("heal",), ("promote", "a1"), ("send", "2"))
         return [Step(round(self.at + number / 2, 3), verb, tuple(args)) for number, (verb, *args) in enumerate(plan, 1)]

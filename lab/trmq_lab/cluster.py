@@ -16,12 +16,13 @@ from __future__ import annotations
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any, Literal
 
 import trio
 
 from trmq.broker.service import Broker
-from trmq.config import BrokerConfig, NamesrvConfig
+from trmq.config import BrokerConfig, NamesrvConfig, updates
 from trmq.errors import TrmqError
 from trmq.route import NameServer
 from trmq.sim.world import SimHost, World
@@ -70,6 +71,17 @@ class Interrupted(Exception):
     """A node crashed during its start."""
 
 
+class WatchedBroker(Broker):
+    """Reports each change of its broker id, between the two rounds."""
+
+    on_role: Callable[[BrokerConfig], None] | None = None
+
+    def use_config(self, config: BrokerConfig) -> None:
+        if self.on_role is not None and config.broker_id != self.config.broker_id:
+            self.on_role(config)
+        super().use_config(config)
+
+
 class Cluster(Faults):
     """The nodes, their clients and their observers.
 
@@ -102,6 +114,7 @@ class Cluster(Faults):
         self.served_at = 0.0
         self.moment = self.queues = 0
         self.starting: set[str] = set()
+        self._switched: set[str] = set()  # nodes whose store may name a role
         self.slow: dict[tuple[str, str], float] = {}
         self.tap = world.net.tap = NetworkTap(self)
         self.names_address = str(config.get("namesrv_addr", f"{NAMES}:9876"))
@@ -168,23 +181,15 @@ class Cluster(Faults):
     async def start_broker(self, node: str, broker_id: int | None = None, **config: Any) -> Broker:
         """Start or restart a broker, by default with the id in its name. Raises the error of a failed start."""
         id = int(node[len(self.group_of(node)) :]) if broker_id is None else broker_id
-        role = "SLAVE" if id else "SYNC_MASTER" if self.sync else "ASYNC_MASTER"
         options: dict[str, Any] = SMALL | {"flush_disk_type": self.flush} | self.config | config
-        options = {"broker_name": self.group_of(node), "broker_id": id, "broker_role": role, **options}
+        options = {"broker_name": self.group_of(node), "broker_id": id, "broker_role": self.role_of(id), **options}
         broker_config = BrokerConfig(**options)
         host = self.world.host(node)
         host.memory = self.memory
-        if id == 0:
-            self.masters[self.group_of(node)] = node
-        log = self.logs[node] = DiskLog(host.disk, SEGMENT, self.logs[node].corruptions if node in self.logs else None)
-        for other in self.logs.values():
-            other.same = 0
-        self.roles[node] = id
-        self.served_at = trio.current_time()
-        self.note(_start_event(node, broker_config, log))
+        log = self._begin_role(host, broker_config)
         self.starting.add(node)
         try:
-            broker = await self._run(node, lambda host: Broker(host, broker_config))
+            broker = await self._run(node, partial(self._new_broker, broker_config))
         except Interrupted:
             raise
         except BaseException:
@@ -197,6 +202,37 @@ class Cluster(Faults):
         log.came_back(broker.store.max_phy)
         self.logs_at_start[node] = (log.start, log.read(log.start, log.end - log.start))
         return broker  # type: ignore[no-any-return]
+
+    def role_of(self, broker_id: int) -> str:
+        return "SLAVE" if broker_id else "SYNC_MASTER" if self.sync else "ASYNC_MASTER"
+
+    def _new_broker(self, config: BrokerConfig, host: SimHost) -> Broker:
+        if host.name in self._switched:  # the history has the configured role, so the stored one must not win
+            for path in (updates.PATH, f"{updates.PATH}.bak"):
+                host.disk.remove(path)
+        broker = WatchedBroker(host, config)
+        broker.on_role = partial(self._role_changed, host)
+        return broker
+
+    def _begin_role(self, host: SimHost, config: BrokerConfig) -> DiskLog:
+        node = host.name
+        if config.broker_id == 0:
+            self.masters[self.group_of(node)] = node
+        log = self.logs[node] = DiskLog(host.disk, SEGMENT, self.logs[node].corruptions if node in self.logs else None)
+        for other in self.logs.values():
+            other.same = 0
+        self.roles[node] = config.broker_id
+        self.served_at = trio.current_time()
+        self.note(_start_event(node, config, log))
+        return log
+
+    def _role_changed(self, host: SimHost, config: BrokerConfig) -> None:
+        """A role change promises as much as a clean stop and a start, so the history records these."""
+        if not host.dead:
+            self._switched.add(host.name)
+            self.note(NodeStopped(host.name, "close", trio.current_time()))
+            log = self._begin_role(host, config)
+            self.logs_at_start[host.name] = (log.start, log.read(log.start, log.end - log.start))
 
     async def _run(self, node: str, make: Callable[[SimHost], Any]) -> Any:
         """Run a server on a host until it ends; returns it when it serves."""
@@ -262,28 +298,11 @@ class Cluster(Faults):
     def look(self) -> None:
         """Record the log on every disk."""
         self.moment += 1
-        self._note_cuts()
+        _note_cuts(self)
         for node, log in sorted(self.logs.items()):
             data = log.read(log.start, log.end - log.start)
             now = trio.current_time()
             self.note(LogSnapshot(node, self.group_of(node), self.moment, log.start, data, log.records(), now))
-
-    def _note_cuts(self) -> None:
-        """Record each node that has truncated its log since its start, with the tail that it saved."""
-        for node, (start, before) in list(self.logs_at_start.items()):
-            log = self.logs.get(node)
-            if log is None or node in self.down:
-                continue
-            now = log.read(start, len(before))
-            if now[: len(before)] == before or log.start > start:
-                continue
-            same = next((n for n, (a, b) in enumerate(zip(now, before, strict=False)) if a != b), min(len(now), len(before)))
-            kept: dict[str, bytes] = {path: log.disk.peek(path) for path in log.disk.paths() if path.startswith("trmq/tail-")}
-            path = max((path for path in kept if _begins(path) <= start + same), key=_begins, default=None)
-            low = start + same if path is None else int(path.split("-")[1])
-            aside = None if path is None else kept[path]
-            self.note(TailTruncated(node, low, start + len(before), before[low - start :], aside, trio.current_time()))
-            self.logs_at_start[node] = (log.start, log.read(log.start, log.end - log.start))
 
     # --- the end of a run
 
@@ -312,6 +331,24 @@ class Cluster(Faults):
 
     def history(self, origin: str = "") -> History:
         return History(tuple(self.events), origin=f"seed={self.world.seed!r} {origin}")
+
+
+def _note_cuts(cluster: Cluster) -> None:
+    """Record each node that has truncated its log since its start, with the tail that it saved."""
+    for node, (start, before) in list(cluster.logs_at_start.items()):
+        log = cluster.logs.get(node)
+        if log is None or node in cluster.down:
+            continue
+        now = log.read(start, len(before))
+        if now[: len(before)] == before or log.start > start:
+            continue
+        same = next((n for n, (a, b) in enumerate(zip(now, before, strict=False)) if a != b), min(len(now), len(before)))
+        kept: dict[str, bytes] = {path: log.disk.peek(path) for path in log.disk.paths() if path.startswith("trmq/tail-")}
+        path = max((path for path in kept if _begins(path) <= start + same), key=_begins, default=None)
+        low = start + same if path is None else int(path.split("-")[1])
+        aside = None if path is None else kept[path]
+        cluster.note(TailTruncated(node, low, start + len(before), before[low - start :], aside, trio.current_time()))
+        cluster.logs_at_start[node] = (log.start, log.read(log.start, log.end - log.start))
 
 
 def _copies_needed(config: BrokerConfig) -> int:

@@ -27,6 +27,7 @@ from trmq_lab.coverage_goals import goals_reached, in_flight
 from trmq_lab.injector import Injector
 from trmq_lab.run import ScenarioRun, Strikes
 from trmq_lab.scenario import HINDERS, LINKS, Mode, Scenario, Step
+from trmq_lab.switching import can_switch, switch
 from trmq_specs.history import Event, FaultBegan, FaultsHealed, StepApplied
 
 GROUPS: Mapping[Mode, Mapping[str, int]] = MappingProxyType(
@@ -78,7 +79,7 @@ class Player:
         if step.verb in HINDERS:
             for place in step.args[: 2 if step.verb in LINKS else 1] or self.nodes:
                 self.lab.note(FaultBegan(self.injector.place(place), step.verb, trio.current_time()))
-        struck = getattr(self if step.verb == "send" else self.injector, step.verb.replace("-", "_"))(*step.args)
+        struck = getattr(self if step.verb in ("send", "switch") else self.injector, step.verb.replace("-", "_"))(*step.args)
         if not isinstance(struck, bool | None):
             struck = await struck
         if struck and step.verb in KIND:
@@ -128,6 +129,19 @@ class Player:
         await self.close(node, counts=False)
         if not self.injector.up(old) and not self.injector.up(node):
             await self.replace(node)
+
+    def switch(self) -> None:
+        old = self.injector.master(self.nodes[0])
+        (new,) = set(self.nodes) - {old}
+        if can_switch(self.injector, old, new):
+            self.injector.busy.update(self.nodes)
+            self.lab.nursery.start_soon(self._switch, old, new)
+
+    async def _switch(self, old: str, new: str) -> None:
+        await switch(self.injector, old, new)
+        self.injector.busy.difference_update(self.nodes)
+        if self.injector.master(old) == new:
+            self.replaced.add(old)
 
     async def replace(self, node: str) -> None:
         """Start `node` as the master. The node and the old master must both be down."""

@@ -78,6 +78,8 @@ SHELL: tuple[str, ...] = (
     "a send was tried again",
     "stored, but not as safely as was asked",
     "two nodes stopped",
+    "a running broker changed its role",
+    "a broker stopped during a role change",
     "a message was delivered again",
     "a slave was read from",  # the cores have no consumers
 )

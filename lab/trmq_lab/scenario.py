@@ -40,6 +40,7 @@ VERBS: Mapping[str, tuple[str, ...]] = MappingProxyType(
         "send": ("count",),  # messages, one after the other, without waiting for the answers of earlier sends
         "start": ("node",),  # restart in its current role; no effect while it is up
         "promote": ("node",),  # the slave is started as master; only while no master of its group is up
+        "switch": (),  # the running slave becomes the master without a restart; a running master first becomes a slave
         "close": ("node",),
         "kill": ("node",),
         "os-crash": ("node",),
@@ -77,7 +78,7 @@ LINKS = frozenset({"cut", "cut-one-way", "part", "slow", "drop", "reset"})
 """Verbs that act on the link between two places."""
 HINDERS = LINKS | {"clog", "split", "disk-full", "slow-disk", "sync-fails", "write-fails", "read-fails"}
 """Verbs that disturb a node without ending its process."""
-NEEDS_SLAVE = frozenset({"promote"})
+NEEDS_SLAVE = frozenset({"promote", "switch"})
 NAMES = "names"
 
 

@@ -33,6 +33,7 @@ from trmq_specs.history import (
     NodeStopped,
     PullAnswered,
     ReplicasIdle,
+    RoleChangeRequested,
     SendAbandoned,
     SendAnswered,
     SendAttempted,
@@ -191,6 +192,7 @@ class Formatter:
 
 FORMATS: Mapping[type, Callable[[Formatter, Any], tuple[str, str] | None]] = MappingProxyType(
     {
+        RoleChangeRequested: lambda formatter, event: (event.node, "is asked to change its role; its store stays open"),
         StepApplied: lambda formatter, event: None if event.what.startswith("send ") else (SCENARIO, event.what),
         BrokerStarted: Formatter.serving,
         SendAttempted: Formatter.tried,

@@ -35,6 +35,7 @@ from .history import (
     NodePaused,
     NodeResumed,
     NodeStopped,
+    RoleChangeRequested,
     ServerExited,
 )
 
@@ -72,7 +73,7 @@ class RogueConnections:
             case BrokerStarted(node=node) | NodeResumed(node=node) | NameServerStarted(server=node):
                 self.away.discard(node)
                 self.disturbed[node] = event.at
-            case NodeStopped(node=node) | NodePaused(node=node):
+            case NodeStopped(node=node) | NodePaused(node=node) | RoleChangeRequested(node=node):
                 self.away.add(node)
                 self.disturbed[node] = event.at
                 self.open = {visit: one for visit, one in self.open.items() if one.node != node}

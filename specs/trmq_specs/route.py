@@ -228,6 +228,7 @@ def every_name_server_is_told(history: History) -> Witnesses:
                 since = {who: at for who, at in since.items() if who[:2] != nodes.get(node)}
             case BrokerRegistered(group=group, broker_id=id, address=address):
                 since = {who: at for who, at in since.items() if who[:2] != (group, id) or who[2] == address}  # replaced by this one
+                since = {who: at for who, at in since.items() if who[2] != address or who[1] == id}  # an address has one id
                 since.setdefault((group, id, address), event.at)
                 links[event.link] = (group, id, address)
             case BrokerUnregistered(group=group, broker_id=id, address=address):

@@ -99,6 +99,8 @@ def test_it_is_counted_when_it_came_about_and_only_then(name: str) -> None:
 def test_every_situation_of_the_shell_is_counted_here_or_by_its_player() -> None:
     by_the_player = {
         "a slave was promoted",
+        "a running broker changed its role",
+        "a broker stopped during a role change",
         "recovery cut a torn record",
         "unsynced bytes were at risk",
         "start refused",

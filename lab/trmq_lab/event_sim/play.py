@@ -106,6 +106,9 @@ class Player:
         self.do_resume(name)
         group.promote(node)
 
+    def do_switch(self) -> None:
+        """This level has no rounds, so it ignores a role change without a restart."""
+
     def do_close(self, name: str) -> bool:
         return self.nodes[name].end_round(close=True)
 

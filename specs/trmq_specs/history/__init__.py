@@ -46,6 +46,7 @@ from .nodes import (
     NodePaused,
     NodeResumed,
     NodeStopped,
+    RoleChangeRequested,
     ServerExited,
     StepApplied,
 )
@@ -183,6 +184,7 @@ __all__ = [
     "RecordDelivered",
     "ReplicasIdle",
     "RetentionRan",
+    "RoleChangeRequested",
     "RouteSeen",
     "SendAbandoned",
     "SendAnswered",

@@ -86,6 +86,14 @@ class LogCorrupted:
 
 
 @event
+class RoleChangeRequested:
+    """A running broker was asked to change its role. It closes its connections; `NodeStopped` and `BrokerStarted` follow."""
+
+    node: str
+    at: float = 0.0
+
+
+@event
 class StepApplied:
     """A scenario step was applied to the cluster. A step may have no effect."""
 
@@ -153,6 +161,7 @@ NodeEvent = (
     | FaultBegan
     | FaultsHealed
     | LogCorrupted
+    | RoleChangeRequested
     | StepApplied
     | BadInputReceived
     | ErrorAnswered
