@@ -7,7 +7,18 @@ import trio
 
 from trmq.client import SendResult, SendStatus
 from trmq.message import MessageQueue
-from trmq.verify.judge import HELD, UNSEEN, VIOLATED, Finding, Witness, believable, follows_from_loss, used_again, was_away
+from trmq.verify.judge import (
+    HELD,
+    UNSEEN,
+    VIOLATED,
+    Finding,
+    Witness,
+    acknowledgements,
+    believable,
+    follows_from_loss,
+    used_again,
+    was_away,
+)
 from trmq.verify.members import SILENT, BrokerWatcher, WatchedBroker, copies_promised
 from trmq.verify.observer import Attempt, Observer
 from trmq.verify.plan import Expect, Plan
@@ -121,3 +132,16 @@ def test_a_member_that_is_losing_a_queue_may_still_hand_on_what_it_has() -> None
     for story, broken in ((fair, []), (unfair, ["H7"])):
         given = [MessageDelivered(who, f"m{n}", (TOPIC, 0), "a", n) for who, n in story]
         assert check(History((*sent, *given))).broken() == broken
+
+
+@pytest.mark.parametrize(
+    ("at", "status", "state"), [(8.0, "SLAVE_NOT_AVAILABLE", HELD), (20.0, "SLAVE_NOT_AVAILABLE", VIOLATED), (8.0, "OK", VIOLATED)]
+)
+async def test_the_wait_for_a_master_to_start_is_not_a_wait_for_its_slave(at: float, status: str, state: str) -> None:
+    members, observer = BrokerWatcher.__new__(BrokerWatcher), Observer(TOPIC, "cg")
+    members.known = {
+        "m:1": WatchedBroker("m:1", GROUP, 0, {"brokerRole": "SYNC_MASTER"}, away=[("down", 1.0, 10.0)]),
+        "s:1": WatchedBroker("s:1", GROUP, 1, away=[("down", 1.0, 60.0)]),
+    }
+    observer.begins("m", "key").attempts.append(Attempt(at, "m:1", GROUP, 0, status, at + 3.6))
+    assert {finding.clause: finding.state for finding in acknowledgements(observer, members, PLAN)}["P-ACK-9"] == state

@@ -208,9 +208,14 @@ def _without_slaves(
         )
     if len(away) == len(slaves) and all(was_away(member, attempt, plan) == DOWN for member in away):
         at_once.witnesses += 1
-        if attempt.status in (OK, "FLUSH_SLAVE_TIMEOUT") or took > AT_ONCE * members.known[attempt.node].seconds("slaveTimeout", 3.0):
+        if attempt.status in (OK, "FLUSH_SLAVE_TIMEOUT") or _waited(members.known[attempt.node], attempt):
             said = "SEND_OK" if attempt.status == OK else attempt.status
             at_once.violations.append(Witness(f"{story.id} was answered {said} after {took:.3f} s, while {gone} was down", (story,)))
+
+
+def _waited(master: WatchedBroker, attempt: Attempt) -> bool:
+    """Whether the master delayed its answer. Around the master's own outage, the attempt includes the client's wait for a connection."""
+    return attempt.ended - attempt.at > AT_ONCE * master.seconds("slaveTimeout", 3.0) and not stood_still(master, attempt)
 
 
 def was_away(member: WatchedBroker, attempt: Attempt, plan: Plan) -> str:
