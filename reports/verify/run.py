@@ -1,7 +1,7 @@
 """Make the reports in this folder: `python reports/verify/run.py [apache|trmq] [single|pair|pair2|disk|disk2]`, from a checkout.
 
 Apache's part needs Java and Maven. Each run starts a name server and its brokers on free ports, runs `trmq verify`, and stops them.
-All ten runs take about 20 minutes. With the argument `table`, the script only writes README.md from the existing reports.
+All ten runs take over 18 minutes. With the argument `table`, the script only writes README.md from the existing reports.
 
 single  one ASYNC_MASTER with ASYNC_FLUSH, killed (-9) and started again
 pair    SYNC_MASTER and slave with the default inSyncReplicas: the slave is killed and started again, then the master
