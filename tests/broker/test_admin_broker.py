@@ -123,14 +123,15 @@ async def test_statistics_sleep_while_nothing_happens_and_wake_up(autojump_clock
         assert float(lab.broker.stats.triple("puts").split(" ")[0]) > 0
 
 
-@pytest.mark.slow
 async def test_totals_since_midnight(autojump_clock: MockClock) -> None:
     async with running() as lab:
         for day in range(3):
             client = await lab.client(f"day{day}")
             await client.send("T")
             if day < 2:
-                await trio.sleep(86_400)
+                for _ in range(24):  # sleeping for a whole day would run each idle timer thousands of times
+                    autojump_clock.jump(3590)
+                    await trio.sleep(10)
         assert lab.broker.stats.mornings()["put"] == (1, 2, 3)
 
 
