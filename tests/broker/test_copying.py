@@ -29,6 +29,7 @@ async def test_a_table_that_was_not_given_is_asked_for_again_while_others_change
         assert "T" in two.lab.brokers["a1"].topics
 
 
+@pytest.mark.slow
 async def test_a_slave_that_is_always_behind_takes_the_offsets_whose_log_it_has(autojump_clock: MockClock) -> None:
     async with pair(broker_role="ASYNC_MASTER", slave={"ha_housekeeping_interval": 60_000}) as two:
         client, slave = await two.client(), two.lab.brokers["a1"]
@@ -141,6 +142,7 @@ async def test_a_slave_does_not_sort_all_queues_to_learn_their_topics(autojump_c
             await slave_role_of(slave).clean_unused()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stopped", [False, True])
 async def test_offsets_hide_nothing_of_a_next_life_that_only_the_log_told_of(stopped: bool, autojump_clock: MockClock) -> None:
     """The connection for tables had ended, and the master died before the slave asked again."""

@@ -189,6 +189,7 @@ async def test_a_clone_of_offsets_without_room_is_refused(autojump_clock: MockCl
         assert answer.code == ResponseCode.SYSTEM_BUSY
 
 
+@pytest.mark.slow
 async def test_requests_wait_in_line_without_a_copy_of_a_large_table(autojump_clock: MockClock) -> None:
     async with running() as lab:
         lab.broker.offsets.table.update({f"T@g{number}": {} for number in range(20_000)})

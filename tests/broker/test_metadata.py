@@ -121,6 +121,7 @@ async def test_offsets_behind_the_end_of_a_queue_are_lowered_to_it(autojump_cloc
         assert lab.broker.offsets.table == {"T@g": {0: 5, 1: 0}, "U@g": {0: 0}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ask", ["offsets", "delay"])
 async def test_a_slaves_copies_of_tables_are_durable_after_its_log(ask: str, autojump_clock: MockClock) -> None:
     async with pair(

@@ -145,6 +145,7 @@ async def promoted(common: int, lost: int, stored: int, **config: Any) -> AsyncI
         yield two, client
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stored", [1, 3, 6])
 async def test_a_consumer_that_had_read_on_gets_all_that_the_new_master_stores(stored: int, autojump_clock: MockClock) -> None:
     async with promoted(5, 3, stored) as (_, client):

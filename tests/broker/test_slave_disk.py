@@ -41,6 +41,7 @@ async def test_a_slave_that_cannot_read_what_it_copied_serves_the_rest_and_vouch
         assert bodies(await (await two.client("a1")).pull()) == [b"first", b"second", b"third", b"fourth"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("flush", "fault"), [("ASYNC_FLUSH", "kill"), ("SYNC_FLUSH", "power")])
 async def test_zeros_that_an_apache_master_accepted_do_not_end_the_log(
     flush: str, fault: Literal["kill", "power"], autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch

@@ -37,6 +37,7 @@ async def test_topics_groups_and_offsets_come_at_once(autojump_clock: MockClock)
         assert slave.offsets.query("billing", "orders", 1) == 42
 
 
+@pytest.mark.slow
 async def test_a_slave_without_a_master_does_not_tell_of_its_topics_every_second(
     autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -104,6 +105,7 @@ async def test_a_slave_waits_for_the_tables_of_a_master_that_has_much_to_do(
         assert (await put(await two.client())).code == OK
 
 
+@pytest.mark.slow
 async def test_no_reader_ever_sees_a_table_without_topics(autojump_clock: MockClock) -> None:
     async with pair() as two:
         client, slave = await two.client(), two.lab.brokers["a1"]

@@ -59,6 +59,7 @@ async def part(two: Pair) -> None:
     assert (await put(await two.client("a1"), b"new")).code == NO_SLAVE
 
 
+@pytest.mark.slow
 async def test_an_old_master_with_a_slow_disk_follows_the_new_one(autojump_clock: MockClock) -> None:
     """The truncation starts a new serving round, and the first round takes longer to end than the stop timeout."""
     async with pair() as two:
@@ -194,6 +195,7 @@ async def test_a_slave_that_is_longer_than_its_master_waits_for_a_person(autojum
         assert "it is not a copy" in decode_body((await client.ask(RequestCode.GET_BROKER_RUNTIME_INFO)).body, KVTable).table["haProblem"]
 
 
+@pytest.mark.slow
 async def test_a_master_that_gave_way_to_one_that_had_lost_its_power_takes_over_by_itself(autojump_clock: MockClock) -> None:
     """Both masters fail in turn. The name server lists the second for two more minutes. Regression: the first never took over."""
     async with pair() as two:

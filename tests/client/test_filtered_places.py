@@ -64,6 +64,7 @@ async def test_a_reader_that_wants_none_of_them_comes_to_the_end(tag: str, autoj
         assert reader.position(reader.queues()[0]) == 29
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_read", [True, False])
 async def test_a_broadcasting_member_gets_them(has_read: bool, autojump_clock: trio.testing.MockClock) -> None:
     async with one_stored("Aa" if has_read else "unwanted") as (lab, producer), lab.connect() as mq:

@@ -16,6 +16,7 @@ from .lab import NAMES, ClusterRig, running, take
 Clock = trio.testing.MockClock
 
 
+@pytest.mark.slow
 async def test_a_service_may_start_before_its_broker(autojump_clock: Clock, caplog: pytest.LogCaptureFixture) -> None:
     async with trio.open_nursery() as nursery:
         lab, got = ClusterRig(World(1), nursery), trio.Event()

@@ -50,6 +50,7 @@ async def test_a_body_that_cannot_be_unpacked_does_not_hold_its_queue_for_ever(a
         assert await mq.admin.dead_letters("g") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("orderly", [False, True])
 async def test_a_copy_that_the_slave_has_not_confirmed_finishes_no_message(orderly: bool, autojump_clock: trio.testing.MockClock) -> None:
     async with pair(broker_role="SYNC_MASTER", slave_timeout=500) as lab, lab.connect() as mq, mq.producer() as producer:

@@ -9,6 +9,7 @@ import trio.testing
 from .lab import pair, take
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["together", "orderly", "broadcasting"])
 async def test_what_was_not_finished_before_the_logs_part_is_not_passed_over(how: str, autojump_clock: trio.testing.MockClock) -> None:
     async with pair() as lab, lab.connect() as mq, mq.producer() as producer:

@@ -258,6 +258,7 @@ async def test_a_reader_does_not_vouch_for_a_consumer_of_its_group(autojump_cloc
         assert message.offset == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "committed"), [(25, 10), (25, 20), (25, 25), (15, 10)])
 async def test_what_its_group_has_committed_does_not_move_a_reader(count: int, committed: int, autojump_clock: Clock) -> None:
     async with twenty_old() as (mq, other), mq.reader("T", group="g") as reader:

@@ -79,6 +79,7 @@ async def test_one_error_among_many_sends_stops_no_other(autojump_clock: Clock) 
         assert sum(len(error.__notes__) for error in caught.value.exceptions) == len(caught.value.exceptions)
 
 
+@pytest.mark.slow
 async def test_one_way_messages_pass_by_a_broker_that_takes_nothing(autojump_clock: Clock) -> None:
     async with running("a", "b") as lab, lab.connect() as mq, mq.producer(compress_over=None) as producer:
         await mq.admin.create_topic("T", queues=1)

@@ -97,6 +97,7 @@ async def test_an_index_begun_in_the_future_still_finds_what_came_after_it(autoj
             assert len(service.store.query("A", key, 9, at, at)[0]) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stands_s", [15, 3 * 3600])
 async def test_a_clock_that_is_ahead_for_a_while_deletes_nothing(stands_s: float, autojump_clock: MockClock) -> None:
     machine = Ticking(now_ms=T)
@@ -115,6 +116,7 @@ async def test_a_clock_that_is_ahead_for_a_while_deletes_nothing(stands_s: float
         assert len(service.store.log.segments) == 1, "and what has truly expired goes"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("noted", [True, False])
 async def test_a_restart_under_a_wrong_clock_deletes_nothing_either(noted: bool, autojump_clock: MockClock) -> None:
     """The last message was stored under the wrong clock too, so its timestamp does not reveal the error."""

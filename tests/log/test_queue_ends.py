@@ -166,6 +166,7 @@ async def test_an_emptied_queue_keeps_its_numbering_when_queues_are_built_again(
         assert put(service, "Old", 0, b"y").queue_offset == 2
 
 
+@pytest.mark.slow
 async def test_and_whenever_that_start_crashes(autojump_clock: object) -> None:
     machine, config = await emptied()
     for fuse in range(1, 100):

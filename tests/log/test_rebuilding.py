@@ -80,6 +80,7 @@ async def test_a_tail_may_have_more_queues_than_the_process_may_open_files(autoj
     await holds(machine, sent)
 
 
+@pytest.mark.slow
 def test_a_cut_that_is_done_again_at_once_leaves_nothing_of_the_tail_in_a_queue() -> None:
     left, sent = Machine(), {}
 

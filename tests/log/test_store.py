@@ -79,6 +79,7 @@ async def test_what_waits_for_dispatch_shrinks_while_many_messages_come(autojump
         assert store.statistics().waiting_for_dispatch <= count
 
 
+@pytest.mark.slow
 async def test_what_waited_for_a_slave_that_hung_is_dispatched_in_steps(autojump_clock: object) -> None:
     """Regression: a million messages were dispatched in one step, which blocked the broker for four seconds."""
     machine = Machine()

@@ -138,6 +138,7 @@ async def test_an_error_in_any_disk_call_of_a_cut_leaves_queues_that_fit_the_log
     assert tried > 3
 
 
+@pytest.mark.slow
 async def test_bad_sectors_in_queues_and_keys_hinder_no_cut(autojump_clock: object) -> None:
     """An old master must follow the new one as long as its log is readable."""
     whole = Machine()

@@ -323,6 +323,7 @@ steps = st.lists(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("config", [NamesrvConfig(), NamesrvConfig(support_acting_master=True, notify_min_broker_id_changed=True)])
 @given(steps=steps)
 def test_a_kept_answer_is_always_what_the_tables_say(config: NamesrvConfig, steps: Iterable[tuple[object, ...]]) -> None:

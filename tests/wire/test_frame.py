@@ -110,6 +110,7 @@ def test_a_pull_answer_carries_its_slices_in_order(kind: int) -> None:
     assert answer.header(PullMessageResponse) == PullMessageResponse(0, 5, 1, 7)
 
 
+@pytest.mark.slow
 def test_a_large_frame_that_drips_byte_by_byte_is_copied_once() -> None:
     """Quadratic copying would need terabytes of memory traffic here, so the test would not end."""
     data = encode_request(310, 1, {"a": "b"}, bytes(4 << 20))
