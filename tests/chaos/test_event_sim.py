@@ -65,6 +65,11 @@ def test_a_retry_at_a_restarted_master_has_its_own_time() -> None:
     looked(SearchOptions("cores"), 7425, 1)
 
 
+def test_the_operator_stops_a_damaged_slave_that_is_ahead() -> None:
+    """While that slave ran, P-HIS-2 counted its copies of the records that the master had lost."""
+    looked(SearchOptions("cores", "sync-pair", faults=("rot", "power", "link", "pause", "io-error", "disk"), length=30), 931, 1)
+
+
 PRINT = (
     "from trmq_lab import atlas; from trmq_lab.event_sim.play import play;"
     " print(*(play(atlas.draw(seed)).fingerprint for seed in range({first}, {first} + 40)))"

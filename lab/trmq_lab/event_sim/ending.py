@@ -25,6 +25,8 @@ def restore(world: EventWorld, groups: Collection[BrokerGroup]) -> None:
         if successor := next((node for node in group.slaves() if not node.lost and should_take_over(node)), None):
             group.promote(successor)
             start_all(group.nodes)
+        else:
+            stop_damaged_slaves(group)
     world.run(world.now + SETTLE)
     if not all(is_settled(node) for group in groups for node in group.nodes):
         world.run(world.now + SETTLE)  # a dead slave holds dispatch back until the master drops its connection
@@ -41,6 +43,13 @@ def start_all(nodes: Iterable[BrokerNode]) -> None:
     for node in nodes:
         if not node.up and not node.lost:
             node.start()
+
+
+def stop_damaged_slaves(group: BrokerGroup) -> None:
+    """A damaged slave with records that its master lost can neither follow nor take over. The operator stops it for a resync."""
+    for slave in group.slaves():
+        if slave.up and slave.observer.damaged and not slave.observer.own_tail and slave.observe() < slave.end:
+            slave.end_round(close=True)
 
 
 def should_take_over(slave: BrokerNode) -> bool:
