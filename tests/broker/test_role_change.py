@@ -142,6 +142,28 @@ async def test_a_promotion_keeps_a_copied_record_that_looks_torn(autojump_clock:
         assert await stored(two, "a1") == [b"plain", b"zeros", b"flushed"]
 
 
+async def test_a_former_master_acks_only_after_it_has_saved_the_slave_role(autojump_clock: MockClock) -> None:
+    """Otherwise it takes the copied record for its own tail after a crash, and truncates the only copy."""
+    async with pair() as two:
+        (old, new), host = members(two), two.lab.world.host("broker-a")
+        await put(await two.client(), b"first")
+        await trio.sleep(3)
+        host.disk.latency = 0.05
+        await switch(old, new)
+        client = await two.client("a1")
+        while not new.replication.replicas.connected:
+            await trio.sleep(0.01)
+        assert (await put(client, b"acked")).code == OK
+        two.lab.crash("a")
+        two.lab.world.host("broker-a1").crash("power", kept="none")
+        host.disk.latency = 0.0
+        await two.slave(broker_role="SYNC_MASTER", broker_id=0)
+        await two.master(broker_role="SLAVE", broker_id=11)
+        await trio.sleep(10)
+        assert await stored(two, "a1") == [b"first"]
+        assert await stored(two, "a") == [b"first", b"acked"]
+
+
 async def test_the_black_list_forbids_a_change(autojump_clock: MockClock) -> None:
     async with pair(slaves=0, config_black_list="brokerRole") as two, two.lab.connect("operator") as mq:
         with pytest.raises(RemoteRefused, match="brokerRole may not be changed"):

@@ -107,7 +107,7 @@ class Player:
         group.promote(node)
 
     def do_switch(self) -> None:
-        """This level has no rounds, so it ignores a role change without a restart."""
+        """This level has no hand-over, so it ignores this step. Half of its promotions keep the store open instead."""
 
     def do_close(self, name: str) -> bool:
         return self.nodes[name].end_round(close=True)

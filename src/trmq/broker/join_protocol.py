@@ -97,7 +97,7 @@ class SlaveJoin:
         return self._store.config.sync_flush
 
     def connected(self) -> None:
-        """The HA connection is open. From now on the log may hold records that another master acknowledged."""
+        """The master has accepted this log. The driver saves the `Identity` before it copies a record."""
         self.was_master = False
 
     async def truncation(self, master: str, low: int, high: int, same: Same) -> TruncationNeeded:

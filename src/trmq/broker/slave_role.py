@@ -134,13 +134,15 @@ class SlaveRole:
         master = await self._joining.find()
         async with self.topics.applying:
             await end_with_log(self._broker)  # the deletions may have come from another master
+        if self._joining.rules.was_master:  # before the first ack: after a crash, copied records must not count as its own tail
+            self._joining.rules.connected()
+            await self._note_role()
         return master
 
     # --- tables
 
     def _link_changed(self) -> None:
         if self.slave.master is not None:
-            self._joining.rules.connected()
             self._of_this_log.cancel()
             self._progress.link_began()
             self._broker.nursery.start_soon(self._note_role)
