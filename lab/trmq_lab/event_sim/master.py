@@ -90,7 +90,8 @@ class MasterRole(Role):
         node, queue = self.node, self.store.store.open_queue(topic, queue_id)
         phy = int.from_bytes(queue.index.units(end - 1, 1)[:8])
         pull = "consumer", node.name, (topic, queue_id), node.group.name, end - 1
-        self.world.note(PullAnswered(*pull, "FOUND", end, 0, ((end - 1, phy, 0),), self.store.log.max_phy - phy, at=self.world.seconds))
+        records, behind = ((end - 1, phy, 0),), self.store.log.max_phy - phy
+        self.world.note(PullAnswered(*pull, "FOUND", end, 0, records, behind, max_offset=end, at=self.world.seconds))
 
     # --- answers
 
