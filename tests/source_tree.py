@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from graphlib import CycleError, TopologicalSorter
+from importlib.util import resolve_name
 from pathlib import Path
 
 ROOT = Path(__file__).parent.parent
@@ -40,7 +41,7 @@ class Source:
 
     @cached_property
     def imports(self) -> list[str]:
-        """The full name of each imported thing. Imports in functions and under TYPE_CHECKING count too."""
+        """The full name of each imported thing. Imports in functions, under TYPE_CHECKING and by `import_module("...")` count too."""
         package, found = self.path.split("/")[1:-1], []
         for node in self.nodes:
             if isinstance(node, ast.Import):
@@ -48,6 +49,8 @@ class Source:
             elif isinstance(node, ast.ImportFrom):
                 base = package[: len(package) - node.level + 1] if node.level else []
                 found += [".".join(filter(None, [*base, node.module, alias.name])) for alias in node.names]
+            elif isinstance(node, ast.Call) and getattr(node.func, "id", "") == "import_module" and isinstance(node.args[0], ast.Constant):
+                found.append(resolve_name(node.args[0].value, ".".join(package)))
         return found
 
 

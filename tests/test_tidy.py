@@ -41,8 +41,9 @@ ARROWS: dict[str, set[str]] = {
     "sim": VALUES | WAITING,
     "verify": VALUES | WAITING | {"wire", "remoting", "client", "real_host"},
     "cli": VALUES | WAITING | {"wire", "remoting", "log", "route", "broker", "client", "real_host", "verify", "log_output"},
-    "aio": {"client", "host", "__init__"},
-    "__init__": {"client", "errors", "host", "message", "config", "real_host"},
+    "entry": {"client", "host", "real_host"},
+    "aio": {"client", "errors", "host", "entry"},
+    "__init__": {"aio", "client", "entry", "errors", "message"},
     "__main__": {"cli"},
 }
 SHELL_ROOMS = WAITING | {"remoting", "broker", "client", "sim", "verify", "cli", "real_host", "__init__", "__main__", "aio"}
@@ -209,6 +210,7 @@ def the_store_page_names_every_file_of_our_own(sources: list[Source]) -> Iterato
 A, B, SIM = "src/trmq/log/a.py", "src/trmq/log/b.py", "lab/trmq_lab/event_sim/a.py"
 RULES: dict[Rule, dict[str, dict[str, str]]] = {
     no_circle_of_modules: {
+        "p -> p.a -> p": {"lab/p/__init__.py": "import_module('.a', __name__)", "lab/p/a.py": "import p"},
         "trmq.log.a -> trmq.log.b -> trmq.log.a": {A: "if TYPE_CHECKING:\n from .b import B", B: "def f():\n from . import a"},
         "trmq.log.a -> trmq.log -> trmq.log.a": {A: "from trmq.log import X", "src/trmq/log/__init__.py": "from .a import Y"},
     },

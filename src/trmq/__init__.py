@@ -8,14 +8,12 @@ Names are loaded when they are first used, so that importing the package costs n
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from .client import Client, Consumer, Delivery, FromWhere, Message, Producer, Reader, Received, SendResult, SendStatus
+    from .entry import connect
     from .errors import ConfigError, ConnectionLost, MessageIllegal, RemoteRefused, RequestTimeout, RouteNotFound, SendFailed, TrmqError
-    from .host import Host
     from .message import MessageQueue
 
 __all__ = [
@@ -50,41 +48,8 @@ _HOME = {
         "errors",
     ),
     "MessageQueue": "message",
+    "connect": "entry",
 }
-
-
-def connect(
-    namesrv: str | Sequence[str],
-    *,
-    host: Host | None = None,
-    offsets_folder: str | None = None,
-    default_topic_queues: int = 4,
-    drain_timeout: float = 5.0,
-) -> AbstractAsyncContextManager[Client]:
-    """Open a client for the cluster of these name servers ("host:port;host:port"). Use it with `async with`, in a running Trio loop.
-
-    `offsets_folder`: where broadcasting consumers keep their progress (default `~/.rocketmq_offsets`, as in Java's client).
-    `default_topic_queues`: queues per broker of a topic that a send creates. `drain_timeout`: seconds that each producer and consumer gets
-    to close cleanly. `host`: the network, disk and clock, for simulations.
-
-    Raises `ConfigError` for a malformed address. Connections are opened on first use.
-    """
-    from .client import connect as open_client
-
-    if host is None:
-        from .real_host import RealHost
-
-        host = RealHost(offsets_folder or _default_offsets_folder())
-    return open_client(namesrv, host=host, default_topic_queues=default_topic_queues, drain_timeout=drain_timeout)
-
-
-def _default_offsets_folder() -> str:
-    from pathlib import Path
-
-    try:
-        return str(Path.home() / ".rocketmq_offsets")
-    except RuntimeError:  # a user without a home, as in some containers: only broadcasting consumers need the folder
-        return ".rocketmq_offsets"
 
 
 def __getattr__(name: str) -> Any:

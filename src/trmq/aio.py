@@ -29,10 +29,10 @@ from weakref import WeakKeyDictionary
 import trio
 from outcome import Outcome
 
-import trmq
-
+from . import entry
 from .client import Client, Consumer, Delivery, Received, SendResult
 from .client.scopes import open_scope
+from .errors import ConfigError, ConnectionLost
 from .host import Host
 
 __all__ = ["connect"]
@@ -50,7 +50,7 @@ async def connect(
     drain_timeout: float = 5.0,
 ) -> AsyncIterator[Client]:
     """Open a client for asyncio. The arguments are those of `trmq.connect`."""
-    opening = trmq.connect(
+    opening = entry.connect(
         namesrv, host=host, offsets_folder=offsets_folder, default_topic_queues=default_topic_queues, drain_timeout=drain_timeout
     )
     async with _guest() as guest, guest.open(opening, _Client) as client:
@@ -88,7 +88,7 @@ class _Guest:
     def check_loop(self) -> None:
         """Raises `ConfigError` in another event loop, where the call would hang or disturb another thread."""
         if asyncio.get_running_loop() is not self._loop:
-            raise trmq.ConfigError(
+            raise ConfigError(
                 "this client was opened in another event loop: open one in each, or hand the call over by asyncio.run_coroutine_threadsafe"
             )
 
@@ -96,7 +96,7 @@ class _Guest:
         """Start a Trio task."""
         self.check_loop()
         if not self.users:  # the last client of this loop was closed, so Trio has ended
-            raise trmq.ConnectionLost("this client is closed: use it inside its `async with`", definite=True)
+            raise ConnectionLost("this client is closed: use it inside its `async with`", definite=True)
         self._nursery.result().start_soon(function, *args)
 
     async def run(self, function: Callable[..., Awaitable[T]], *args: Any, late: Callable[[T], object] | None = None, **options: Any) -> T:
@@ -219,7 +219,7 @@ async def _guest() -> AsyncIterator[_Guest]:
 
 async def _report(outcome: asyncio.Future[Any], scope: trio.CancelScope, function: Callable[[], Awaitable[Any]]) -> None:
     """Trio task: run `function`, and put its result or error into `outcome`."""
-    closed = trmq.ConnectionLost("this client is closed")
+    closed = ConnectionLost("this client is closed")
     try:
         with scope:
             try:
