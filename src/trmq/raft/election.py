@@ -1,0 +1,401 @@
+"""`Election`: Raft's choice of a leader, for any log that has a `Position`.
+
+The shell calls `step` for each message, `tick` at `deadline`, and `peer_lost` for a closed connection. After each call it takes `ready()`,
+makes the vote durable, and only then sends the messages and acts on `role` and `leader`. From the moment that `term` rises, the log must
+acknowledge nothing more to the leader of an older term.
+
+**A member without saved state** is new, or has lost its disk. It cannot know which. It may have voted and acknowledged records before. So
+it first asks *every* other member for its term and position, and does nothing else until all have answered. It takes the highest term as
+its own, and gives no vote in that term. It takes the highest position as its *floor*. Until its own log has reached the floor, it does not
+campaign, and votes only for a log that has reached it. A new group starts in the same way, so its first leader has the best log of all.
+
+* Guaranteed: one leader per term, and every leader has all committed records, if one member at a time is without its data.
+* The price: the first election of a group needs all members. A wiped member takes part again only when all others are reachable.
+* Not guaranteed: a record survives if all members that had it lose their disks. A member that returns with an *old copy* of its state, or
+  with its vote but without its log, is not detected: remove its vote too. A wiped member must be given the current list of members.
+
+Source: Ongaro, "Consensus: Bridging Theory and Practice", 3.10, 4.2.3, 6.2, 6.4 and 9.6; ref:ha#7.4.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from enum import Enum
+from typing import NamedTuple, Protocol
+
+import attrs
+
+from .followers import NEVER, Followers
+from .messages import (
+    ElectionMessage,
+    Heartbeat,
+    HeartbeatAnswer,
+    Message,
+    Position,
+    Survey,
+    SurveyAnswer,
+    TakeOver,
+    Vote,
+    VoteAnswer,
+    VoteRequest,
+)
+
+TRANSFER_BEATS = 10
+"""Heartbeats are this many times more frequent during a transfer, because their answers show when the follower has caught up."""
+PREFERRED_PAUSE = 5
+"""After a failed transfer, the leader waits this many election timeouts before it tries the preferred leader again."""
+
+
+class Dice(Protocol):
+    def uniform(self, a: float, b: float) -> float: ...
+    def getrandbits(self, k: int, /) -> int: ...
+
+
+class Role(Enum):
+    FOLLOWER = "follower"
+    PRE_CANDIDATE = "pre-candidate"
+    CANDIDATE = "candidate"
+    LEADER = "leader"
+
+
+@attrs.frozen
+class Timeouts:
+    """In seconds. Each wait for an election is random, between its value and twice that."""
+
+    heartbeat: float = 0.1
+    election: float = 1.0
+    """A follower campaigns after this much silence. A leader steps down if no majority has answered for this long."""
+    hurry: float = 0.03
+    """The wait when the leader is known to be gone. It doubles with each failed attempt, up to `election`."""
+
+
+class Ready(NamedTuple):
+    """First make `vote` durable, unless it is None. Then send the messages."""
+
+    vote: Vote | None
+    messages: list[Message]
+
+
+class Election:
+    """One member's part in the elections of its group. `saved` is the last durable vote, None if there is none.
+
+    This class is long because the roles share the term, the vote and one timer, and Raft's safety argument needs them in one place.
+    """
+
+    def __init__(
+        self,
+        me: str,
+        members: Iterable[str],
+        saved: Vote | None,
+        position: Callable[[], tuple[int, int]],
+        dice: Dice,
+        now: float,
+        timeouts: Timeouts | None = None,
+        preferred: str | None = None,
+    ) -> None:
+        self.me = me
+        self.members = tuple(sorted(members))
+        self.preferred = preferred
+        self.timeouts = timeouts or Timeouts()
+        self.role = Role.FOLLOWER
+        self.leader: str | None = None
+        self.term = saved.term if saved else 0
+        self.blank = saved is None
+        """It has no saved state, and still waits for the answers of the members in `awaited`."""
+        self.transferring: str | None = None
+        """The member that is taking over. Meanwhile the leader must append nothing."""
+        self.deadline = now
+        """The time for the next `tick`. Any call may change it."""
+        self._voted_for = saved.voted_for if saved else None
+        self._floor = saved.floor if saved else None
+        self._saved = saved
+        self._read_position = position
+        self._dice = dice
+        self._outbox: list[Message] = []
+        self._token = 0  # of the running campaign
+        self._granted: set[str] = set()
+        self._survey_token = dice.getrandbits(62)
+        self._survey: dict[str, SurveyAnswer] = {}
+        self._followers = Followers(now)
+        self._leader_heard = NEVER
+        self._patience = self.timeouts.hurry
+        self._transfer_ends = self._preferred_after = NEVER
+        self._resigned = False
+        if not self.blank and self._others:
+            self._wait(now)
+
+    # --- what the shell reads
+
+    @property
+    def position(self) -> Position:
+        return Position(*self._read_position())
+
+    @property
+    def majority(self) -> int:
+        return len(self.members) // 2 + 1
+
+    @property
+    def awaited(self) -> list[str]:
+        """The members that a blank member has not heard from yet."""
+        return [member for member in self._others if member not in self._survey] if self.blank else []
+
+    @property
+    def eligible(self) -> bool:
+        """Whether this member may become leader."""
+        return not self.blank and not self._resigned and self.me in self.members and self._best_position() == self.position
+
+    @property
+    def positions(self) -> dict[str, Position]:
+        """For a leader: the last position that each connected follower has reported."""
+        return {member: answer.position for member, answer in self._followers.answers.items()}
+
+    @property
+    def confirmed(self) -> int:
+        """For a leader: the last heartbeat that a majority has answered. See `confirm`."""
+        return self._followers.confirmed(self._others, self.majority - 1) if self.role is Role.LEADER else 0
+
+    def ready(self) -> Ready:
+        """Take the work that the calls so far have caused."""
+        if self._floor is not None and self.position >= self._floor:
+            self._floor = None
+        vote = None if self.blank else Vote(self.term, self._voted_for, self._floor)
+        changed, self._saved = vote != self._saved, vote
+        messages, self._outbox = self._outbox, []
+        return Ready(vote if changed else None, messages)
+
+    # --- what the shell calls
+
+    def tick(self, now: float) -> None:
+        """Does nothing before `deadline`."""
+        if now < self.deadline:
+            return
+        if self.role is Role.LEADER:
+            self._lead(now)
+        elif self.blank:
+            self.deadline = now + self.timeouts.heartbeat
+            self._ask_all(now)
+        else:
+            self._follow(None)
+            self._patience = min(2 * self._patience, self.timeouts.election)
+            self._wait(now)
+            if self.eligible:
+                self._campaign(now, Role.PRE_CANDIDATE)
+            elif self._floor is not None:  # a power cut may have taken the end of the log that set the floor
+                self._ask_all(now)
+
+    def step(self, message: ElectionMessage, now: float) -> None:
+        if isinstance(message, Survey):
+            self._on_survey(message)
+        elif isinstance(message, SurveyAnswer):
+            self._on_survey_answer(message, now)
+        elif self.blank:
+            return
+        elif isinstance(message, VoteRequest):
+            self._on_vote_request(message, now)
+        elif isinstance(message, Heartbeat):
+            self._on_heartbeat(message, now)
+        elif isinstance(message, TakeOver):
+            if self.from_leader(message, now) and self.eligible:
+                self._campaign(now, Role.CANDIDATE, transfer=True)
+        elif isinstance(message, VoteAnswer):
+            self.see_term(message.term, now)
+            if message.granted and message.token == self._token:
+                self._count(message.sender, now)
+        elif self.see_term(message.term, now) and self.role is Role.LEADER and message.sender in self.members:
+            self._followers.answered(message)
+            self._hand_over(message, now)
+
+    def see_term(self, term: int, now: float) -> bool:
+        """Another member has this term: follow it if it is newer. Returns whether it is the current term now."""
+        if term > self.term and not self.blank:
+            self.term, self._voted_for = term, None
+            self._step_down(now)
+        return term == self.term and not self.blank
+
+    def from_leader(self, message: Message, now: float) -> bool:
+        """Note a message that only a leader sends. Returns whether its sender is the current leader."""
+        if not self.see_term(message.term, now) or self.role is Role.LEADER:
+            return False
+        self._follow(message.sender)
+        self._leader_heard, self._patience = now, self.timeouts.election
+        self._wait(now)
+        return True
+
+    def peer_lost(self, member: str, now: float) -> None:
+        """A connection to `member` has closed. If the leader is in fact alive, the others refuse the pre-vote, and no term changes."""
+        self._followers.answers.pop(member, None)
+        if member == self.transferring:
+            self._end_transfer(now)
+        elif member == self.leader != self.me:
+            self._follow(None)
+            self._patience = self.timeouts.hurry
+            self._wait(now)
+
+    def confirm(self, now: float) -> int:
+        """For a leader: send a heartbeat now, and return its number. When `confirmed` reaches it in the same term, no newer leader existed
+        at the time of this call."""
+        assert self.role is Role.LEADER
+        self._beat(now)
+        return self._followers.beat
+
+    def transfer(self, member: str, now: float) -> bool:
+        """Hand the leadership to `member` when it has caught up. Gives up after one election timeout. Returns whether it has begun."""
+        if self.role is not Role.LEADER or member not in self._others:
+            return False
+        self.transferring, self._transfer_ends = member, now + self.timeouts.election
+        self._beat(now)
+        return True
+
+    def resign(self, now: float) -> None:
+        """For an orderly stop: never campaign again, and hand over to the best follower. The member still votes. The shell should go on
+        until `role` is no longer LEADER, which takes at most one election timeout, and then send the last messages."""
+        self._resigned = True
+        successor = self._followers.best(now - self.timeouts.election)
+        if self.role is not Role.FOLLOWER and (successor is None or not self.transfer(successor, now)):
+            self._step_down(now)
+
+    def set_members(self, members: Iterable[str], now: float) -> None:
+        """Change the voters. This is safe only for one member at a time, and after the previous change is committed."""
+        before, self.members = self.members, tuple(sorted(members))
+        self._followers.keep(self._others, [member for member in self._others if member not in before], now)
+        if self.role is not Role.FOLLOWER and self.me not in self.members:
+            self._step_down(now)
+        elif self.transferring is not None and self.transferring not in self.members:
+            self._end_transfer(now)
+
+    # --- all roles
+
+    @property
+    def _others(self) -> list[str]:
+        return [member for member in self.members if member != self.me]
+
+    def _to(self, member: str) -> tuple[str, str, int]:
+        return self.me, member, self.term
+
+    def _best_position(self) -> Position:
+        return self.position if self._floor is None else max(self.position, self._floor)
+
+    def _wait(self, now: float) -> None:
+        self.deadline = now + self._dice.uniform(self._patience, 2 * self._patience)
+
+    def _follow(self, leader: str | None) -> None:
+        self.role, self.leader, self.transferring, self._token = Role.FOLLOWER, leader, None, 0
+        self._followers.answers.clear()
+
+    def _step_down(self, now: float) -> None:
+        if self.role is Role.LEADER:
+            self._patience = self.timeouts.election
+            self._wait(now)
+        self._follow(None)
+
+    def _on_heartbeat(self, message: Heartbeat, now: float) -> None:
+        """An old leader learns the new term from the answer. That answer confirms no heartbeat: its receiver may lead the new term too."""
+        beat, sent = (message.beat, message.sent) if self.from_leader(message, now) else (0, NEVER)
+        self._outbox.append(HeartbeatAnswer(*self._to(message.sender), beat, sent, self.position, self.eligible))
+
+    # --- a member without saved state
+
+    def _ask_all(self, now: float) -> None:
+        self._outbox += [Survey(*self._to(member), self._survey_token) for member in self._others if member not in self._survey]
+        self._finish_survey(now)
+
+    def _on_survey(self, message: Survey) -> None:
+        self._outbox.append(SurveyAnswer(*self._to(message.sender), message.token, self.position))
+        if message.sender in self.awaited and not message.in_return:  # it has just started, and has missed our question
+            self._outbox.append(Survey(*self._to(message.sender), self._survey_token, in_return=True))
+
+    def _on_survey_answer(self, message: SurveyAnswer, now: float) -> None:
+        if message.token == self._survey_token and message.sender in self._others:
+            self._survey[message.sender] = message
+            self._finish_survey(now)
+
+    def _finish_survey(self, now: float) -> None:
+        if any(member not in self._survey for member in self._others):
+            return
+        answers, self._survey, self._survey_token = self._survey.values(), {}, self._dice.getrandbits(62)
+        self._floor = max((answer.position for answer in answers), default=None)
+        if self.blank:
+            self.blank, self.term, self._voted_for = False, max((answer.term for answer in answers), default=0), self.me
+            self._patience = self.timeouts.hurry
+            self._wait(now)
+            if not answers:
+                self.deadline = now
+
+    # --- voting
+
+    def _on_vote_request(self, request: VoteRequest, now: float) -> None:
+        has_leader = self.role is Role.LEADER or (self.leader is not None and now < self._leader_heard + self.timeouts.election)
+        granted = False
+        if request.transfer or not has_leader:
+            if not request.pre:
+                self.see_term(request.for_term, now)
+            granted = self._may_vote(request) and request.position >= self._best_position()
+        if granted and not request.pre:
+            self._voted_for = request.sender
+            self._follow(None)
+            self._wait_for_votes(now)
+        elif granted and self.role is Role.PRE_CANDIDATE and (request.position > self.position or request.sender < self.me):
+            self._follow(None)  # two members campaign at once: one gives way, or they would split the vote
+        self._outbox.append(VoteAnswer(*self._to(request.sender), request.token, granted))
+
+    def _may_vote(self, request: VoteRequest) -> bool:
+        return request.for_term > self.term or (request.for_term == self.term and self._voted_for in (None, request.sender))
+
+    def _wait_for_votes(self, now: float) -> None:
+        """A real vote needs two disks, so it gets more time than a pre-vote."""
+        self._patience = max(self._patience, self.timeouts.election / 4)
+        self._wait(now)
+
+    def _campaign(self, now: float, role: Role, *, transfer: bool = False) -> None:
+        position, pre = self.position, role is Role.PRE_CANDIDATE
+        term = max(self.term, position.last_term) + 1  # the log may come from another mode, with its own epochs
+        self.role, self.leader, self._token, self._granted = role, None, 1 + self._dice.getrandbits(62), set()
+        if not pre:
+            self.term, self._voted_for = term, self.me
+            self._wait_for_votes(now)
+        self._outbox += [VoteRequest(*self._to(member), self._token, term, position, pre, transfer) for member in self._others]
+        self._count(self.me, now)
+
+    def _count(self, voter: str, now: float) -> None:
+        self._granted.add(voter)
+        if len(self._granted.intersection(self.members)) < self.majority:
+            return
+        if self.role is Role.PRE_CANDIDATE:
+            self._campaign(now, Role.CANDIDATE)
+        elif self.role is Role.CANDIDATE:
+            self.role, self.leader, self._token, self._followers = Role.LEADER, self.me, 0, Followers(now)
+            self._beat(now)
+
+    # --- leading
+
+    def _lead(self, now: float) -> None:
+        if self.transferring is not None and now >= self._transfer_ends:
+            self._end_transfer(now)
+        if not self._followers.answered_since(now - self.timeouts.election, self._others, self.majority - 1):
+            self._step_down(now)
+        if self.role is Role.LEADER:
+            self._beat(now)
+
+    def _beat(self, now: float) -> None:
+        if not self._followers.answered_since(now - self.timeouts.election, self._others, self.majority - 1):
+            self.deadline = now  # frequent calls of `confirm` must not put off the check of the quorum
+        else:
+            self.deadline = now + self.timeouts.heartbeat / (1 if self.transferring is None else TRANSFER_BEATS)
+        beat = self._followers.next_beat(self.position)
+        self._outbox += [Heartbeat(*self._to(member), beat, now) for member in self._others]
+
+    def _hand_over(self, answer: HeartbeatAnswer, now: float) -> None:
+        if not answer.eligible:
+            return
+        if answer.sender == self.transferring:
+            if answer.position >= self.position:
+                self._outbox.append(TakeOver(*self._to(answer.sender)))
+        elif (
+            answer.sender == self.preferred and not self.transferring and now >= self._preferred_after and self._followers.keeps_up(answer)
+        ):
+            self.transfer(answer.sender, now)
+
+    def _end_transfer(self, now: float) -> None:
+        self.transferring, self._preferred_after = None, now + PREFERRED_PAUSE * self.timeouts.election
+        if self._resigned:
+            self._step_down(now)

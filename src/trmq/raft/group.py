@@ -1,0 +1,70 @@
+"""The members of a Raft group, read from a list such as `n0-host:port;n1-host:port`.
+
+Source: ref:ha#7.1.
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from trmq.errors import ConfigError
+from trmq.host import Address
+from trmq.remoting import parse_address
+
+
+@attrs.frozen
+class Group:
+    """A group as one member sees it. `keys` begins the names of its settings: `dLeger` or `controllerDLeger`."""
+
+    name: str
+    me: str
+    addresses: dict[str, Address]
+    keys: str = "dLeger"
+
+    def address_text(self, member: str) -> str:
+        host, port = self.addresses[member]
+        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+    @property
+    def peers(self) -> str:
+        """The list in a form that is the same for all members."""
+        return ";".join(f"{member}-{self.address_text(member)}" for member in sorted(self.addresses))
+
+    @property
+    def warning(self) -> str | None:
+        count = len(self.addresses)
+        if count % 2:
+            return None
+        return f"{self.keys}Peers has {count} members, which survive no more failures than {count - 1}: use an odd number"
+
+
+def parse_group(name: str, peers: str, me: str, keys: str = "dLeger") -> Group:
+    """Raises `ConfigError`."""
+    if not name:
+        raise ConfigError(f"{keys}Group is missing: give all members of the group the same name")
+    addresses: dict[str, Address] = {}
+    for entry in filter(None, map(str.strip, peers.split(";"))):
+        member, address = _parse_entry(entry, keys)
+        if member in addresses:
+            raise ConfigError(f"{keys}Peers names {member} twice: give each member its own id")
+        if address in addresses.values():
+            raise ConfigError(f"{keys}Peers has the address of {entry} twice: give each member its own port")
+        addresses[member] = address
+    if not addresses:
+        raise ConfigError(f"{keys}Peers is missing: list all members, as in n0-host:port;n1-host:port;n2-host:port")
+    if me not in addresses:
+        raise ConfigError(f"{keys}SelfId={me} is not in {keys}Peers: set it to one of {', '.join(addresses)}")
+    group = Group(name, me, addresses, keys)
+    if len(addresses) > 1 and any(port == 0 for _, port in addresses.values()):
+        raise ConfigError(f"{keys}Peers has port 0, which the other members cannot find: give each member a fixed port")
+    return group
+
+
+def _parse_entry(entry: str, keys: str) -> tuple[str, Address]:
+    member, _, address = entry.partition("-")
+    try:
+        if member.strip():
+            return member.strip(), parse_address(address)
+    except ConfigError:
+        pass
+    raise ConfigError(f"{keys}Peers has the entry {entry!r}: write id-host:port, as in n0-127.0.0.1:40911")

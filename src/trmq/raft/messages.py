@@ -1,0 +1,81 @@
+"""The values and messages of an election. A message may be lost, repeated or late."""
+
+from __future__ import annotations
+
+from typing import NamedTuple, TypeAlias
+
+import msgspec
+
+
+class Position(NamedTuple):
+    """The end of a log, and the term of its last record. Of two logs, the one with the larger position is more up to date."""
+
+    last_term: int
+    end: int
+
+
+class Vote(msgspec.Struct, frozen=True):
+    """What a member must remember after a crash. `floor` is set while its log may lack records that it once acknowledged."""
+
+    term: int = 0
+    voted_for: str | None = None
+    floor: Position | None = None
+
+
+class Message(msgspec.Struct, frozen=True, tag=True):
+    """The base of all messages. `term` is the sender's."""
+
+    sender: str
+    to: str
+    term: int
+
+
+class Survey(Message, frozen=True):
+    """A member without saved state asks for the term and the position. The answer repeats the random `token`, so an old one is ignored."""
+
+    token: int
+    in_return: bool = False
+
+
+class SurveyAnswer(Message, frozen=True):
+    token: int
+    position: Position
+
+
+class VoteRequest(Message, frozen=True):
+    """With `pre`, it only asks whether the receiver would vote in `for_term`, and changes no state. With `transfer`, the leader has asked
+    the sender to take over."""
+
+    token: int
+    for_term: int
+    position: Position
+    pre: bool
+    transfer: bool = False
+
+
+class VoteAnswer(Message, frozen=True):
+    token: int
+    granted: bool
+
+
+class Heartbeat(Message, frozen=True):
+    """`beat` counts the leader's heartbeats, and `sent` is the time on its clock. The answer repeats both."""
+
+    beat: int
+    sent: float
+
+
+class HeartbeatAnswer(Message, frozen=True):
+    """`eligible` says whether the follower could take over."""
+
+    beat: int
+    sent: float
+    position: Position
+    eligible: bool
+
+
+class TakeOver(Message, frozen=True):
+    """The leader asks a follower to start an election at once."""
+
+
+ElectionMessage: TypeAlias = Survey | SurveyAnswer | VoteRequest | VoteAnswer | Heartbeat | HeartbeatAnswer | TakeOver

@@ -1,0 +1,157 @@
+"""`Peers`: carries Raft messages between the members of a group, as one-way requests of the remoting protocol.
+
+Each member sends on its own connection to each other member. `send` never waits: Raft repeats what is lost.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import msgspec
+import trio
+
+from trmq.errors import ConnectionLost, DiskFailed, RemoteRefused
+from trmq.host import Address, Host
+from trmq.remoting import Connection, Limits, RemotingClient, serve_remoting
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command
+from trmq.wire.headers.controller import RaftMessage
+
+from .group import Group
+from .messages import ElectionMessage, Message
+
+log = logging.getLogger("trmq.raft")
+
+CONNECT_SECONDS = 1.0
+SILENCE_SECONDS = 3.0
+"""A member that has not answered for this long gets a new connection. After a partition, TCP may take minutes to use the old one again."""
+BACKLOG_MAX = 8
+"""Messages that wait for a connection. Older ones are dropped."""
+UNREAD_BYTES_MAX = 32 << 20
+"""A connection with more unsent bytes is closed."""
+COMPLAINTS_MAX = 32
+
+
+class Peers:
+    """The links of one member. `on_message` and `on_lost(member)` are called on the event loop, and must not wait.
+
+    `serve` opens the member's own port. A server that has this port already calls `handle` and `closed` instead. `kind` is the union of
+    the message types. The tasks run in `nursery` until that is cancelled.
+    """
+
+    def __init__(
+        self,
+        host: Host,
+        nursery: trio.Nursery,
+        group: Group,
+        on_message: Callable[[Any], None],
+        on_lost: Callable[[str], None],
+        kind: Any = ElectionMessage,
+    ) -> None:
+        self._host = host
+        self._nursery = nursery
+        self._group = group
+        self._on_message = on_message
+        self._on_lost = on_lost
+        self._header = RaftMessage(group.name, group.peers, group.me)
+        self._decode = msgspec.msgpack.Decoder(kind).decode
+        self._members = {address: member for member, address in group.addresses.items()}
+        limits = Limits(outbox_bytes_max=UNREAD_BYTES_MAX)
+        self._client = RemotingClient(host, nursery, on_closed=self._link_closed, connect_timeout=CONNECT_SECONDS, limits=limits)
+        self._backlogs: dict[str, deque[bytes]] = {}  # of the members that are being dialled
+        self._unanswered_since: dict[str, float] = {}
+        self._incoming: dict[str, Connection] = {}  # the newest of each member
+        self._complaints: set[str] = set()
+
+    async def serve(self, bind: str | None = None, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
+        """Listen on this member's port until cancelled: at the address `bind`, or else at the one in the peer list."""
+        ip, port = self._group.addresses[self._group.me]
+        await serve_remoting(self._host, self, (bind or ip, port), task_status=task_status)
+
+    # --- sending
+
+    def send(self, messages: Iterable[Message]) -> None:
+        """Hand the messages to the transport, or keep them until their connection is open."""
+        now = trio.current_time()
+        for message in messages:
+            member, body = message.to, msgspec.msgpack.encode(message)
+            address = self._group.addresses[member]
+            if now - self._unanswered_since.setdefault(member, now) > SILENCE_SECONDS and member not in self._backlogs:
+                self._unanswered_since[member] = now
+                self._client.abandon(address)
+            if member in self._backlogs:
+                self._backlogs[member].append(body)
+            elif (conn := self._client.connected(address)) is not None:
+                self._post(conn, body)
+            else:
+                self._backlogs[member] = deque([body], BACKLOG_MAX)
+                self._nursery.start_soon(self._dial, member)
+
+    def _post(self, conn: Connection, body: bytes) -> None:
+        conn.oneway(RequestCode.TRMQ_RAFT_MESSAGE, self._header, body)
+        conn.flush_now()
+
+    async def _dial(self, member: str) -> None:
+        try:
+            conn = await self._client.connection(self._group.addresses[member], timeout=CONNECT_SECONDS)
+            for body in self._backlogs[member]:
+                self._post(conn, body)
+        except ConnectionLost as error:
+            log.debug("no connection to %s: %s", member, error)
+        finally:
+            del self._backlogs[member]
+
+    def _link_closed(self, address: Address) -> None:
+        self._on_lost(self._members[address])
+
+    # --- receiving: a `Service`
+
+    def handle(self, conn: Connection, command: Command) -> None:
+        if command.code != RequestCode.TRMQ_RAFT_MESSAGE:
+            raise RemoteRefused(ResponseCode.REQUEST_CODE_NOT_SUPPORTED, f"this port serves only the members in {self._group.keys}Peers")
+        header = command.header(RaftMessage)
+        if problem := self._mismatch(header):
+            self._complain(conn, problem)
+            return
+        try:
+            message = self._decode(command.body)
+        except ValueError as error:
+            self._complain(conn, f"its message cannot be read ({error}): run the same version of trmq on all members")
+            return
+        if (message.sender, message.to) != (header.sender, self._group.me):
+            self._complain(conn, f"its message is for {message.to[:100]}: correct the addresses in {self._group.keys}Peers")
+            return
+        self._incoming[header.sender] = conn
+        self._unanswered_since.pop(header.sender, None)
+        self._on_message(message)
+
+    def _mismatch(self, header: RaftMessage) -> str | None:
+        group, keys = self._group, self._group.keys
+        if header.group != group.name:
+            return f"it has {keys}Group={header.group[:100]}, not {group.name}: give all members the same name"
+        if header.peers != self._header.peers:
+            return f"it has {keys}Peers={header.peers[:500]}, not {group.peers}: give all members the same list"
+        if header.sender == group.me or header.sender not in group.addresses:
+            return f"it has {keys}SelfId={header.sender[:100]}: give each member its own id from the list"
+        return None
+
+    def _complain(self, conn: Connection, problem: str) -> None:
+        if problem not in self._complaints and len(self._complaints) < COMPLAINTS_MAX:
+            self._complaints.add(problem)
+            log.error("the peer at %s is ignored, because %s", conn.peer[0], problem)
+
+    def closed(self, conn: Connection) -> None:
+        for member in [member for member, newest in self._incoming.items() if newest is conn]:
+            del self._incoming[member]
+            self._on_lost(member)
+
+    def opened(self, conn: Connection) -> None: ...
+
+    def finish(self, conn: Connection, deferred: list[Any]) -> Iterable[bytes]:
+        raise AssertionError("no Raft message has a deferred answer")
+
+    def disk_failed(self, error: DiskFailed) -> None:
+        raise AssertionError("no Raft message is handled with the disk")

@@ -1,0 +1,150 @@
+"""Headers between brokers, admin tools and the controller. The heartbeat (904) is `route.BrokerHeartbeat`, one-way to every controller.
+
+A broker id here is the id that the controller gave (1 or more). It stays the same when the broker becomes master. Every request but 904 and
+1005 must go to the controllers' leader; the others answer 2007. `invoke_time` is the sender's wall clock in ms. Apache's jRaft controller
+judges by it which brokers are alive, so a broker must set it.
+
+Source: ref:ha#5.1.
+"""
+
+from __future__ import annotations
+
+from .base import Header, Int32, Int64
+
+
+class AlterSyncStateSet(Header):
+    """1001, master to controller. The body is a `SyncStateSet` with the new members and the *current* epoch of the set."""
+
+    broker_name: str
+    master_broker_id: Int64
+    master_epoch: Int32
+    invoke_time: Int64 | None = None
+
+
+class AlterSyncStateSetResponse(Header):
+    """Answer to 1001. The body is the new `SyncStateSet`."""
+
+    new_sync_state_set_epoch: Int32 = 0
+
+
+class ElectMaster(Header):
+    """1002. With `designate_elect`, only `broker_id` may win. Without it, `broker_id` is the broker that asks, or -1."""
+
+    cluster_name: str = ""
+    broker_name: str = ""
+    broker_id: Int64 = -1
+    designate_elect: bool = False
+    invoke_time: Int64 | None = None
+
+
+class ElectMasterResponse(Header):
+    """Answer to 1002, with code 0 or 2011 (the master stays). The body is an `ElectedMaster`."""
+
+    master_broker_id: Int64 | None = None
+    master_address: str | None = None
+    master_epoch: Int32 | None = None
+    sync_state_set_epoch: Int32 | None = None
+
+
+class RegisterToController(Header):
+    """1003: a broker that has an id gives its address."""
+
+    cluster_name: str
+    broker_name: str
+    broker_id: Int64
+    broker_address: str
+    invoke_time: Int64 | None = None
+
+
+class RegisterToControllerResponse(Header):
+    """Answer to 1003. It names the master only if that is alive. The body is a `SyncStateSet`."""
+
+    cluster_name: str | None = None
+    broker_name: str | None = None
+    master_broker_id: Int64 | None = None
+    master_address: str | None = None
+    master_epoch: Int32 | None = None
+    sync_state_set_epoch: Int32 | None = None
+
+
+class GetReplicaInfo(Header):
+    """1004."""
+
+    broker_name: str
+
+
+class GetReplicaInfoResponse(Header):
+    """Answer to 1004. A group without a master has only the epoch. The body is a `SyncStateSet`."""
+
+    master_broker_id: Int64 | None = None
+    master_address: str | None = None
+    master_epoch: Int32 | None = None
+
+
+class GetControllerMetadataResponse(Header):
+    """Answer to 1005, which has no fields. Every controller answers. `peers` is `n0:host:port;n1:host:port;`."""
+
+    group: str | None = None
+    controller_leader_id: str | None = None
+    controller_leader_address: str | None = None
+    is_leader: bool = False
+    peers: str | None = None
+
+
+class NotifyBrokerRoleChanged(Header):
+    """1008, controller to broker, one-way, on a connection to the broker's own port. The body is a `SyncStateSet`."""
+
+    master_address: str | None = None
+    master_epoch: Int32 | None = None
+    sync_state_set_epoch: Int32 | None = None
+    master_broker_id: Int64 | None = None
+
+
+class CleanBrokerData(Header):
+    """1011: forget the ids in `broker_controller_ids_to_clean` (`1;2`), or else the whole group."""
+
+    broker_name: str
+    cluster_name: str | None = None
+    broker_controller_ids_to_clean: str | None = None
+    is_clean_living_broker: bool = False
+    invoke_time: Int64 | None = None
+
+
+class GetNextBrokerId(Header):
+    """1012."""
+
+    cluster_name: str
+    broker_name: str
+
+
+class GetNextBrokerIdResponse(Header):
+    """Answer to 1012. The id is not reserved: 1013 takes it."""
+
+    next_broker_id: Int64
+    cluster_name: str | None = None
+    broker_name: str | None = None
+
+
+class ApplyBrokerId(Header):
+    """1013. `register_check_code` is `address;ms`. A repeated request with the same code succeeds again."""
+
+    cluster_name: str
+    broker_name: str
+    applied_broker_id: Int64
+    register_check_code: str
+
+
+class ApplyBrokerIdResponse(Header):
+    """Answer to 1013."""
+
+    cluster_name: str | None = None
+    broker_name: str | None = None
+
+
+class RaftMessage(Header):
+    """31020, trmq only, one-way. The sender names its group and its peer list, so that the receiver can compare them with its own. The body
+    is a message of `trmq.raft` in MessagePack."""
+
+    group: str
+    peers: str
+    sender: str
