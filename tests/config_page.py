@@ -17,7 +17,7 @@ read Apache's files unchanged:
 
 * An unknown key is refused. The error names the most similar key.
 * An Apache key that trmq does not need is ignored, and listed once at the start.
-* An Apache key that asks for a missing feature (`enableDLegerCommitLog=true`, `aclEnable=true`, `metricsExporterType=PROM`) is refused.
+* An Apache key that asks for a missing feature (`enableSlaveActingMaster=true`, `aclEnable=true`, `metricsExporterType=PROM`) is refused.
 
 `--set KEY=VALUE` sets any key. `trmq config show FILE` prints the effective values and their sources. `trmq config keys` prints the
 tables below.

@@ -48,7 +48,7 @@ mapedFileSizeCommitLog=268435456
 sendMessageThreadPoolNums=16
 storePathRootDir=/data/store
 storePathCommitLog=/data/store/log
-enableDLegerCommitLog=false
+enableSlaveActingMaster=false
 """
 
 
@@ -59,7 +59,7 @@ def test_a_file_written_for_apache() -> None:
     assert (config.broker_name, config.broker_id, config.file_reserved_time) == ("broker-a", 0, 48)
     assert (config.flush_disk_type, config.broker_ip1, config.mapped_file_size_commit_log) == ("SYNC_FLUSH", "10.0.0.7", 1 << 28)
     assert config.commit_log_folder == "log"
-    assert loaded.unneeded == ("sendMessageThreadPoolNums", "enableDLegerCommitLog")
+    assert loaded.unneeded == ("sendMessageThreadPoolNums", "enableSlaveActingMaster")
     assert loaded.origins["brokerName"] == "broker.conf line 4"
     assert loaded.origins["brokerIP1"] == "broker.conf line 12"
     assert loaded.origins["mappedFileSizeCommitLog"] == "broker.conf line 13"
@@ -123,8 +123,11 @@ def test_the_name_servers_environment_is_its_own() -> None:
         ("inSyncReplicas=0", ["inSyncReplicas", "from 1 to 999, or all"]),
         ("haMasterAddress=a:1;b:2", ["haMasterAddress", "one host:port"]),
         ("brokerId=1", ["brokerId=1", "brokerId=0"]),
-        ("enableDLegerCommitLog=true", ["enableDLegerCommitLog=true", "failover"]),
-        ("enableControllerMode=true", ["failover"]),
+        ("enableSlaveActingMaster=true", ["enableSlaveActingMaster=true", "enableControllerMode"]),
+        ("enableDLegerCommitLog=true", ["enableDLegerCommitLog=true", "dLegerPeers", "dLegerSelfId"]),
+        ("enableControllerMode=true", ["controllerAddr"]),
+        ("enableControllerMode=true\nenableDLegerCommitLog=true", ["choose one"]),
+        ("brokerId=-1", ["enableControllerMode"]),
         ("storeType=defaultRocksDB", ["RocksDB"]),
         ("transientStorePoolEnable=true", ["lose acknowledged messages"]),
         ("aclEnable=true", ["access control", "open"]),

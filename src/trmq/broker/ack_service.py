@@ -7,11 +7,10 @@ from collections.abc import Callable
 import trio
 
 from trmq.config import BrokerConfig
-from trmq.replica.quorum import Replicas
 from trmq.signals import Broadcast, Signal
 from trmq.watermark import Watermark
 
-from .pending_acks import PendingAcks
+from .pending_acks import Holders, PendingAcks
 
 
 class AckService:
@@ -20,7 +19,7 @@ class AckService:
     def __init__(
         self,
         config: BrokerConfig,
-        replicas: Replicas,
+        replicas: Holders,
         flushed: Watermark,
         request_flush: Callable[[int], None],
         count: Callable[[int, float], None],

@@ -103,7 +103,10 @@ class SlaveJoin:
     async def truncation(self, master: str, low: int, high: int, same: Same) -> TruncationNeeded:
         """Compare the log with the master's, which reaches from `low` to `high`. Raises `CannotFollow` if the operator must decide."""
         common = await self.records.consistent_point(same, low)
-        truncation = truncation_for(self._store.max_phy, master, high, common, was_master=self.was_master)
+        return self.with_room(truncation_for(self._store.max_phy, master, high, common, was_master=self.was_master))
+
+    def with_room(self, truncation: TruncationNeeded) -> TruncationNeeded:
+        """Return the truncation. Raises `CannotFollow` if the disk has no room for the tail."""
         needed, (_, free) = self._store.max_phy - truncation.at, self._store.disk.space("")
         if needed > free:
             raise CannotFollow(

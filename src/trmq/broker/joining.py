@@ -11,6 +11,7 @@ Source: ref:ha#3; `DefaultHAClient`. Upholds P-HA-1.
 from __future__ import annotations
 
 from functools import partial
+from typing import NoReturn
 
 import trio
 
@@ -18,7 +19,7 @@ from trmq.errors import ConfigError, ConnectionLost, RequestTimeout
 from trmq.log.cold_reads import loaded
 from trmq.log.follower import Follower
 from trmq.remoting import Connection, RemotingClient, parse_address
-from trmq.replica.slave_session import CannotFollow, MasterAddress
+from trmq.replica.slave_session import CannotFollow, MasterAddress, TruncationNeeded
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.replica import Join, JoinResponse
@@ -185,7 +186,9 @@ class Joining:
     async def _differs(self, high: int, low: int) -> None:
         """This log is longer than the master's, or has diverged. Raises `TruncationNeeded` or `CannotFollow`."""
         master = ApacheMaster(self.client, self.master)  # every broker answers these requests
-        truncation = await self.rules.truncation(self.master, low, high, master.holds)
+        self._truncate(await self.rules.truncation(self.master, low, high, master.holds))
+
+    def _truncate(self, truncation: TruncationNeeded) -> NoReturn:
         until, why = self._broker.rounds.truncation_failure
         if trio.current_time() < until:
             raise CannotFollow(f"{truncation}, and the diverged tail cannot be saved: {why}; make room for it")

@@ -115,12 +115,17 @@ async def prepare_master_tables(broker: BrokerState) -> None:
         broker.metadata.mark(offsets.PATH)
     guard = broker.offsets.guard
     guard.doubtful = True
+    if broker.config.keeps_committed:  # consumers have read nothing that an earlier failover removed
+        identity.parted_ms = 0
     parted = identity.part(broker.host, broker.last_stop, end)
     if parted and not identity.began_empty:
         guard.parted_at, guard.own_from = identity.parted_at, end
     else:  # another broker may have been the master meanwhile, and this store would not show it
         guard.parted_at, guard.began_ms, guard.empty_ms = end, broker.now_ms(), identity.parted_ms if parted else 0
-    if identity.takes_over:
+    if broker.failover is not None:
+        broker.topics.take_over(broker.failover.serving.epoch)
+        broker.metadata.mark(topics.PATH)
+    elif identity.takes_over:
         broker.topics.take_over()
         await open_epoch(broker.host.disk, broker.topics.version.state_version, broker.store.min_phy, end)
         broker.metadata.mark(topics.PATH)

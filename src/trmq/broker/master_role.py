@@ -98,16 +98,14 @@ class MasterRole:
     async def hand_over(self) -> None:
         """Stop storing and delivering. Let the slaves copy the end of the log, the consumer offsets and the delay progress. A slave that
         becomes the master without them would deliver messages twice."""
-        broker, slaves = self._broker, list(self._replication.joined)
-        if self._replication.newer or (not self._replication.replicas.connected and not slaves):
+        broker = self._broker
+        if self._replication.newer or (not self._replication.replicas.connected and not self._replication.joined):
             return
         broker.handlers = handlers(while_leaving)
         await broker.delay.worker.stopped()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._log_copied)
-            for conn in slaves:
-                for path in (offsets.PATH, delay.PATH):
-                    nursery.start_soon(self._replication.table_copied, conn, path, HAND_OVER_S)
+            nursery.start_soon(self._replication.tables_copied, (offsets.PATH, delay.PATH), HAND_OVER_S)
 
     async def _log_copied(self) -> None:
         """Wait for the slaves' acks. Slaves that did not JOIN, such as Apache's, report nothing else."""

@@ -26,7 +26,7 @@ import msgspec
 
 from trmq.config import BrokerConfig
 from trmq.remoting import Deferred
-from trmq.replica.quorum import EVERYTHING, MASTER_ONLY, Quorum, Replicas
+from trmq.replica.quorum import EVERYTHING, MASTER_ONLY, Quorum
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, send_ok
 
@@ -71,6 +71,14 @@ class AnswerSink(Protocol):
 
     def post(self, frames: bytes, /, *, soon: bool) -> None: ...
     def flush_now(self) -> None: ...
+
+
+class Holders(Protocol):
+    """The replicas of the log: `Replicas`, or the `CommitRule` of an elected master."""
+
+    @property
+    def connected(self) -> int: ...
+    def held(self, quorum: Quorum, /) -> int: ...
 
 
 class PendingBatch(msgspec.Struct, eq=False):
@@ -136,7 +144,7 @@ class PendingAcks:
     """The answers that wait. The driver calls `flushed` and `replicated` in the step in which they happen, and `tick` at `tick_at`."""
 
     _config: BrokerConfig
-    _replicas: Replicas
+    _replicas: Holders
     _clock: Callable[[], float]
     _request_flush: Callable[[int], None]
     _tick_sooner: Callable[[], None]
@@ -148,6 +156,8 @@ class PendingAcks:
         self.tick_at = math.inf
         self.on_decided: Callable[[], None] | None = None
         """Called when `waits_up_to` may have changed. It is normally None, so that sends pay for no call."""
+        self.frames: Callable[[PendingBatch, int, int], list[bytes]] = PendingBatch.frames
+        """Chooses the answers of a batch that has waited. An elected master has its own rule."""
         self._sync_flush = self._config.flush_disk_type == "SYNC_FLUSH"
         self._flush: AckBoard[PendingBatch] = AckBoard(0 if self._sync_flush else EVERYTHING)
         self._quorums: dict[Quorum, AckBoard[PendingBatch]] = {}
@@ -190,7 +200,7 @@ class PendingAcks:
         elif end > (held := self._held(batch)):
             self._park(self._quorums[batch.quorum], batch, self._config.slave_timeout)
         else:
-            return batch.frames(self._flush.mark, held)
+            return self.frames(batch, self._flush.mark, held)
         return []
 
     def _track(self, quorum: Quorum, end: int) -> None:
@@ -246,7 +256,7 @@ class PendingAcks:
         batches = []
         for _ in range(min(len(self._due), ANSWERED_AT_ONCE)):
             batch, flushed, held = self._due.popleft()
-            batch.conn.post(b"".join(batch.frames(flushed, held)), soon=False)
+            batch.conn.post(b"".join(self.frames(batch, flushed, held)), soon=False)
             batches.append(batch)
         for batch in batches:
             batch.conn.flush_now()  # does nothing the second time

@@ -197,6 +197,10 @@ class Registration:
         self.client: RemotingClient
         self._registering = trio.CancelScope()
 
+    @property
+    def ha_address(self) -> str:
+        return f"{self.config.broker_ip2}:{self.ha_port}"
+
     def begin_round(self, config: BrokerConfig) -> None:
         """The next `run` registers everything again, with the role and id of `config`."""
         if config.is_slave != self.config.is_slave:
@@ -274,7 +278,7 @@ class Registration:
             broker_name=config.broker_name,
             broker_addr=self.broker_addr,
             cluster_name=config.broker_cluster_name,
-            ha_server_addr=f"{config.broker_ip2}:{self.ha_port}",
+            ha_server_addr=self.ha_address,
             broker_id=config.broker_id,
             enable_acting_master=False,
             compressed=False,

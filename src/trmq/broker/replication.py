@@ -5,6 +5,7 @@ Source: ref:ha#0, #2; `CommitLog#asyncPutMessage`. Upholds P-ACK-1 to P-ACK-7, P
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 import trio
@@ -13,11 +14,12 @@ from trmq.config import BrokerConfig
 from trmq.errors import ConnectionLost, RemoteProtocolError, RequestTimeout
 from trmq.log import Store
 from trmq.remoting import Connection
+from trmq.replica.commit import CommitRule
 from trmq.replica.master import Master, SlaveStatistics
 from trmq.replica.master_session import SlaveIdentity
 from trmq.replica.quorum import Replicas
 from trmq.replica.slave import Slave
-from trmq.replica.write_policy import WritePolicy
+from trmq.replica.write_policy import ElectedPolicy, WritePolicy
 from trmq.signals import Signal
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.replica import MetadataChanged
@@ -32,13 +34,14 @@ TELL_S = 1.0
 class Replication:
     """Each round has its own. The round's role sets `master` or `slave`."""
 
-    def __init__(self, config: BrokerConfig, store: Store, holds: HoldDriver[Connection]) -> None:
+    def __init__(self, config: BrokerConfig, store: Store, holds: HoldDriver[Connection], rule: CommitRule | None = None) -> None:
         self._store = store
         self._holds = holds
         self.master: Master | None = None
         self.slave: Slave | None = None
-        self.replicas = Replicas()
-        self.policy = WritePolicy(config, store.log, self.replicas)
+        self.policy = WritePolicy(config, store.log, Replicas()) if rule is None else ElectedPolicy(config, store.log, rule)
+        self.replicas = self.policy.replicas
+        self.on_recount: Callable[[], None] = lambda: None
         self.joined: dict[Connection, SlaveIdentity] = {}
         """The remoting connections of trmq slaves. They carry the notices of changed tables."""
         self.newer = ""
@@ -59,18 +62,28 @@ class Replication:
             self._holds.quiet = False
         self._holds.serve_at_once()
 
+    def recount(self) -> None:
+        """Other replicas count now, or the master's own copy has grown: answer the sends and serve the pulls that this allows."""
+        self.on_recount()
+        self.confirm()
+
     def check(self) -> None:
         """Raises `RemoteProtocolError` for a send that would wait for slaves while too few are in sync (P-ACK-5)."""
         if self.policy.gated and (refusal := self.policy.refusal()):
-            raise RemoteProtocolError(refusal, ResponseCode.SYSTEM_ERROR)
+            too_few = refusal.startswith("IN_SYNC_REPLICAS_NOT_ENOUGH")
+            raise RemoteProtocolError(refusal, ResponseCode.SYSTEM_ERROR if too_few else ResponseCode.SERVICE_NOT_AVAILABLE)
 
     # --- notices of changed tables
 
     async def slaves_know(self) -> None:
         """Return when the connected slaves have copied the topic table and its deletions, or after `TELL_S`."""
+        await self.tables_copied((deletion.PATH,), TELL_S)
+
+    async def tables_copied(self, paths: Sequence[str], timeout_s: float) -> None:
         async with trio.open_nursery() as nursery:
             for conn in list(self.joined):
-                nursery.start_soon(self.table_copied, conn, deletion.PATH, TELL_S)
+                for path in paths:
+                    nursery.start_soon(self.table_copied, conn, path, timeout_s)
 
     async def table_copied(self, conn: Connection, path: str, timeout_s: float) -> None:
         with suppress(ConnectionLost, RequestTimeout):
@@ -132,7 +145,7 @@ class Replication:
             return {}
         return {
             "haState": "replaced" if self.newer else "master",
-            "haNeed": str(self.policy.quorum().size),
+            "haNeed": str(self.policy.size()),
             "haConnected": str(self.replicas.connected),
             "haInSync": str(self.policy.in_sync()),
             "haRefused": str(self.master.refused),

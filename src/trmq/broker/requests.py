@@ -106,6 +106,9 @@ DELETE_EXPIRED_COMMITLOG                 -                           admin.delet
 GET_BROKER_RUNTIME_INFO                  -                           runtime_info.runtime_info         any    both Get:cluster    steps
 TRMQ_JOIN                                Join                        replica.join                      any    both Update:cluster steps
 TRMQ_CHANGE_ROLE                         ChangeRole                  replica.change_role               any    both Update:cluster steps
+TRMQ_TRANSFER_MASTER                     TransferMaster              failover.transfer                 master both Update:cluster steps
+NOTIFY_BROKER_ROLE_CHANGED               -                           failover.role_changed             any    both Update:cluster now
+GET_BROKER_EPOCH_CACHE                   -                           failover.epochs                   any    both Get:cluster    steps
 GET_BROKER_HA_STATUS                     -                           replica.ha_status                 any    both Get:cluster    steps
 """
 SMALL_TABLE_MAX = 1_000

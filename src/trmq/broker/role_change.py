@@ -24,6 +24,8 @@ logger = logging.getLogger("trmq.broker")
 
 async def request_change(broker: BrokerState, change: RoleChange) -> None:
     """Ask the present round to end for this change. Raises `ConfigError` if it cannot be made: the broker then serves as before."""
+    if broker.config.elects:
+        raise ConfigError("an election chooses the master of this group: use `trmq ha transfer` to move that role")
     config, _ = _with_role(broker.config, change)
     if not config.is_slave and (newer := broker.replication.newer):
         raise ConfigError(f"this master was replaced by the one at {newer}: make it a slave first")

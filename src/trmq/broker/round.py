@@ -22,6 +22,7 @@ import trio
 from trmq.errors import DiskFull
 from trmq.remoting import RemotingClient
 
+from .failover.roles import ElectedRoles
 from .loading import refit_tables
 from .master_role import MasterRole
 from .ports import listen
@@ -61,6 +62,7 @@ class Rounds:
         self._broker = broker
         self._started = started
         self._role: Role | None = None
+        self._elected: ElectedRoles | None = None
 
     async def run(self) -> None:
         """Returns when the store is to be closed. The tables must be loaded."""
@@ -80,6 +82,8 @@ class Rounds:
         broker, names, first = self._broker, self._broker.registration, True
         async with _running() as nursery:
             broker.remoting = RemotingClient(broker.host, nursery, on_request=names.notified, on_closed=names.connection_lost)
+            if broker.failover is not None:
+                self._elected = ElectedRoles(broker, broker.failover, nursery)
             while not broker.rounds.closes_store:
                 change = await self._carry_out_requests(first=first)
                 if not broker.rounds.closes_store:
@@ -95,6 +99,8 @@ class Rounds:
         if change is not None:
             apply_change(broker, change)
             await broker.metadata.write_or_wait()
+        if self._elected is not None:
+            await self._elected.take_role()
         if truncation is not None and (broker.is_slave or not truncation.aside):  # a new master keeps a tail that only it has
             await truncate_log(broker, truncation)
         if (change or truncation or not first) and not requests.closes_store:
@@ -104,7 +110,7 @@ class Rounds:
     async def _round(self, change: RoleChange | None) -> None:
         broker = self._broker
         broker.begin_round()
-        role = self._role = SlaveRole(broker) if broker.is_slave else MasterRole(broker)
+        role = self._role = self._new_role()
         await role.prepare()
         services = broker.acks, broker.commits, broker.holds, broker.notices, broker.departures
         async with _running(*(service.run for service in services), broker.departures.watch) as broker.nursery:
@@ -116,11 +122,18 @@ class Rounds:
             await role.release()
             self._role, broker.last_stop = None, "clean"
 
+    def _new_role(self) -> Role:
+        if self._elected is not None:
+            return self._elected.role()
+        return SlaveRole(self._broker) if self._broker.is_slave else MasterRole(self._broker)
+
     async def _serve(self, role: Role, change: RoleChange | None) -> None:
         broker = self._broker
         async with _running() as outward, _running() as ports:
             await role.start(ports)
             await listen(broker, ports)
+            if self._elected is not None:
+                await self._elected.listening()
             self._started(role)
             if change is not None:
                 broker.rounds.change = None

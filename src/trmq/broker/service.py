@@ -17,6 +17,7 @@ from trmq.message import encode_host
 from trmq.nursery import first_cause, unless
 
 from .cluster_lookup import refuse_duplicate_broker
+from .failover.roles import prepare_store
 from .identity import load_identity
 from .loading import load_tables
 from .role_change import request_change
@@ -62,7 +63,8 @@ class Broker(BrokerState):
             async with trio.open_nursery() as frame:
                 frame.start_soon(self._stop_when_cancelled)
                 with trio.CancelScope(shield=True):
-                    await refuse_duplicate_broker(self.host, self.config, self.public_address if self.address[1] else None)
+                    if not self.config.elects:
+                        await refuse_duplicate_broker(self.host, self.config, self.public_address if self.address[1] else None)
                     while not self.rounds.stopping.is_set():  # more than once only to repair the store
                         await self._open_and_serve()
                 frame.cancel_scope.cancel()
@@ -89,6 +91,7 @@ class Broker(BrokerState):
         try:
             self.attach(service)
             self.identity = load_identity(self.host)
+            await prepare_store(self)
             await load_tables(self)
             await Rounds(self, self._round_started).run()
         except* ReopenNeeded as group:

@@ -57,8 +57,8 @@ class SlaveRole:
     def __init__(self, broker: BrokerState) -> None:
         self._broker = broker
         self.follower = Follower(broker.store, broker.deleted.covers)
-        self._joining = Joining(broker, self.follower, broker.identity.was_master)
-        self.slave = Slave(broker.host, broker.config, broker.store_service, self.follower, self._find, self._link_changed)
+        self._joining = self._new_joining()
+        self.slave = self._new_slave()
         self._source = TableSource(broker.store_service, self._joining, self.slave)
         self.topics = TopicCopy(broker, self._source, self._deleted)
         self._progress = ProgressCopy(broker, self._source, self.follower)
@@ -71,6 +71,13 @@ class SlaveRole:
         """The scope that copies offsets or delay progress, which may wait for the log. A new link cancels it."""
         self._noting = trio.Lock()
         self._install(broker)
+
+    def _new_joining(self) -> Joining:
+        return Joining(self._broker, self.follower, self._broker.identity.was_master)
+
+    def _new_slave(self) -> Slave:
+        broker = self._broker
+        return Slave(broker.host, broker.config, broker.store_service, self.follower, self._find, self._link_changed)
 
     def _install(self, broker: BrokerState) -> None:
         broker.registration.on_master = self.slave.try_sooner
@@ -116,12 +123,15 @@ class SlaveRole:
                 raise error from None
             self._broker.rounds.truncate(error)
 
-    async def _follow(self, nursery: trio.Nursery) -> None:
-        """Follow and copy until cancelled. Raises `TruncationNeeded`."""
+    def _connect_client(self, nursery: trio.Nursery) -> None:
         limits = Limits(frame_bytes_max=TABLE_BYTES_MAX, header_bytes_max=ANSWER_HEADER_BYTES_MAX)
         self._joining.client = RemotingClient(
             self._broker.host, nursery, on_request=self._on_request, on_closed=lambda _: self._hung_up.set(), limits=limits
         )
+
+    async def _follow(self, nursery: trio.Nursery) -> None:
+        """Follow and copy until cancelled. Raises `TruncationNeeded`."""
+        self._connect_client(nursery)
         if self._broker.offsets.table:  # their file may have no log end, or a truncated one: see `ProgressCopy.log_end`
             self._broker.metadata.mark(offsets.PATH)
             await self._broker.metadata.write_or_wait()

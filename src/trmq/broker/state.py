@@ -47,6 +47,8 @@ from .commits import Commits
 from .deletion import DeletedTopics
 from .departures import Departures
 from .detours import Detour, Draft, RealTopics, refuse_timers, refuse_transactions, take_detour
+from .failover.answers import committed_frames
+from .failover.mandate import Failover
 from .groups import GroupTable
 from .holds import HoldDriver, Holds
 from .identity import Identity, save_identity
@@ -95,6 +97,8 @@ class BrokerState:
         self.address: Address = (config.bind_address, config.listen_port)
         """Where the broker listens; with port 0 the real one is known once it runs."""
         self.rounds = Transitions()
+        self.failover: Failover | None = None
+        """None unless an election chooses the master."""
         self.handlers: dict[int, Handler] = {}
         self.use_config(config)
         self._make_tables(config)
@@ -178,15 +182,18 @@ class BrokerState:
 
     def begin_round(self) -> None:
         """Replace the parts that must not outlive a role."""
-        self.replication = Replication(self.config, self.store, self.holds)
+        rule = None if self.failover is None else self.failover.serving.rule
+        self.replication = Replication(self.config, self.store, self.holds, rule)
         self.clean_as_slave: Callable[[], Awaitable[None]] | None = None
         """A slave removes unused topics with this, since only its master knows which they are."""
         self.registration.begin_round(self.config)
         if self.is_slave:
             self.locks = QueueLocks()
         service = self.store_service
-        self.acks = AckService(self.config, self.replication.replicas, service.flushed, service.request_flush, self.stats.stored)
-        self.commits.committed = self.acks.pending.add
+        self.acks = AckService(self.config, rule or self.replication.replicas, service.flushed, service.request_flush, self.stats.stored)
+        self.commits.committed, self.replication.on_recount = self.acks.pending.add, self.acks.pending.replicated
+        if rule is not None:
+            self.acks.pending.frames = partial(committed_frames, rule)
 
     # --- for handlers and services
 

@@ -205,9 +205,11 @@ class TopicTable:
         self.version = found.data_version
         self._changed(list(changed))
 
-    def take_over(self) -> None:
-        """Raise the state version at a promotion."""
+    def take_over(self, epoch: int | None = None) -> None:
+        """Raise the state version at a promotion. An elected master uses its `epoch`, as Apache's does."""
         self.version = newer_state(self.version, self._now_ms())
+        if epoch is not None:
+            self.version = msgspec.structs.replace(self.version, state_version=epoch)
 
     def encode(self) -> Iterator[bytes]:
         """The file's text in pieces, in Apache's shape."""

@@ -8,6 +8,7 @@ and `bindAddress` is loopback unless `bindAddress` or a reachable `brokerIP1` sa
 from __future__ import annotations
 
 import ipaddress
+import math
 import posixpath
 
 import attrs
@@ -20,6 +21,7 @@ from . import fields as f
 from .server import ServerConfig, buffer_bytes
 
 LOOPBACK = "127.0.0.1"
+COMMIT_NOTICE_S = 0.25
 
 
 def is_loopback(ip: str) -> bool:
@@ -34,7 +36,7 @@ class BrokerConfig(ServerConfig):
     # --- identity and addresses
     broker_cluster_name: str = f.name("DefaultCluster", "cluster the broker belongs to")
     broker_name: str = f.name("", "name of the broker group; empty: the host's name")
-    broker_id: int = f.whole(0, "0 is the master of its group", 0, f.LONG_MAX)
+    broker_id: int = f.whole(0, "0 is the master of its group; automatic failover ignores it", -1, f.LONG_MAX)
     broker_role: str = f.choice("ASYNC_MASTER", ROLES, "role of this broker in its group")
     namesrv_addr: str = f.endpoints("", "name servers to register at, host:port separated by ';'; empty: none")
     broker_ip1: str = f.text("", "address announced to clients; empty: the bound address", key="brokerIP1")
@@ -78,6 +80,26 @@ class BrokerConfig(ServerConfig):
     ha_token_required: bool = f.flag(False, "only slaves that this master admitted may copy its log; Apache's slaves cannot be admitted")
     ha_max_gap_not_in_sync: int = f.whole(256 << 20, "bytes a slave may be behind and still count as in sync", 1)
     sync_from_last_file: bool = f.flag(False, "an empty slave begins with the last file of the master's log, not with the first")
+    # --- automatic failover by a controller
+    enable_controller_mode: bool = f.flag(False, "a controller chooses the master; brokerRole and brokerId are ignored")
+    controller_addr: str = f.endpoints("", "the nodes of the controller, host:port separated by ';'")
+    all_ack_in_sync_state_set: bool = f.flag(True, "a send waits for every broker that the controller may elect; false can lose messages")
+    async_learner: bool = f.flag(False, "copy the log, but stay outside the SyncStateSet, so that no send waits for this broker")
+    broker_election_priority: int = f.whole(f.INT_MAX, "among brokers with equal logs, the controller elects the lowest number")
+    broker_heartbeat_interval: int = f.whole(300, "ms between heartbeats to the controller", 1)
+    controller_heartbeat_timeout_ms: int = f.whole(
+        2_000, "ms without a heartbeat after which the controller replaces a master", 1, key="controllerHeartBeatTimeoutMills"
+    )
+    sync_broker_metadata_period: int = f.whole(500, "ms between queries to the controller, in case its notice was lost", 1)
+    ha_max_time_slave_not_catchup: int = f.whole(1_500, "ms a slave may lag before it leaves the SyncStateSet", 1)
+    # --- automatic failover by the group's own vote
+    enable_dleger_commit_log: bool = f.flag(
+        False, "the brokers of the group elect their master; brokerRole and brokerId are ignored", key="enableDLegerCommitLog"
+    )
+    dleger_group: str = f.text("", "name of the voting group; empty: brokerName", key="dLegerGroup")
+    dleger_peers: str = f.text("", "all voters and their ports for votes: n0-host:port;n1-host:port;n2-host:port", key="dLegerPeers")
+    dleger_self_id: str = f.text("", "this broker's id in dLegerPeers", key="dLegerSelfId")
+    preferred_leader_id: str = f.text("", "the voter that becomes the master whenever it has the whole log; empty: none")
     # --- retention
     file_reserved_time: int = f.whole(72, "hours a file is kept")
     delete_when: str = f.hours("04", "hours of the day at which old files are deleted, separated by ';'")
@@ -129,13 +151,54 @@ class BrokerConfig(ServerConfig):
         return 0 if self.in_sync_replicas == "all" else int(self.in_sync_replicas)
 
     @property
+    def elects(self) -> bool:
+        """Whether an election chooses the group's master."""
+        return self.enable_controller_mode or self.enable_dleger_commit_log
+
+    @property
+    def keeps_committed(self) -> bool:
+        """Whether every elected master has all records that consumers could read."""
+        return self.enable_dleger_commit_log or (self.enable_controller_mode and self.all_ack_in_sync_state_set)
+
+    @property
+    def needs_ha_token(self) -> bool:
+        return self.ha_token_required or self.enable_dleger_commit_log
+
+    @property
+    def master_heartbeat_s(self) -> float:
+        """The heartbeats of an elected master also tell its slaves what is committed, so they come sooner."""
+        return min(self.ha_send_heartbeat_interval / 1000, COMMIT_NOTICE_S if self.elects else math.inf)
+
+    @property
     def role_problem(self) -> str | None:
-        """The error text if role and id do not fit together, else None."""
+        """The error text if the keys that choose the role do not fit together, else None."""
+        if self.elects:
+            return self._election_problem
+        if self.broker_id < 0:
+            return "brokerId=-1 needs enableControllerMode=true or enableDLegerCommitLog=true; otherwise set 0 for the master"
         if self.is_slave and self.broker_id == 0:
             return "brokerRole=SLAVE needs a brokerId above 0: 0 is the master of the group"
         if not self.is_slave and self.broker_id != 0:
             return f"brokerRole={self.broker_role} needs brokerId=0, but brokerId={self.broker_id}; a slave has brokerRole=SLAVE"
         return None
+
+    @property
+    def _election_problem(self) -> str | None:
+        if self.enable_controller_mode and self.enable_dleger_commit_log:
+            return "enableControllerMode and enableDLegerCommitLog are both true: choose one way to elect the master"
+        if self.ha_master_address:
+            return f"haMasterAddress={self.ha_master_address} names a master, but an election chooses it: remove the key"
+        if self.enable_controller_mode:
+            return None if self.controller_addr else "enableControllerMode=true needs controllerAddr, the host:port of the controller"
+        if self.sync_from_last_file or self.async_learner:
+            return "enableDLegerCommitLog=true needs the whole log on every voter: set syncFromLastFile and asyncLearner to false"
+        if not self.dleger_peers or not self.dleger_self_id:
+            return "enableDLegerCommitLog=true needs dLegerPeers (n0-host:port;n1-host:port;n2-host:port) and dLegerSelfId (such as n0)"
+        return None
+
+    @property
+    def controller_addresses(self) -> tuple[str, ...]:
+        return f.parse_endpoints(self.controller_addr)
 
     @property
     def namesrv_addresses(self) -> tuple[str, ...]:

@@ -52,14 +52,14 @@ def copies(default: str, doc: str) -> Any:
     return _field(default, read, "a whole number from 1 to 999, or all", None, doc)
 
 
-def flag(default: bool, doc: str) -> Any:
+def flag(default: bool, doc: str, *, key: str | None = None) -> Any:
     def read(text: str) -> bool:
         lower = text.lower()
         if lower not in {"true", "false"}:
             raise ValueError
         return lower == "true"
 
-    return _field(default, read, "true or false", None, doc)
+    return _field(default, read, "true or false", key, doc)
 
 
 def text(default: str, doc: str, *, key: str | None = None) -> Any:

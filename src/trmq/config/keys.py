@@ -20,11 +20,9 @@ class Promise(NamedTuple):
 
 
 PROMISES: dict[str, Promise] = {
-    "enableDLegerCommitLog": Promise(("false",), "failover without an operator is not implemented yet; leave it false"),
-    "enableControllerMode": Promise(("false",), "failover without an operator is not implemented yet; leave it false"),
     "enableControllerInNamesrv": Promise(("false",), "the controller is not implemented yet; leave it false"),
-    "enableSlaveActingMaster": Promise(("false",), "failover without an operator is not implemented yet; leave it false"),
-    "enableRemoteEscape": Promise(("false",), "failover without an operator is not implemented yet; leave it false"),
+    "enableSlaveActingMaster": Promise(("false",), "use enableControllerMode or enableDLegerCommitLog for failover; leave it false"),
+    "enableRemoteEscape": Promise(("false",), "use enableControllerMode or enableDLegerCommitLog for failover; leave it false"),
     "duplicationEnable": Promise(("false",), "only brokerRole controls replication; leave it false"),
     "isBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
     "isInBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
@@ -94,11 +92,11 @@ _CLIENT = """
 _BROKER = """
     accountStatsEnable accountStatsPrintZeroValues ackMessageThreadPoolNums ackThreadPoolQueueCapacity adminBrokerThreadPoolNums
     adminBrokerThreadPoolQueueCapacity allowRecallWhenBrokerNotWriteable appendAckAsync appendCkAsync asyncSendEnable autoDeleteUnusedStats
-    broadcastOffsetExpireMaxSecond broadcastOffsetExpireSecond brokerConfigPath brokerElectionPriority brokerFastFailureEnable
-    brokerHeartbeatInterval brokerNotActiveTimeoutMillis cgColdReadThreshold checkSyncStateSetPeriod cleanOfflineBrokerInterval
+    broadcastOffsetExpireMaxSecond broadcastOffsetExpireSecond brokerConfigPath brokerFastFailureEnable
+    brokerNotActiveTimeoutMillis cgColdReadThreshold checkSyncStateSetPeriod cleanOfflineBrokerInterval
     clearRetryTopicWhenDeleteTopic clientManageThreadPoolNums clientManagerThreadPoolQueueCapacity coldCtrStrategyEnable commercialBaseCount
     commercialSizePerMsg compatibleWithOldNameSrv compressedRegister consumerFallbehindThreshold consumerManageThreadPoolNums
-    consumerManagerThreadPoolQueueCapacity consumerOffsetUpdateVersionStep controllerAddr controllerHeartBeatTimeoutMills
+    consumerManagerThreadPoolQueueCapacity consumerOffsetUpdateVersionStep
     defaultPopShareQueueNum delayOffsetUpdateVersionStep enableBroadcastOffsetStore enableCalcFilterBitMap enableConnectionMetrics
     enableCreateSysGroup enableDetailStat enableFastChannelEventProcess enableLagAndDlqMetrics enableLmqStats enableMessageStoreMetrics
     enableMixedMessageType enableNetWorkFlowControl enableNotifyAfterPopOrderLockRelease enableNotifyBeforePopCalculateLag enablePopBatchAck
@@ -122,31 +120,31 @@ _BROKER = """
     retrieveMessageFromPopRetryTopicV1 reviveAckWaitMs reviveInterval reviveMaxSlow reviveQueueNum reviveScanTime rocketmqHome
     sendHeartbeatTimeoutMillis sendMessageThreadPoolNums sendThreadPoolQueueCapacity serverLoadBalancerEnable skipPreOnline
     skipWhenCKRePutReachMaxTimes splitMetadataSize splitRegistrationSize subscriptionExpiredTimeout
-    syncBrokerMemberGroupPeriod syncBrokerMetadataPeriod syncControllerMetadataPeriod transactionCheckInterval transactionCheckMax
+    syncBrokerMemberGroupPeriod syncControllerMetadataPeriod transactionCheckInterval transactionCheckMax
     transactionMetricFlushInterval transactionOpBatchInterval transactionOpMsgMaxSize transactionTimeOut transferMsgByHeap
     updateNameServerAddrPeriod usePIDColdCtrStrategy useSeparateRetryQueue waitTimeMillsInAckQueue waitTimeMillsInAdminBrokerQueue
     waitTimeMillsInHeartbeatQueue waitTimeMillsInLitePullQueue waitTimeMillsInPullQueue waitTimeMillsInSendQueue
     waitTimeMillsInTransactionQueue
 """
 _STORE = """
-    accessMessageInMemoryHotRatio allAckInSyncStateSet appendTopicForTimerDeleteKey asyncLearner autoMessageVersionOnTopicLen
+    accessMessageInMemoryHotRatio appendTopicForTimerDeleteKey autoMessageVersionOnTopicLen
     batchDispatchRequestThreadPoolNums bitMapLengthConsumeQueueExt bottomMostCompressionTypeForConsumeQueueStore checkCRCOnRecover
     cleanRocksDBDirtyCQIntervalMin cleanSwapedMapInterval coldDataFlowControlEnable coldDataScanEnable combineAssignOffsetCQType
     combineCQEnableCheckSelf combineCQLoadingCQTypes combineCQMaxExtraSearchCommitLogFiles combineCQPreferCQType commitCommitLogLeastPages
     commitCommitLogThoroughInterval commitIntervalCommitLog commitLogForceSwapMapInterval commitLogRecoverMaxNum commitLogSwapMapInterval
     commitLogSwapMapReserveFileNum compactionCqMappedFileSize compactionMappedFileSize compactionScheduleInternal compactionThreadNum
-    correctLogicMinOffsetForceInterval correctLogicMinOffsetSleepInterval dLegerGroup dLegerPeers dLegerSelfId dataReadAheadEnable
+    correctLogicMinOffsetForceInterval correctLogicMinOffsetSleepInterval dataReadAheadEnable
     debugLockEnable deleteCommitLogFilesInterval deleteConsumeQueueFilesInterval deleteFileBatchMax destroyMapedFileIntervalForcibly
     disappearTimeAfterStart diskFallRecorded dispatchCqCacheNum dispatchCqThreads dispatchFromSenderThread enableAcceleratedRecovery
     enableAsyncReput enableBuildConsumeQueueConcurrently enableCleanExpiredOffset enableCompaction
     enableLogConsumeQueueRepeatedlyBuildWhenRecover enableRocksDBLog enableRunningFlagsInFlush enableScheduleAsyncDeliver
     enableScheduleMessageStats fastFailIfNoBufferInStorePool flushCommitLogLeastPages flushCommitLogThoroughInterval flushCommitLogTimed
     flushConsumeQueueLeastPages flushConsumeQueueThoroughInterval flushIntervalConsumeQueue flushLeastPagesWhenWarmMapedFile
-    haFlowControlEnable haMaxTimeSlaveNotCatchup logicQueueForceSwapMapInterval logicQueueSwapMapInterval logicQueueSwapMapReserveFileNum
+    haFlowControlEnable logicQueueForceSwapMapInterval logicQueueSwapMapInterval logicQueueSwapMapReserveFileNum
     logicalDiskSpaceCleanForciblyThreshold mappedFileSizeConsumeQueueExt mappedFileSizeTimerLog mappedFileSwapEnable
     mapperFileSizeBatchConsumeQueue maxAsyncPutMessageRequests maxBatchDeleteFilesNum maxChecksumRange maxConsumeQueueScan
     maxFilterMessageSize maxHaTransferByteInSecond maxLmqConsumeQueueNum maxOffsetMapSize maxRecoveryCommitlogFiles maxRocksDBIndexQueryDays
-    maxSlaveResendLength memTableFlushIntervalMs messageIndexSafe offsetCheckInSlave osPageCacheBusyTimeOutMills preferredLeaderId
+    maxSlaveResendLength memTableFlushIntervalMs messageIndexSafe offsetCheckInSlave osPageCacheBusyTimeOutMills
     pullBatchMaxMessageCount putConsumeQueueDataByFileChannel putMessageTimeout putMsgIndexHightWater realTimePersistRocksDBConfig
     recheckReputOffsetFromCq redeleteHangedFileInterval replicasPerDiskPartition rocksdbCompressionType rocksdbFlushWalFrequency
     rocksdbWalFileRollingThreshold sampleCountThreshold sampleSteps scheduleAsyncDeliverMaxPendingLimit

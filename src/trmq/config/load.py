@@ -76,7 +76,8 @@ def load_broker(
     loaded = _load(BrokerConfig, text, file, environment or {}, flags or {}, "TRMQ_")
     config, origins = loaded.config, loaded.origins
     if config.role_problem is not None:
-        raise ConfigError(f"{config.role_problem} (brokerRole: {origins['brokerRole']}, brokerId: {origins['brokerId']})")
+        where = "" if config.elects else f" (brokerRole: {origins['brokerRole']}, brokerId: {origins['brokerId']})"
+        raise ConfigError(config.role_problem + where)
     if config.store_path_root_dir:
         _ = config.commit_log_folder
     return loaded

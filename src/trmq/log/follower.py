@@ -58,6 +58,8 @@ class Follower:
         store.follows = True
         store.follower = self
         self.released = False
+        self.committed: int | None = None
+        """Under an elected master, dispatch stops at this end of a record."""
         self._checks: list[int] = []  # unwritten checksums of the dispatched records in [_checks_from, _checks_end)
         self._checks_from = self._checks_end = store.confirm
         self._gatherer = UnitGatherer(store, former)
@@ -70,7 +72,7 @@ class Follower:
 
     def release(self) -> None:
         """Give the store back. The next `drain` or `truncate` of its service finishes this follower's dispatch and detaches it."""
-        self.released = True
+        self.released, self.committed = True, None
 
     def needs_segment(self, records: memoryview) -> bool:
         """Whether `append` must create a segment for these records."""
@@ -84,7 +86,8 @@ class Follower:
 
     @property
     def _limit(self) -> int:
-        return self.store.flushed if self.store.config.sync_flush else self.store.log.max_phy
+        end = self.store.flushed if self.store.config.sync_flush else self.store.log.max_phy
+        return end if self.committed is None else max(self.store.confirm, min(end, self.committed))
 
     def append(self, offset: int, records: memoryview) -> int:
         """Write whole records that continue the log, and return its new end. `SlaveEnd` has checked their body CRCs. Raises `DiskFull`

@@ -16,13 +16,23 @@ Source: ref:ha#4.3; `EpochFileCache`, `CheckpointFile`.
 from __future__ import annotations
 
 import zlib
+from bisect import bisect_right
 from collections.abc import Iterable
 from typing import NamedTuple
+
+EPOCHS_MAX = 100_000
+"""The most epochs that a peer may list."""
+OPEN = (1 << 63) - 1
+"""The end of the last epoch."""
 
 
 class Epoch(NamedTuple):
     number: int
     start: int
+
+
+NO_EPOCH = Epoch(0, 0)
+"""Stands for the part of a log that was written before the first election."""
 
 
 class EpochList:
@@ -33,14 +43,33 @@ class EpochList:
         for epoch in entries:
             self.append(epoch)
 
+    @classmethod
+    def listed(cls, entries: Iterable[Epoch]) -> EpochList:
+        """A list that Apache's broker may have made: it also notes `NO_EPOCH`. Raises `ValueError` if the order is wrong."""
+        return cls(epoch for epoch in entries if epoch != NO_EPOCH)
+
     @property
     def last_number(self) -> int:
         """The number of the newest epoch, 0 for an empty list."""
         return self.entries[-1].number if self.entries else 0
 
+    def at(self, offset: int) -> Epoch:
+        """The epoch of the byte at `offset`."""
+        count = self._begun(offset)
+        return self.entries[count - 1] if count else NO_EPOCH
+
+    def end_of(self, offset: int) -> int:
+        """The end of the epoch of the byte at `offset`."""
+        count = self._begun(offset)
+        return self.entries[count].start if count < len(self.entries) else OPEN
+
+    def _begun(self, offset: int) -> int:
+        entries = self.entries
+        return len(entries) if not entries or entries[-1].start <= offset else bisect_right(entries, offset, key=lambda epoch: epoch.start)
+
     def append(self, epoch: Epoch) -> None:
         """Open an epoch. Raises `ValueError` if it is not newer than the last one, or starts before it."""
-        last = self.entries[-1] if self.entries else Epoch(0, 0)
+        last = self.entries[-1] if self.entries else NO_EPOCH
         if epoch.number <= last.number or epoch.start < last.start:
             raise ValueError(f"epoch {epoch.number} at offset {epoch.start} cannot follow epoch {last.number} at offset {last.start}")
         if self.entries and epoch.start == last.start:
@@ -72,7 +101,7 @@ class EpochList:
         fields = [line.split(b"-") for line in lines.splitlines()]
         if int(count) != len(fields) or int(checksum) not in (0, _checksum(lines)):
             raise ValueError("the entries do not match their count or their checksum")
-        return cls(Epoch(int(number), int(start)) for number, start in fields)
+        return cls.listed(Epoch(int(number), int(start)) for number, start in fields)
 
 
 def _checksum(lines: bytes) -> int:

@@ -78,7 +78,11 @@ class _SlaveConnection:
         sessions, session = self._sessions, self.session
         with trio.move_on_at(deadline := session.deadline) as silence:
             while data := await self._stream.receive_some(READ_BYTES):
-                if sessions.receive(session, data):
+                begins = sessions.receive(session, data)
+                if session.end.reply:
+                    reply, session.end.reply = session.end.reply, b""
+                    await self._stream.send_all(reply)
+                if begins:
                     logger.info("slave %s follows from offset %d of %d", session.name, session.end.next_offset, sessions.log.max_phy)
                     self._wake_writer.set()
                 if deadline != session.deadline:

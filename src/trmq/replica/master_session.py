@@ -25,7 +25,7 @@ from trmq.log.commit_log import CommitLog
 
 from .quorum import Replicas
 from .tokens import Tokens
-from .transfer import BATCH_BYTES, SILENCE_SHARE_MIN, MasterEnd, PeerRefused, encode_header
+from .transfer import BATCH_BYTES, SILENCE_SHARE_MIN, MasterEnd, PeerRefused
 
 UNIDENTIFIED_MAX = 64
 """The limit for peers that have shown no token."""
@@ -34,6 +34,7 @@ LATECOMERS_MAX = 64
 SHOW_TOKEN_S = 3.0
 SLAVES_MAX = 64
 """The limit for slaves that have a token, connected or not yet."""
+TOO_MANY = f"{SLAVES_MAX} slaves follow this master already, which is the limit"
 STALLED_SILENCES = 3
 """The master drops a slave whose disk hangs after this many times the silence limit, because consumers wait for a connected slave. The time
 is long because a large message takes long on a slow network."""
@@ -52,12 +53,14 @@ class SlaveIdentity:
 class MasterSession:
     """One HA connection, seen from the master."""
 
-    def __init__(self, config: BrokerConfig, log: CommitLog, peer: Address, number: int, now: float, *, needs_token: bool) -> None:
+    def __init__(
+        self, config: BrokerConfig, log: CommitLog, end: MasterEnd, peer: Address, number: int, now: float, *, needs_token: bool
+    ) -> None:
         self.peer, self.number, self.needs_token = peer, number, needs_token
-        self.end = MasterEnd(config.ha_transfer_batch_size)
+        self.end = end
         self.identity: SlaveIdentity | None = None
         self.broker_id: int | None = None
-        self.heartbeat_s = config.ha_send_heartbeat_interval / 1000
+        self.heartbeat_s = config.master_heartbeat_s
         self.silence_s = config.ha_housekeeping_interval / 1000
         self.heartbeat_at = now + self.heartbeat_s
         self.deadline = now + (min(self.silence_s, SHOW_TOKEN_S) if needs_token else self.silence_s)
@@ -103,7 +106,7 @@ class MasterSession:
         body = log.blocks.just_written(offset, size) or self._read(offset, size)
         self.bytes_sent += size
         self.heartbeat_at = now + self.heartbeat_s
-        return encode_header(offset, size), body
+        return self.end.header(offset, size), body
 
     def _read(self, offset: int, size: int) -> memoryview:
         try:
@@ -127,7 +130,7 @@ class MasterSession:
         if now < self.heartbeat_at:
             return b""
         self.heartbeat_at = now + self.heartbeat_s
-        return b"" if self.end.next_offset < 0 else encode_header(self.end.next_offset, 0)
+        return b"" if self.end.next_offset < 0 else self.end.header(self.end.next_offset, 0)
 
 
 @attrs.define
@@ -149,6 +152,8 @@ class MasterSessions:
     """Called when a slave came or left."""
     batch_bytes: int = BATCH_BYTES
     """The largest frame for an identified slave."""
+    new_end: Callable[[int], MasterEnd] = MasterEnd
+    """Chooses the protocol. It gets the largest frame for an Apache slave."""
     dismissed: str = attrs.field(init=False, default="")
     """Why this master serves no slave any more, or ""."""
     _sessions: dict[MasterSession, None] = attrs.field(init=False, factory=dict)
@@ -165,8 +170,9 @@ class MasterSessions:
         if unidentified >= UNIDENTIFIED_MAX + (LATECOMERS_MAX if self._tokens.expected(now) else 0):
             raise PeerRefused(self._why_token())
         self._accepted += 1
-        needs_token = self.config.ha_token_required or unidentified >= UNIDENTIFIED_MAX
-        session = MasterSession(self.config, self.log, peer, self._accepted, now, needs_token=needs_token)
+        needs_token = self.config.needs_ha_token or unidentified >= UNIDENTIFIED_MAX
+        end = self.new_end(self.config.ha_transfer_batch_size)
+        session = MasterSession(self.config, self.log, end, peer, self._accepted, now, needs_token=needs_token)
         self._sessions[session] = None
         self.replicas.report(None, peer[0], session.number, -1)
         return session
@@ -175,7 +181,7 @@ class MasterSessions:
         """Take bytes from a peer. True after its first report: the driver begins to send. Raises `PeerRefused`."""
         end, before = session.end, session.end.acked
         if session in self._sessions and end.receive(data, self.log.max_phy):  # a replaced connection may still deliver a report
-            if session.identity is None and (end.token is not None or session.needs_token):
+            if session.identity is None and (end.token is not None or session.needs_token or end.handshake):
                 self._identify(session)
             if before < 0 <= end.acked:
                 session.begin()
@@ -221,16 +227,14 @@ class MasterSessions:
         """Give a slave the token that it sends first on the HA port. Raises `PeerRefused` at the limit."""
         room = SLAVES_MAX - len(self.replicas.identified)
         if room <= 0:
-            raise PeerRefused(f"{SLAVES_MAX} slaves follow this master already, which is the limit")
+            raise PeerRefused(TOO_MANY)
         token = -1 - self.random_bits(62)
         self._tokens.give(token, identity, ip, self.clock(), room)
         return token
 
     def _identify(self, session: MasterSession) -> None:
         token, (ip, port) = session.end.token, session.peer
-        if token is None:
-            raise PeerRefused(self._why_token())
-        identity = self._tokens.take(token, self.clock())
+        identity = self._named(session) if token is None else self._tokens.take(token, self.clock())
         if identity is None:
             raise PeerRefused(f"it sent {token}, which is neither an offset nor a valid token")
         for other in [other for other in self._sessions if other.broker_id == identity.broker_id]:
@@ -238,9 +242,29 @@ class MasterSessions:
             self.close(other)
         self.replicas.leave(None, ip, session.number)
         self.replicas.report(identity.broker_id, ip, session.number, -1)
-        session.identity, session.broker_id, session.end.batch_bytes = identity, identity.broker_id, self.batch_bytes
+        session.identity, session.broker_id = identity, identity.broker_id
+        if token is not None:
+            session.end.batch_bytes = self.batch_bytes
+
+    def _named(self, session: MasterSession) -> SlaveIdentity:
+        """The identity in the handshake of an Apache slave. It has no store id, and it cannot replace a slave that showed a token."""
+        handshake = session.end.handshake
+        if handshake is None or session.needs_token:
+            raise PeerRefused(self._why_token())
+        other = self.connected(handshake.broker_id)
+        if other is not None and other.store_id:
+            raise PeerRefused(f"it names brokerId={handshake.broker_id}, which the slave at {other.address} has")
+        if other is None and len(self.replicas.identified) >= SLAVES_MAX:
+            raise PeerRefused(TOO_MANY)
+        return SlaveIdentity(handshake.broker_id, session.peer[0], "", handshake.from_last_file)
+
+    def learners(self) -> set[int]:
+        """The ids of the connected slaves that never count."""
+        return {one.broker_id for one in self._sessions if one.broker_id and one.end.handshake and one.end.handshake.learner}
 
     def _why_token(self) -> str:
+        if self.config.enable_dleger_commit_log:
+            return "enableDLegerCommitLog=true: only the trmq brokers in dLegerPeers may copy the log"
         if self.config.ha_token_required:
             return "haTokenRequired=true: only trmq slaves of this group may copy the log, and they ask the master for a token first"
         return f"{UNIDENTIFIED_MAX} peers without a token are connected, which is the limit; trmq slaves can still connect"

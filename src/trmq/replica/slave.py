@@ -19,7 +19,7 @@ import trio
 
 from trmq.config import BrokerConfig
 from trmq.errors import DiskFailed, DiskFull, RemoteProtocolError, ReplicaError, Unreadable
-from trmq.host import Address, Held, Host
+from trmq.host import Held, Host
 from trmq.log import StoreService
 from trmq.log.cold_reads import loaded
 from trmq.log.follower import Follower, UnreadLog
@@ -117,6 +117,7 @@ class Slave:
         self._rate = Rate(self._clock())
         self._repeats = RepeatFilter()
         self._retry = Signal()
+        self._backoff = Backoff()
         self._link = trio.CancelScope()
 
     async def run(self) -> None:
@@ -146,7 +147,6 @@ class Slave:
             pause = min(pause * 2, READ_AGAIN_MAX_S)
 
     async def _follow_for_ever(self) -> None:
-        backoff = Backoff()
         while True:
             before, since = self._follower.end, self._clock()
             self._retry.clear()
@@ -159,8 +159,11 @@ class Slave:
                 raise
             except (ReplicaError, RemoteProtocolError, DiskFull, Unreadable, OSError, trio.BrokenResourceError) as error:
                 self._set_problem(str(error))
-            with trio.move_on_after(backoff.pause_s(self._clock() - since, log_grew=self._follower.end != before)):
+            with trio.move_on_after(self._pause_s(self._clock() - since, log_grew=self._follower.end != before)):
                 await self._retry.wait()
+
+    def _pause_s(self, attempt_s: float, *, log_grew: bool) -> float:
+        return self._backoff.pause_s(attempt_s, log_grew=log_grew)
 
     def try_sooner(self) -> None:
         """End the pause before the next attempt."""
@@ -184,7 +187,7 @@ class Slave:
     async def _follow(self, master: MasterAddress) -> None:
         if master.token is None or (self._session is not None and self._session.unproven is not None):
             await self.prove()  # the record that `find` fetched, or those of the last connection
-        stream = await self._connect(master.ha_address)
+        stream = await self._connect(master)
         try:
             session, reporter = self._hello(stream, master)
             async with trio.open_nursery() as nursery:
@@ -199,14 +202,18 @@ class Slave:
                 self._changed()
             await trio.aclose_forcefully(stream)
 
-    async def _connect(self, address: Address) -> trio.abc.Stream:
-        with trio.move_on_after(CONNECT_S):
+    async def _connect(self, master: MasterAddress) -> trio.abc.Stream:
+        address = master.ha_address
+        with trio.move_on_after(CONNECT_S) as self._link:
             return await self._host.connect(address)
         raise CannotFollow(f"no connection to {address[0]}:{address[1]} within {CONNECT_S:g} s")
 
+    def _new_session(self, master: MasterAddress) -> SlaveSession:
+        return SlaveSession(self._config, self._service.store.log, master, self._follower.end, self._clock)
+
     def _hello(self, stream: trio.abc.Stream, master: MasterAddress) -> tuple[SlaveSession, Reporter]:
         service = self._service
-        session = self._session = SlaveSession(self._config, service.store.log, master, self._follower.end, self._clock)
+        session = self._session = self._new_session(master)
         reporter = self._reporter = Reporter(self._host, service, stream, session)
         reporter.send(session.hello(service.store.flushed, service.durable_flushed))
         self.master, self.problem, self._repeats = master, "", RepeatFilter()
@@ -225,10 +232,13 @@ class Slave:
                 if deadline != session.deadline:
                     silence.deadline = deadline = session.deadline
                 self._dispatcher.bytes_received += len(data)
-                if found is not None and not session.sync_flush:
-                    self._dispatcher.dispatch_now(len(data))
+                self._dispatch(session, len(data), appended=found is not None)
             raise CannotFollow("the master closed the replication connection: it stopped, or it refused this slave and logged why")
         raise CannotFollow(f"the master sent nothing for {session.silence_s:g} s")
+
+    def _dispatch(self, session: SlaveSession, read_size: int, *, appended: bool) -> None:
+        if appended and not session.sync_flush:
+            self._dispatcher.dispatch_now(read_size)
 
     async def _append(self, session: SlaveSession, reporter: Reporter, offset: int, records: memoryview) -> None:
         """Append and report. The usual case has no checkpoint."""

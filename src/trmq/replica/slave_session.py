@@ -65,6 +65,8 @@ class MasterAddress:
     name: str
     token: int | None = None
     start: int | None = None
+    epoch: int = 0
+    """The epoch of an elected master."""
 
 
 class Backoff:

@@ -19,6 +19,8 @@ from __future__ import annotations
 
 import struct
 import zlib
+from collections.abc import Callable
+from typing import NamedTuple
 
 from trmq.errors import RemoteProtocolError
 from trmq.host import Buffer
@@ -83,15 +85,26 @@ def beginning(requested: int, min_phy: int, max_phy: int, segment_size: int, las
     return max(start, min_phy)
 
 
+class Handshake(NamedTuple):
+    """What a slave says of itself in the auto-switch protocol (`epoch_transfer`). A learner copies the log, but never counts."""
+
+    broker_id: int
+    learner: bool = False
+    from_last_file: bool = False
+
+
 class MasterEnd:
     """The master's end of one connection: it decodes reports, and chooses the next part of the log to send."""
 
-    __slots__ = ("_rest", "acked", "batch_bytes", "next_offset", "requested", "token")
+    __slots__ = ("_rest", "acked", "batch_bytes", "handshake", "next_offset", "reply", "requested", "token")
 
     def __init__(self, batch_bytes: int = APACHE_BATCH_BYTES) -> None:
         self.batch_bytes = batch_bytes
         self.token: int | None = None
         """The slave's token, if its first word was negative."""
+        self.handshake: Handshake | None = None
+        self.reply = b""
+        """The answer to a handshake. The driver takes it, and sends it before any frame."""
         self.requested: int | None = None
         """The first offset the slave sent: where it wants to begin."""
         self.acked = -1
@@ -155,6 +168,9 @@ class MasterEnd:
         self.next_offset = end
         return start, end - start
 
+    def header(self, offset: int, size: int) -> bytes:
+        return encode_header(offset, size)
+
 
 class SlaveEnd:
     """The slave's end of one connection: frames in, whole records out.
@@ -162,7 +178,7 @@ class SlaveEnd:
     `end` is the end of the log that the records are to be appended to, None while it is empty.
     """
 
-    __slots__ = ("_body_left", "_head", "_tail", "_topics", "end", "heartbeats", "segment_size", "total")
+    __slots__ = ("_body_left", "_decode_header", "_head", "_header_size", "_tail", "_topics", "end", "heartbeats", "segment_size", "total")
 
     def __init__(self, end: int | None, segment_size: int) -> None:
         self.end = end
@@ -170,6 +186,8 @@ class SlaveEnd:
         self.heartbeats = 0
         self.total = 0
         """Log bytes received."""
+        self._header_size = HEADER_SIZE
+        self._decode_header: Callable[..., tuple[int, int]] = HEADER.unpack_from
         self._head = b""
         self._body_left = 0
         self._tail = bytearray()  # the incomplete record that begins at `end`
@@ -186,29 +204,29 @@ class SlaveEnd:
         Raises `PeerRefused` if the bytes do not continue the log. Then the caller must append none of them.
         """
         view = memoryview(data)
-        at, size = 0, len(view)
-        if not (self._tail or self._head or self._body_left) and size > HEADER_SIZE:
-            offset, length = HEADER.unpack_from(view)
-            if HEADER_SIZE + length == size:  # the usual case: one whole frame
+        at, size, header_size = 0, len(view), self._header_size
+        if not (self._tail or self._head or self._body_left) and size > header_size:
+            offset, length = self._decode_header(view)
+            if header_size + length == size:  # the usual case: one whole frame
                 self._begin_frame(offset, length, 0)
                 self._body_left = 0
                 self.total += length
-                return self._take(view[HEADER_SIZE:])
+                return self._take(view[header_size:])
         bodies: list[Buffer] = []
         gathered = len(self._tail)
         while at < size:
             if not self._body_left:
-                if self._head or size - at < HEADER_SIZE:
-                    taken = min(HEADER_SIZE - len(self._head), size - at)
+                if self._head or size - at < header_size:
+                    taken = min(header_size - len(self._head), size - at)
                     self._head += bytes(view[at : at + taken])
                     at += taken
-                    if len(self._head) < HEADER_SIZE:
+                    if len(self._head) < header_size:
                         break
-                    offset, length = HEADER.unpack(self._head)
+                    offset, length = self._decode_header(self._head)
                     self._head = b""
                 else:
-                    offset, length = HEADER.unpack_from(view, at)
-                    at += HEADER_SIZE
+                    offset, length = self._decode_header(view, at)
+                    at += header_size
                 self._begin_frame(offset, length, gathered)
                 continue
             stop = min(size, at + self._body_left)

@@ -15,7 +15,11 @@ from trmq.log.commit_log import CommitLog
 from trmq.log.store import Store
 
 from . import quorum
+from .commit import CommitRule
 from .quorum import ALL, MASTER_ONLY, Quorum, Replicas
+
+COMMITTED = Quorum(2, frozenset())
+"""Stands for the replicas that a `CommitRule` asks for at the moment of the answer."""
 
 
 class WritePolicy:
@@ -41,6 +45,10 @@ class WritePolicy:
             return wanted
         size = quorum.lowered(wanted.size, self.in_sync(), self._config.min_in_sync_replicas)
         return wanted if size == wanted.size else Quorum(size)
+
+    def size(self) -> int:
+        """The number of replicas that must hold the next record, for reports."""
+        return self.quorum().size
 
     def _all_replicas(self) -> Quorum:
         """Name the slaves if all of them are identified: then a new slave cannot answer in the place of a slow one.
@@ -76,3 +84,25 @@ class WritePolicy:
         lowest = self._log.max_phy - self._config.ha_max_gap_not_in_sync
         acks = [ack for ack in self.replicas.acks() if ack > lowest]
         return quorum.held(acks, min(self.quorum().size, 1 + len(acks))) if acks else None
+
+
+class ElectedPolicy(WritePolicy):
+    """The rules of an elected master: every send waits for the commit of its record."""
+
+    def __init__(self, config: BrokerConfig, log: CommitLog, rule: CommitRule) -> None:
+        super().__init__(config, log, rule.replicas)
+        self.gated = True
+        self._rule = rule
+
+    def quorum(self) -> Quorum:
+        return COMMITTED
+
+    def size(self) -> int:
+        return self._rule.quorum.size
+
+    def refusal(self) -> str | None:
+        refusal = self._rule.refusal()
+        return refusal and f"{refusal}; nothing was stored"
+
+    def confirm_limit(self) -> int | None:
+        return self._rule.advance()

@@ -35,6 +35,7 @@ class JoinResponse(Header):
     min_offset: Int64 = 0
     max_offset: Int64 = 0
     parted_at: Int64 | None = None
+    ha_address: str = ""
 
 
 class MetadataChanged(Header):
@@ -48,4 +49,10 @@ class ChangeRole(Header):
     """31003, operator to broker: serve with this role and id. The broker answers, then closes all connections and changes."""
 
     broker_role: str
+    broker_id: Int64
+
+
+class TransferMaster(Header):
+    """31004, operator to the master of a voting group: let the voter with this broker id take over."""
+
     broker_id: Int64

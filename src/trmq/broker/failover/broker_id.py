@@ -1,0 +1,56 @@
+"""The id that a controller gives to a store, kept in Apache's files.
+
+    brokerIdentity-temp    cluster#name#id#code    written before the id is claimed, so that a repeated claim has the same code
+    brokerIdentity         cluster#name#id
+
+Source: ref:ha#5.2; `BrokerMetadata`, `TempBrokerMetadata`.
+"""
+
+from __future__ import annotations
+
+from trmq.config import BrokerConfig
+from trmq.durable_file import read_file, replace_file
+from trmq.errors import StoreMismatch
+from trmq.host import Disk
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.controller import ApplyBrokerId, GetNextBrokerId, GetNextBrokerIdResponse
+
+from .controller_client import ControllerClient
+
+PATH = "brokerIdentity"
+CLAIM_PATH = "brokerIdentity-temp"
+
+
+def saved_id(disk: Disk, config: BrokerConfig) -> int | None:
+    """Raises `StoreMismatch` if the store belongs to another group."""
+    found = _read(disk, PATH, config)
+    return None if found is None else found[0]
+
+
+async def claim_id(disk: Disk, config: BrokerConfig, controller: ControllerClient, code: str) -> int:
+    """Get a new id from the controller, and save it. `code` is unique for this store. Raises `TrmqError`: then call it again."""
+    group = config.broker_cluster_name, config.broker_name
+    claim = _read(disk, CLAIM_PATH, config)
+    while True:
+        if claim is None:
+            answer = await controller.ask(RequestCode.CONTROLLER_GET_NEXT_BROKER_ID, GetNextBrokerId(*group))
+            claim = answer.header(GetNextBrokerIdResponse).next_broker_id, code
+            await replace_file(disk, CLAIM_PATH, "#".join((*group, str(claim[0]), code)).encode())
+        taken = (ResponseCode.CONTROLLER_BROKER_ID_INVALID,)
+        if not (await controller.ask(RequestCode.CONTROLLER_APPLY_BROKER_ID, ApplyBrokerId(*group, *claim), also=taken)).code:
+            break
+        claim = None  # another broker was faster
+    await replace_file(disk, PATH, "#".join((*group, str(claim[0]))).encode())
+    disk.remove(CLAIM_PATH)
+    return claim[0]
+
+
+def _read(disk: Disk, path: str, config: BrokerConfig) -> tuple[int, str] | None:
+    content = read_file(disk, path)
+    if not content:
+        return None
+    cluster, name, number, code, *_ = *content.decode(errors="replace").strip().split("#"), "", "", ""
+    remedy = "correct brokerClusterName and brokerName, or remove the file to get a new id"
+    if (cluster, name) != (config.broker_cluster_name, config.broker_name) or not (number.isascii() and number.isdigit() and int(number)):
+        raise StoreMismatch(f"{path} in the store says {content[:100]!r}, which is not an id in group {config.broker_name}: {remedy}")
+    return int(number), code

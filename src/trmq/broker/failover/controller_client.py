@@ -1,0 +1,92 @@
+"""A broker's connections to the nodes of its controller. Requests go to their leader, heartbeats to all.
+
+Source: ref:ha#5.1; `BrokerOuterAPI`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+import trio
+
+from trmq.errors import ConnectionLost, RemoteRefused, RequestTimeout, TrmqError
+from trmq.host import Host
+from trmq.remoting import Answer, Connection, RemotingClient
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command
+from trmq.wire.headers import Header
+from trmq.wire.headers.controller import GetControllerMetadataResponse
+
+ASK_S = 1.0
+SILENT_S = 5.0
+"""A connection without any answer for this long is reset. Sooner would harm: a controller takes a closed connection for a dead broker."""
+
+
+class ControllerClient:
+    """`on_notice` is called when a node sends a request, or closes its connection."""
+
+    def __init__(self, host: Host, nursery: trio.Nursery, addresses: Sequence[str], on_notice: Callable[[], None]) -> None:
+        self.addresses = addresses
+        self._on_notice = on_notice
+        self._client = RemotingClient(host, nursery, on_request=self._notified, on_closed=lambda _: on_notice(), connect_timeout=ASK_S)
+        self._leader: str | None = None
+        self._silent_since: dict[str, float] = {}
+
+    def _notified(self, conn: Connection, command: Command) -> Answer:
+        self._on_notice()
+        return None
+
+    async def ask(self, code: int, fields: Header, body: bytes = b"", *, also: Sequence[int] = ()) -> Command:
+        """The leader's answer. Raises `RemoteRefused` for an error code that is not in `also`, `ConnectionLost`, or `RequestTimeout`."""
+        leader = self._leader or await self._find_leader()
+        self._leader = None
+        answer = await self._request(leader, code, fields, body)
+        if answer.code != ResponseCode.CONTROLLER_NOT_LEADER:
+            self._leader = leader
+        if answer.code != ResponseCode.SUCCESS and answer.code not in also:
+            raise RemoteRefused(answer.code, answer.remark or "")
+        return answer
+
+    async def _request(self, address: str, code: int, fields: Header | None = None, body: bytes = b"") -> Command:
+        since = self._silent_since.setdefault(address, trio.current_time())
+        try:
+            answer = await self._client.request(address, code, fields, body, timeout=ASK_S)
+        except RequestTimeout:
+            if trio.current_time() > since + SILENT_S:
+                self._silent_since.pop(address, None)
+                self._client.abandon(address)
+            raise
+        self._silent_since.pop(address, None)
+        return answer
+
+    async def _find_leader(self) -> str:
+        """Ask all nodes at once, so that a silent one delays nothing."""
+        found: list[str] = []
+
+        async def ask(address: str) -> None:
+            with suppress(TrmqError):
+                told = (await self._request(address, RequestCode.CONTROLLER_GET_METADATA_INFO)).header(GetControllerMetadataResponse)
+                if told.is_leader:
+                    found.append(address)
+                    nursery.cancel_scope.cancel()
+                elif told.controller_leader_address:
+                    named.append(told.controller_leader_address)
+
+        named: list[str] = []
+        async with trio.open_nursery() as nursery:
+            for address in self.addresses:
+                nursery.start_soon(ask, address)
+        if not found and not named:
+            raise ConnectionLost(f"no node of the controller at {';'.join(self.addresses)} names a leader", definite=True)
+        return (found or named)[0]
+
+    async def tell(self, address: str, code: int, fields: Header) -> None:
+        """Send a one-way request to one node, if it can be reached."""
+        with suppress(TrmqError):
+            (await self._client.connection(address, timeout=ASK_S)).oneway(code, fields)
+
+    async def hang_up(self) -> None:
+        """Close all connections. The controller takes this for the broker's death."""
+        for address in self._client.addresses:
+            await self._client.close(address)

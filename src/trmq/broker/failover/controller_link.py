@@ -1,0 +1,227 @@
+"""The elector of `enableControllerMode`: it tells the controller that this broker lives, and asks it who the master is.
+
+It uses only Apache's requests, so the controller may be Apache's or trmq's. A notice (1008) only makes it ask at once.
+
+**A master never resumes an epoch.** After a restart it may lack records that its slaves have acknowledged. If the controller still names
+it, it closes its connection and stays silent. The controller then elects another member of the SyncStateSet, or this broker in a new
+epoch. Apache's broker resumes, and its slaves truncate those records.
+
+Source: ref:ha#4.5, #4.7, #5.2; `ReplicasManager`.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+
+import trio
+
+from trmq.broker.cluster_lookup import is_master
+from trmq.broker.state import BrokerState
+from trmq.errors import ConfigError, ConnectionLost, DiskFull, RemoteProtocolError, RemoteRefused, RequestTimeout
+from trmq.replica.sync_state_set import SyncStateSet
+from trmq.signals import Broadcast
+from trmq.wire.bodies import controller as bodies
+from trmq.wire.bodies import decode_body, encode_body
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.controller import AlterSyncStateSet, ElectMaster, GetReplicaInfo, GetReplicaInfoResponse, RegisterToController
+from trmq.wire.headers.route import BrokerHeartbeat
+
+from .broker_id import PATH, claim_id, saved_id
+from .controller_client import ControllerClient
+from .mandate import Failover, Mandate
+
+logger = logging.getLogger("trmq.replica")
+
+NO_ANSWER = (ConnectionLost, RequestTimeout, RemoteRefused, RemoteProtocolError)
+PAUSE_S = 0.02
+"""The shortest time between two queries. Any peer can send a notice."""
+STEP_DOWN_S = 10.0
+"""The time between two attempts to step down. Apache's controller may notice a silent broker only at its next scan, after 5 s."""
+NOT_ALTERED = frozenset(
+    {
+        ResponseCode.CONTROLLER_FENCED_MASTER_EPOCH,
+        ResponseCode.CONTROLLER_INVALID_MASTER,
+        ResponseCode.CONTROLLER_INVALID_REPLICAS,
+        ResponseCode.CONTROLLER_BROKER_NOT_ALIVE,
+    }
+)
+"""After any other error, the controller may have changed the set."""
+
+
+class ControllerLink:
+    """An elector. Its connections live in `nursery`."""
+
+    def __init__(self, broker: BrokerState, failover: Failover, nursery: trio.Nursery) -> None:
+        self._broker, self._failover, self._config = broker, failover, broker.config
+        self._controller = ControllerClient(broker.host, nursery, broker.config.controller_addresses, failover.wake.set)
+        self._group = broker.config.broker_cluster_name, broker.config.broker_name
+        self._registered = False
+        self._beats = False
+        """Whether heartbeats are sent. The controller elects only a broker that sends them."""
+        self._beat_now = Broadcast()
+        self._stepped_down_at = -math.inf
+
+    async def own_id(self) -> int:
+        """A new store waits for the controller. Raises `StoreMismatch`."""
+        broker, disk = self._broker, self._broker.host.disk
+        code = f"{broker.public_address};{broker.now_ms()}{broker.host.random.getrandbits(20)}"
+        while (found := saved_id(disk, self._config)) is None:
+            try:
+                await claim_id(disk, self._config, self._controller, code)
+            except (*NO_ANSWER, DiskFull) as error:
+                self._complain(f"this new broker waits for an id from the controller: {error}")
+                await trio.sleep(self._config.broker_heartbeat_interval / 1000)
+        return found
+
+    async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
+        """Runs until cancelled. Raises `ConfigError` if another running master has this broker's id."""
+        async with trio.open_nursery() as nursery:
+            for address in self._controller.addresses:
+                nursery.start_soon(self._send_heartbeats, address)
+            task_status.started()
+            while True:
+                self._failover.wake.clear()
+                try:
+                    await self._look()
+                except NO_ANSWER as error:
+                    self._complain(f"the controller does not serve this broker: {error}")
+                await trio.sleep(PAUSE_S)
+                with trio.move_on_after(self._config.sync_broker_metadata_period / 1000):
+                    await self._failover.wake.wait()
+
+    def _complain(self, problem: str) -> None:
+        if problem != self._failover.problem:
+            logger.warning("%s", problem)
+        self._failover.problem = problem
+
+    # --- heartbeats
+
+    async def _send_heartbeats(self, address: str) -> None:
+        while True:
+            if self._beats:
+                await self._heartbeat(address)
+            with trio.move_on_after(self._config.broker_heartbeat_interval / 1000):
+                await self._beat_now.wait()
+
+    async def _heartbeat(self, address: str) -> None:
+        config, failover = self._config, self._failover
+        epoch, end = failover.position()
+        fields = BrokerHeartbeat(
+            cluster_name=config.broker_cluster_name,
+            broker_addr=self._broker.public_address,
+            broker_name=config.broker_name,
+            broker_id=failover.own_id,
+            epoch=epoch,
+            max_offset=end,
+            confirm_offset=self._broker.store.confirm,
+            heartbeat_timeout_mills=config.controller_heartbeat_timeout_ms,
+            election_priority=config.broker_election_priority,
+        )
+        await self._controller.tell(address, RequestCode.BROKER_HEARTBEAT, fields)
+
+    # --- the master
+
+    async def _look(self) -> None:
+        failover, asked_at = self._failover, trio.current_time()
+        if isinstance(rule := failover.mandate.rule, SyncStateSet):
+            rule.note_progress()  # a slave that is not a member yet can be given up without the controller
+            rule.on_change()
+        told, members = await self._replica_info()
+        epoch, is_mine = told.master_epoch or 0, told.master_broker_id == failover.own_id
+        if is_mine and not self._registered:
+            await self._refuse_twin(told.master_address or "")
+            failover.spent_epoch = max(failover.spent_epoch, epoch)
+        if is_mine and epoch <= failover.spent_epoch:
+            await self._step_down(epoch)
+            return
+        await self._register()
+        if epoch < max(failover.mandate.epoch, failover.position()[0]):
+            self._complain(f"the controller is in epoch {epoch}, but this broker knows a later one")
+        elif is_mine:
+            await self._lead(epoch, members, asked_at)
+        else:
+            self._follow(Mandate(epoch, told.master_address or ""))
+        if not told.master_address:
+            await self._stand()
+
+    def _follow(self, mandate: Mandate) -> None:
+        self._failover.problem = "" if mandate.master else "the controller has no broker of the SyncStateSet to elect"
+        if mandate != self._failover.mandate:
+            self._failover.assign(mandate)
+
+    async def _replica_info(self) -> tuple[GetReplicaInfoResponse, bodies.SyncStateSet]:
+        unknown = (ResponseCode.CONTROLLER_BROKER_METADATA_NOT_EXIST,)
+        answer = await self._controller.ask(RequestCode.CONTROLLER_GET_REPLICA_INFO, GetReplicaInfo(self._config.broker_name), also=unknown)
+        if answer.code:
+            self._registered = False
+            return GetReplicaInfoResponse(), bodies.SyncStateSet()
+        return answer.header(GetReplicaInfoResponse), decode_body(answer.body, bodies.SyncStateSet)
+
+    async def _refuse_twin(self, address: str) -> None:
+        if address != self._broker.public_address and await is_master(self._broker.remoting, self._config, address):
+            raise ConfigError(
+                f"the running master at {address} has this broker's id {self._failover.own_id}, so this store is a copy of its store: "
+                f"remove {PATH} from this store to get a new id"
+            )
+
+    async def _register(self) -> None:
+        if not self._registered:
+            fields = RegisterToController(*self._group, self._failover.own_id, self._broker.public_address, self._broker.now_ms())
+            lost = (ResponseCode.CONTROLLER_BROKER_NEED_TO_BE_REGISTERED,)
+            if (await self._controller.ask(RequestCode.CONTROLLER_REGISTER_BROKER, fields, also=lost)).code:
+                raise RemoteProtocolError(f"it does not know the id {fields.broker_id}: stop this broker, and remove {PATH} from its store")
+            self._registered = True
+        if not self._beats:
+            self._beats, self._stepped_down_at = True, -math.inf
+            self._beat_now.notify_all()
+
+    async def _stand(self) -> None:
+        """Ask for an election. The first one goes to the broker that asks."""
+        if not self._config.async_learner:
+            fields = ElectMaster(*self._group, self._failover.own_id, invoke_time=self._broker.now_ms())
+            lost = (ResponseCode.CONTROLLER_ELECT_MASTER_FAILED, ResponseCode.CONTROLLER_MASTER_NOT_AVAILABLE)
+            also = (ResponseCode.CONTROLLER_MASTER_STILL_EXIST, *lost)
+            if (await self._controller.ask(RequestCode.CONTROLLER_ELECT_MASTER, fields, also=also)).code not in lost:
+                self._failover.wake.set()
+
+    async def _step_down(self, epoch: int) -> None:
+        """Show the controller a broker that dies: one heartbeat, then a closed connection."""
+        self._beats = False
+        self._failover.problem = f"this broker was the master of epoch {epoch}, and waits for a new election"
+        if trio.current_time() > self._stepped_down_at + STEP_DOWN_S:
+            self._stepped_down_at = trio.current_time()
+            async with trio.open_nursery() as nursery:
+                for address in self._controller.addresses:
+                    nursery.start_soon(self._heartbeat, address)
+            told, _ = await self._replica_info()  # its answer shows that the heartbeat was read
+            if told.master_epoch == epoch:
+                await self._controller.hang_up()
+            self._failover.wake.set()
+
+    # --- the SyncStateSet
+
+    async def _lead(self, epoch: int, members: bodies.SyncStateSet, asked_at: float) -> None:
+        failover, rule = self._failover, self._failover.mandate.rule
+        if not isinstance(rule, SyncStateSet) or failover.mandate.epoch != epoch:
+            rule = SyncStateSet(self._config, failover.own_id, failover.own_end, trio.current_time, failover.wake.set)
+            failover.assign(Mandate(epoch, self._broker.public_address, rule))
+        failover.problem = ""
+        rule.confirmed(members.sync_state_set, members.sync_state_set_epoch, asked_at)
+        if failover.serving.rule is rule and (proposal := rule.propose()) is not None:
+            await self._alter(epoch, rule, proposal)
+        rule.on_change()
+        if rule.stuck:
+            failover.resign(rule)
+
+    async def _alter(self, epoch: int, rule: SyncStateSet, proposal: frozenset[int]) -> None:
+        fields = AlterSyncStateSet(self._config.broker_name, self._failover.own_id, epoch, self._broker.now_ms())
+        body, asked_at = encode_body(bodies.SyncStateSet(sorted(proposal), rule.epoch)), trio.current_time()
+        answer = await self._controller.ask(RequestCode.CONTROLLER_ALTER_SYNC_STATE_SET, fields, body, also=tuple(NOT_ALTERED))
+        if answer.code:
+            rule.refused(proposal)
+            return
+        told = decode_body(answer.body, bodies.SyncStateSet)
+        rule.confirmed(told.sync_state_set, told.sync_state_set_epoch, asked_at)
+        logger.info("the SyncStateSet of %s is now %s", self._config.broker_name, sorted(rule.members))
+        self._failover.wake.set()

@@ -1,0 +1,164 @@
+"""What a broker knows of its group's elections: the newest mandate, the epochs of its log, and how much of the log is committed.
+
+`epochFileCheckpoint` has Apache's name and format. An epoch is durable before its first record is written or copied.
+
+Source: ref:ha#4.3, #4.7; `ReplicasManager`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+
+from trmq.durable_file import read_file, replace_file
+from trmq.errors import ConfigError, StoreMismatch, Unreadable
+from trmq.host import Disk
+from trmq.log import Store
+from trmq.replica.commit import CommitRule
+from trmq.replica.epoch_session import common_end
+from trmq.replica.epochs import Epoch, EpochList
+from trmq.replica.slave_session import CannotFollow
+from trmq.signals import Signal
+
+PATH = "epochFileCheckpoint"
+EPOCHS_KEPT = 900
+"""Beyond this number, the epochs of expired segments are dropped. An Apache master can send 1,000."""
+
+
+@attrs.frozen
+class Mandate:
+    """The result of an election. `master` is the master's client address, "" while none is known. Only the master itself has a `rule`."""
+
+    epoch: int = 0
+    master: str = ""
+    rule: CommitRule | None = None
+
+
+class Failover:
+    """It lives as long as the store is open. The broker begins as a slave without a master. `end_round` ends the present round."""
+
+    def __init__(self, store: Store, end_round: Callable[[], None]) -> None:
+        self.own_id = 0
+        """The broker's id while it is a slave."""
+        self.mandate = Mandate()
+        self.serving = self.mandate
+        """The mandate with which the present round began."""
+        self.epochs = _load(store.disk)
+        self.spent_epoch = self.epochs.last_number
+        """This broker must not become the master of this epoch or an earlier one. It may have lost records that it wrote there."""
+        self.committed = 0
+        self.wake = Signal()
+        """Asks the elector to look at the group now."""
+        self.on_master: Callable[[Mandate], None] = lambda former: None
+        """Tells the slave's role that it must leave the master of the former mandate."""
+        self.transfer: Callable[[int], None] = _no_transfer
+        """Begins to hand the master's role to the voter with this broker id."""
+        self.problem = "no election yet"
+        self._store, self._end_round = store, end_round
+
+    # --- mandates
+
+    def assign(self, mandate: Mandate) -> None:
+        """Take a newer mandate. From this moment, the broker commits and acknowledges nothing under the former one."""
+        former, self.mandate = self.mandate, mandate
+        assert mandate.epoch >= former.epoch
+        if former.rule is not None:
+            former.rule.over, self.spent_epoch = True, max(self.spent_epoch, former.epoch)
+        if former.rule is not None or mandate.rule is not None:
+            self._end_round()
+        if former.master or mandate.master:
+            self.on_master(former)
+
+    def resign(self, rule: CommitRule) -> None:
+        """Give up the mandate with this rule. The elector then lets the group elect again."""
+        if self.mandate.rule is rule:
+            self.assign(Mandate(self.mandate.epoch))
+            self.wake.set()
+
+    def is_current(self, epoch: int) -> bool:
+        return self.mandate.epoch == epoch
+
+    def report(self) -> dict[str, str]:
+        """The keys that an election adds to GET_BROKER_RUNTIME_INFO."""
+        rule = self.serving.rule
+        waits_for = "" if rule is None else ",".join(map(str, sorted(rule.quorum.among or ())))
+        committed = self.committed if rule is None else rule.committed
+        return {"haEpoch": str(self.mandate.epoch), "haOwnId": str(self.own_id), "haCommitted": str(committed), "haWaitsFor": waits_for}
+
+    # --- the log
+
+    def own_end(self) -> int:
+        """The end of the copy that this broker may count as a replica."""
+        return self._store.flushed if self._store.config.sync_flush else self._store.log.max_phy
+
+    def position(self) -> tuple[int, int]:
+        """The epoch of the last record, and the log's end. Elections compare logs by it."""
+        end = self._store.max_phy
+        return self.epochs.at(end - 1).number, end
+
+    def heard(self, committed: int) -> None:
+        if committed > self.committed:
+            self.committed = committed
+
+    @property
+    def unsure(self) -> bool:
+        """Whether the queues show records that may be uncommitted. Recovery and the end of a round dispatch the whole log."""
+        rule = self.serving.rule
+        return self._store.confirm > self.committed and (rule is None or self._store.confirm > rule.committed)
+
+    async def open_epoch(self, number: int) -> int:
+        """Begin an epoch at the log's end, durably, and return its start. Raises `DiskFull`."""
+        if self.epochs.last_number != number:
+            epochs = self._of_the_log()
+            epochs.append(Epoch(number, self._store.max_phy))
+            if len(epochs.entries) > EPOCHS_KEPT:
+                epochs.truncate_prefix(self._store.min_phy)
+            await self._save(epochs)
+        return self.epochs.entries[-1].start
+
+    async def adopt(self, epoch: int, theirs: EpochList, their_end: int) -> None:
+        end = self._store.max_phy
+        if theirs.last_number != epoch or not self.is_current(epoch):
+            raise CannotFollow(f"the master's last epoch is {theirs.last_number}, but this broker follows epoch {self.mandate.epoch}")
+        if common_end(self.epochs, end, theirs, their_end) not in (None, end):
+            raise CannotFollow("the master's log has changed since it was compared with this slave's")
+        if theirs.entries != self.epochs.entries:
+            await self._save(theirs)
+
+    async def trim(self) -> None:
+        """Drop the epochs that have no record here. Apache's broker would take them for a part of this log. Raises `DiskFull`."""
+        self.committed = min(self.committed, self._store.max_phy)
+        if (epochs := self._of_the_log()).entries != self.epochs.entries:
+            await self._save(epochs)
+
+    def _of_the_log(self) -> EpochList:
+        epochs = EpochList(self.epochs.entries)
+        epochs.truncate_suffix(self._store.max_phy)
+        return epochs
+
+    async def _save(self, epochs: EpochList) -> None:
+        await replace_file(self._store.disk, PATH, epochs.encode())
+        self.epochs = epochs
+
+
+async def forget_epochs(disk: Disk) -> None:
+    """Remove the file from a store that is used without elections. Its next records belong to no epoch."""
+    if disk.exists(PATH):
+        disk.remove(f"{PATH}.bak")
+        disk.remove(PATH)
+        await disk.sync_directory("")
+
+
+def _load(disk: Disk) -> EpochList:
+    try:
+        content = read_file(disk, PATH) or read_file(disk, f"{PATH}.bak")  # Apache removes the file before it renames the new one
+        return EpochList.decode(content) if content else EpochList()
+    except (ValueError, Unreadable) as error:
+        raise StoreMismatch(
+            f"{PATH} in the store cannot be read: {error}; start this broker with an empty store, and it copies the log from its master"
+        ) from None
+
+
+def _no_transfer(_broker_id: int) -> None:
+    raise ConfigError("the controller chooses the master of this group: give its address to `trmq ha transfer`")

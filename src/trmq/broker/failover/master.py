@@ -1,0 +1,94 @@
+"""The role of an elected master. Its `CommitRule` decides when a send is answered, and how much consumers and slaves may dispatch."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+
+import trio
+
+from trmq.broker.detours import Draft
+from trmq.broker.master_role import MasterRole
+from trmq.broker.state import BrokerState
+from trmq.errors import DiskFull
+from trmq.message import MEMBER_TOPIC_PREFIX
+from trmq.replica.commit import CommitRule
+from trmq.replica.epoch_transfer import EpochMasterEnd
+from trmq.replica.sync_state_set import SyncStateSet
+
+from .mandate import Failover
+
+logger = logging.getLogger("trmq.replica")
+
+FULL_DISK_S = 1.0
+"""A master that cannot write resigns after this time. The pause keeps a group with only full disks from electing without end."""
+
+
+class ElectedMaster(MasterRole):
+    """One round as the master of `failover.serving`. `round.Role` describes the methods."""
+
+    def __init__(self, broker: BrokerState, failover: Failover, rule: CommitRule) -> None:
+        super().__init__(broker)
+        self._failover, self._rule = failover, rule
+        sessions = self.master.sessions
+        sessions.new_end = partial(EpochMasterEnd, failover.epochs, lambda: rule.committed)
+        sessions.on_members = failover.wake.set
+        if isinstance(rule, SyncStateSet):
+            rule.learners = sessions.learners
+
+    async def start(self, nursery: trio.Nursery) -> None:
+        await nursery.start(self._count_own_copy)
+        await super().start(nursery)
+
+    async def _count_own_copy(self, *, task_status: trio.TaskStatus[None]) -> None:
+        """The master's own copy may be the last one that a record needs."""
+        broker, service = self._broker, self._broker.store_service
+        self._rule.on_change = broker.replication.recount
+        broker.replication.recount()
+        try:
+            with service.flushed.watching(self._flushed) if service.config.sync_flush else service.written.watching(self._written):
+                task_status.started()
+                await trio.sleep_forever()
+        finally:
+            self._rule.on_change = lambda: None
+
+    def _flushed(self, _end: int) -> None:
+        self._broker.replication.recount()
+
+    def _written(self, _end: int) -> None:
+        """Runs inside a commit, which dispatches its records afterwards."""
+        if self._rule.quorum.size == 1:
+            self._broker.acks.pending.replicated()
+            self._broker.store.confirm_limit = self._rule.advance()
+
+    async def run(self) -> None:
+        """Under a vote, begin the epoch with a record. It commits the earlier records when a majority has it."""
+        broker = self._broker
+        self._failover.wake.set()  # a notice may have come while the ports were closed
+        if broker.config.enable_dleger_commit_log:
+            try:
+                topic, text = MEMBER_TOPIC_PREFIX + broker.config.broker_name, f"epoch {self._failover.serving.epoch}"
+                broker.put(Draft(topic, 0, text.encode(), {}))
+                await broker.commit()
+                broker.store_service.request_flush(broker.store.max_phy)
+            except DiskFull as error:
+                await give_up(self._failover, self._rule, error)
+
+    def give_way(self, address: str) -> None:
+        """A name server knows a master with a newer epoch."""
+        logger.warning("the broker at %s is the master of %s now", address, self._broker.config.broker_name)
+        self._failover.resign(self._rule)
+
+    async def hand_over(self) -> None:
+        if not self._rule.over:
+            await super().hand_over()
+
+    async def finish(self) -> None:
+        self._failover.heard(self._rule.committed)
+        await super().finish()
+
+
+async def give_up(failover: Failover, rule: CommitRule, error: DiskFull) -> None:
+    logger.error("this broker was elected, but cannot begin its epoch, so it lets the group elect again: %s", error)
+    await trio.sleep(FULL_DISK_S)
+    failover.resign(rule)

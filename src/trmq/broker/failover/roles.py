@@ -1,0 +1,81 @@
+"""The steps that `round` takes under elections: begin as a slave, take the role of the newest mandate, and run the elector."""
+
+from __future__ import annotations
+
+import logging
+from typing import Protocol
+
+import attrs
+import trio
+
+from trmq.broker.state import BrokerState
+from trmq.broker.version import next_version
+from trmq.errors import DiskFull
+from trmq.nursery import unless
+
+from .controller_link import ControllerLink
+from .mandate import Failover, Mandate, forget_epochs
+from .master import ElectedMaster, give_up
+from .slave import ElectedSlave
+from .vote import GroupVote
+
+logger = logging.getLogger("trmq.replica")
+
+
+class Elector(Protocol):
+    async def own_id(self) -> int:
+        """The broker's id while it is a slave."""
+
+    async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
+        """Give the broker its mandates. The broker's port must be open."""
+
+
+class ElectedRoles:
+    """Lives as long as the store is open. The elector runs in `nursery`, also between two rounds."""
+
+    def __init__(self, broker: BrokerState, failover: Failover, nursery: trio.Nursery) -> None:
+        self._broker, self._failover, self._nursery = broker, failover, nursery
+        voting = broker.config.enable_dleger_commit_log
+        self._elector: Elector = GroupVote(broker, failover) if voting else ControllerLink(broker, failover, nursery)
+        self._running = False
+
+    async def take_role(self) -> None:
+        """Call this between two rounds."""
+        broker, failover = self._broker, self._failover
+        if not failover.own_id:
+            failover.own_id = await unless(broker.rounds.stopping, self._elector.own_id) or 0
+        mandate = failover.mandate
+        if mandate.rule is not None:
+            try:
+                mandate.rule.start = await failover.open_epoch(mandate.epoch)
+                logger.info("elected as the master of %s in epoch %d", broker.config.broker_name, mandate.epoch)
+            except DiskFull as error:
+                self._nursery.start_soon(give_up, failover, mandate.rule, error)
+                mandate = Mandate(mandate.epoch)
+        failover.serving = mandate
+        _use_role(broker, 0 if mandate.rule is not None else failover.own_id or 1)
+
+    def role(self) -> ElectedMaster | ElectedSlave:
+        rule = self._failover.serving.rule
+        return ElectedSlave(self._broker, self._failover) if rule is None else ElectedMaster(self._broker, self._failover, rule)
+
+    async def listening(self) -> None:
+        """The broker's address is known now."""
+        if not self._running:
+            self._running = True
+            await self._nursery.start(self._elector.run)
+
+
+async def prepare_store(broker: BrokerState) -> None:
+    """Call this for each store that was opened, before its tables are loaded. Raises `StoreMismatch`."""
+    if broker.config.elects:
+        broker.failover = Failover(broker.store, broker.rounds.restart_role)
+        _use_role(broker, 1)
+    else:
+        await forget_epochs(broker.host.disk)
+
+
+def _use_role(broker: BrokerState, broker_id: int) -> None:
+    """Unlike an operator's change, this one is not saved: every start begins as a slave."""
+    broker.use_config(attrs.evolve(broker.config, broker_role="SLAVE" if broker_id else "SYNC_MASTER", broker_id=broker_id))
+    broker.config_version = next_version(broker.config_version, broker.now_ms())

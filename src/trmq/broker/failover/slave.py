@@ -1,0 +1,147 @@
+"""The role of a slave under elections: follow the master of the newest mandate, and truncate the log where their epochs part.
+
+Unlike a slave in a manual group, it needs no operator for that. An elected master has every committed record.
+
+Source: ref:ha#4.4; `AutoSwitchHAClient#doTruncate`.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import attrs
+import trio
+
+from trmq.broker.apache_master import ApacheMaster
+from trmq.broker.cluster_lookup import broker_config
+from trmq.broker.join_protocol import ASK_S, RESYNC, truncation_for
+from trmq.broker.joining import Joining, expired
+from trmq.broker.slave_role import SlaveRole
+from trmq.broker.state import BrokerState
+from trmq.errors import ConfigError, ConnectionLost, DiskFull, RequestTimeout
+from trmq.log.follower import Follower
+from trmq.remoting import Connection, parse_address
+from trmq.replica.epoch_session import common_end
+from trmq.replica.epoch_slave import EpochSlave
+from trmq.replica.epochs import Epoch, EpochList
+from trmq.replica.slave import Slave
+from trmq.replica.slave_session import CannotFollow, MasterAddress
+from trmq.wire.bodies import decode_body
+from trmq.wire.bodies.controller import EpochEntryCache
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.replica import JoinResponse
+
+from .mandate import Failover, Mandate
+
+
+class ElectedJoining(Joining):
+    """Asks the mandate for the master, not the name servers."""
+
+    def __init__(self, broker: BrokerState, follower: Follower, failover: Failover) -> None:
+        super().__init__(broker, follower, broker.identity.was_master)
+        self._failover = failover
+        self._asked: tuple[Connection, int] | None = None
+        """The connection to the master, and the epoch in which it was elected."""
+
+    async def find(self) -> MasterAddress:
+        mandate = self._failover.mandate
+        if not mandate.master or mandate.rule is not None:
+            raise CannotFollow(f"the group has no master: {self._failover.problem or 'an election is under way'}")
+        self.master, self.parted_at = mandate.master, None
+        if self.rules.flushes_first:
+            await self._broker.store_service.flush()
+        try:
+            conn = await self.client.connection(self.master, timeout=ASK_S)
+            self._asked = conn, mandate.epoch
+            answer = await self._ask_to_join(0)
+            self.apache = answer.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED
+            if self.apache:
+                master = await self._elected_apache_master()
+            else:
+                master = await self._joined_master(answer.header(JoinResponse).ha_address if not answer.code else "", answer)
+        except (ConnectionLost, RequestTimeout, ConfigError) as error:
+            self._failover.wake.set()
+            raise CannotFollow(f"the master at {self.master} cannot be reached: {error}") from None
+        self._compared = conn
+        return attrs.evolve(master, epoch=mandate.epoch)
+
+    async def _elected_apache_master(self) -> MasterAddress:
+        apache, log = ApacheMaster(self.client, self.master), self._broker.store.log
+        await apache.check(self._broker.config, log.segment_size)
+        low, high = await apache.ends()
+        if log.max_phy and (await self._common_end() not in (None, log.max_phy) or not await apache.continues(self.rules.records)):
+            await self._differs(high, low)
+        if 0 < log.max_phy < low:
+            raise CannotFollow(expired(log.max_phy, low))
+        theirs = await broker_config(self.client, self.master)
+        return MasterAddress(parse_address(f"{theirs.get('brokerIP2', '')}:{theirs.get('haListenPort', '')}"), self.master)
+
+    async def _differs(self, high: int, low: int) -> None:
+        log, common = self._broker.store.log, await self._common_end()
+        if common is None:
+            await super()._differs(high, low)
+        elif common < log.min_phy:
+            raise CannotFollow(f"this slave's log diverged from its master's at {common}, before its oldest record: {RESYNC}")
+        else:
+            self._truncate(self.rules.with_room(truncation_for(log.max_phy, self.master, high, common, was_master=True)))
+
+    async def _common_end(self) -> int | None:
+        """Ask on the connection of the JOIN. After a restart, the same address may show a log that has lost its end."""
+        assert self._asked is not None
+        (conn, epoch), store = self._asked, self._broker.store
+        answer = await conn.request(RequestCode.GET_BROKER_EPOCH_CACHE, {"brokerName": self._broker.config.broker_name}, timeout=ASK_S)
+        if answer.code != ResponseCode.SUCCESS:
+            raise CannotFollow(f"the master at {self.master} does not list its epochs: {answer.remark}")
+        told = decode_body(answer.body, EpochEntryCache)
+        try:
+            theirs = EpochList.listed(Epoch(entry.epoch, entry.start_offset) for entry in told.epoch_list)
+        except ValueError as error:
+            raise CannotFollow(f"the master at {self.master} lists wrong epochs: {error}") from None
+        if told.broker_id or theirs.last_number != epoch:
+            raise CannotFollow(f"the broker at {self.master} does not serve as the master of epoch {epoch}")
+        return common_end(self._failover.epochs, store.max_phy, theirs, told.max_offset)
+
+
+class ElectedSlave(SlaveRole):
+    """One round as a slave. It lasts while other brokers take turns as the master."""
+
+    slave: EpochSlave
+
+    def __init__(self, broker: BrokerState, failover: Failover) -> None:
+        self._failover = failover
+        super().__init__(broker)
+
+    def _new_joining(self) -> Joining:
+        return ElectedJoining(self._broker, self.follower, self._failover)
+
+    def _new_slave(self) -> Slave:
+        broker = self._broker
+        return EpochSlave(broker.host, broker.config, broker.store_service, self.follower, self._find, self._link_changed, self._failover)
+
+    async def prepare(self) -> None:
+        await super().prepare()
+        await self._trim()
+
+    def _connect_client(self, nursery: trio.Nursery) -> None:
+        super()._connect_client(nursery)
+        self._failover.on_master = self._leave_master
+        self._failover.wake.set()  # a notice may have come while the ports were closed
+
+    def _leave_master(self, former: Mandate) -> None:
+        """Do not wait for a timeout: the former master may be silent."""
+        if former.master and former.rule is None:
+            self._joining.client.abandon(former.master)
+        self.slave.change_master()
+
+    async def release(self) -> None:
+        self._failover.on_master = lambda former: None
+        await super().release()
+
+    async def finish(self) -> None:
+        await super().finish()
+        if not self._broker.store_service.failed:
+            await self._trim()
+
+    async def _trim(self) -> None:
+        with suppress(DiskFull):  # trmq itself ignores epochs beyond the log
+            await self._failover.trim()

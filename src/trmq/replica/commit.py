@@ -1,0 +1,97 @@
+"""When a record of an elected master is *committed*: every broker that can be elected next has it.
+
+A send gets a success code only for a committed record, and consumers read only committed records. The replicas that count may change while
+a send waits. So there is one mark, `committed`, and the replicas of the present moment move it.
+
+Source: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", section 5.4.2; ref:ha#4.6, #7.5 (ref:ha#H30).
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+
+from .quorum import EVERYTHING, Quorum, Replicas
+
+DEPOSED = "this broker is no longer the master of its group"
+
+
+class CommitRule(ABC):
+    """The rule of one master in one epoch. `own_end` gives the end of the master's own copy: under SYNC_FLUSH, of the flushed part."""
+
+    connected = True
+    """For `PendingAcks`: a send waits for its replicas even if none is connected now."""
+
+    def __init__(self, own_end: Callable[[], int]) -> None:
+        self.replicas = Replicas()
+        self.committed = 0
+        self.copied = 0
+        """The committed log has `inSyncReplicas` copies up to here."""
+        self.start = EVERYTHING
+        """The log offset at which this epoch begins. The master sets it when the epoch is durable."""
+        self.over = False
+        """The master has lost its mandate. It may have voted for another broker, so its own copy no longer counts."""
+        self.on_change: Callable[[], None] = lambda: None
+        """The elector calls this when other replicas count. The master's role sets it."""
+        self._own_end = own_end
+
+    def advance(self) -> int:
+        """Move `committed` as far as the replicas allow, and return it."""
+        if not self.over:
+            self._advance()
+        return self.committed
+
+    def held(self, _quorum: Quorum) -> int:
+        return self.advance()
+
+    def refusal(self) -> str | None:
+        """Why a send must not be stored now, or None."""
+        return DEPOSED if self.over else self._refusal()
+
+    @property
+    @abstractmethod
+    def quorum(self) -> Quorum:
+        """The replicas that must hold the next record."""
+
+    @abstractmethod
+    def _advance(self) -> None: ...
+
+    @abstractmethod
+    def _refusal(self) -> str | None: ...
+
+
+class Majority(CommitRule):
+    """Raft's rule. `others` are the broker ids of the other voters.
+
+    A majority for a record of an earlier epoch commits nothing: a broker with a newer last epoch could still win without it. So the master
+    begins its epoch with a record of its own.
+    """
+
+    def __init__(self, own_end: Callable[[], int], others: frozenset[int]) -> None:
+        super().__init__(own_end)
+        self.transferring = False
+        """Another voter is about to take over, and must catch up first."""
+        self._others = others
+        self._quorum = Quorum((1 + len(others)) // 2 + 1, others)
+
+    @property
+    def quorum(self) -> Quorum:
+        return self._quorum
+
+    @property
+    def has_majority(self) -> bool:
+        """Whether enough voters are connected."""
+        return 1 + len(self._others.intersection(self.replicas.identified)) >= self._quorum.size
+
+    def _advance(self) -> None:
+        end = min(self._own_end(), self.replicas.held(self._quorum))
+        if end > self.start and end > self.committed:
+            self.committed = self.copied = end
+
+    def _refusal(self) -> str | None:
+        """The first sends of an epoch wait, because the followers are about to connect."""
+        if self.transferring:
+            return "this master is handing over to another broker"
+        if self.committed and not self.has_majority:
+            return f"IN_SYNC_REPLICAS_NOT_ENOUGH: fewer than {self._quorum.size} of the brokers in dLegerPeers are connected"
+        return None

@@ -1,0 +1,97 @@
+"""The Trio side of a slave under an elected master: `Slave` with a handshake before the first report.
+
+Source: ref:ha#4.2; `AutoSwitchHAClient`.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+import attrs
+import trio
+
+from .epoch_session import EpochSession
+from .epoch_transfer import decode_welcome, encode_hello
+from .epochs import EpochList
+from .slave import CONNECT_S, READ_BYTES, Slave
+from .slave_session import CannotFollow, MasterAddress, SlaveSession
+from .transfer import Handshake
+
+PROMOTION_S, PROMOTION_PAUSE_S = 0.5, 0.02
+"""A new master needs a moment to open its ports, and its sends wait for this slave. So the pauses are short for a while."""
+
+
+class Elected(Protocol):
+    """What the broker knows of its group's elections."""
+
+    def is_current(self, epoch: int) -> bool:
+        """Whether the master of this epoch is still the one to follow."""
+
+    async def adopt(self, epoch: int, theirs: EpochList, their_end: int) -> None:
+        """Make the epochs of that master the log's own, durably. Raises `CannotFollow` if the log is not a prefix of the master's."""
+
+    def heard(self, committed: int) -> None:
+        """The master says that the log is committed up to this offset."""
+
+
+@attrs.define(slots=False, eq=False)
+class EpochSlave(Slave):
+    _elected: Elected
+
+    def __attrs_post_init__(self) -> None:
+        super().__attrs_post_init__()
+        self._follower.committed = 0
+        self._elected_at = self._clock()
+
+    def change_master(self) -> None:
+        """Leave the present master, and look for the next one at once."""
+        self._elected_at = self._clock()
+        self.reconnect()
+        self.try_sooner()
+
+    def _pause_s(self, attempt_s: float, *, log_grew: bool) -> float:
+        if self._clock() < self._elected_at + PROMOTION_S:
+            return PROMOTION_PAUSE_S
+        return super()._pause_s(attempt_s, log_grew=log_grew)
+
+    def _set_problem(self, problem: str) -> None:
+        if self._clock() < self._elected_at + PROMOTION_S:
+            self.problem = problem  # it is usual, so it is not logged
+        else:
+            super()._set_problem(problem)
+
+    async def finish(self) -> None:
+        self._follower.committed = None
+        await super().finish()
+
+    async def _connect(self, master: MasterAddress) -> trio.abc.Stream:
+        stream = await super()._connect(master)
+        try:
+            await self._elected.adopt(master.epoch, *await self._shake_hands(stream, master))
+        except BaseException:
+            await trio.aclose_forcefully(stream)
+            raise
+        return stream
+
+    async def _shake_hands(self, stream: trio.abc.Stream, master: MasterAddress) -> tuple[EpochList, int]:
+        config, received = self._config, b""
+        with trio.move_on_after(CONNECT_S) as self._link:
+            await stream.send_all(encode_hello(Handshake(config.broker_id, config.async_learner, config.sync_from_last_file), master.token))
+            while data := await stream.receive_some(READ_BYTES):
+                received += data
+                if (welcome := decode_welcome(received)) is not None:
+                    return welcome
+        raise CannotFollow(f"the master at {master.name} did not answer the handshake: its log says why")
+
+    def _new_session(self, master: MasterAddress) -> SlaveSession:
+        if not self._elected.is_current(master.epoch):
+            raise CannotFollow(f"the master at {master.name} was replaced")
+        log, end = self._service.store.log, self._follower.end
+        return EpochSession(self._config, log, master, end, self._clock, lambda: self._elected.is_current(master.epoch))
+
+    def _dispatch(self, session: SlaveSession, read_size: int, *, appended: bool) -> None:
+        assert isinstance(session, EpochSession)
+        self._follower.committed = session.committed
+        self._elected.heard(session.master_committed)
+        if self._follower.waiting:
+            self._dispatcher.dispatch_now(read_size)

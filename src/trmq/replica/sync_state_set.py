@@ -1,0 +1,148 @@
+"""The SyncStateSet as its master keeps it: the brokers that the controller may elect. Each of them has every committed record.
+
+The controller owns the set, and the master proposes changes. The master must wait for every broker that the controller *may* have in it:
+
+    a slave joins     it nearly keeps up ─▶ sends wait for it ─▶ it has all committed records ─▶ the master proposes it
+    a slave leaves    it lags or is disconnected ─▶ the master proposes the smaller set ─▶ the controller agrees ─▶ sends stop waiting
+    no answer came    sends wait for the union of the old and the proposed set, until the set has a new epoch
+
+So a master that is cut off commits nothing, unless it is the only member. Apache stops waiting before the controller agrees (ref:ha#H17).
+
+Source: ref:ha#4.5, #4.6; `AutoSwitchHAService`. Times are seconds of a clock that does not jump.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+
+from trmq.config import BrokerConfig
+
+from .commit import CommitRule
+from .quorum import Quorum
+
+NEAR_S = 0.25
+"""A slave nearly keeps up if it reaches, within this time, an offset that was the log's end."""
+
+
+class SyncStateSet(CommitRule):
+    """The driver calls `propose` at short intervals and after `wake`, and sends each proposal to the controller, one at a time."""
+
+    def __init__(
+        self, config: BrokerConfig, own_id: int, own_end: Callable[[], int], clock: Callable[[], float], wake: Callable[[], None]
+    ) -> None:
+        super().__init__(own_end)
+        self.members = self._alone = frozenset({own_id})
+        self.epoch = -1
+        """The epoch of the set, not of the master."""
+        self.learners: Callable[[], Collection[int]] = tuple
+        self.stuck = False
+        """Sends wait for a lost slave that the controller may have added. Only a new election can settle that."""
+        self._config, self._clock, self._wake = config, clock, wake
+        self._copies = config.holders_needed or 2
+        self._lease_until = 0.0
+        self._joining: set[int] = set()
+        self._unsettled: frozenset[int] = frozenset()
+        """Slaves of proposals that the controller may have accepted, or may still accept."""
+        self._before_proposal: frozenset[int] = frozenset()
+        self._goals: dict[int, tuple[int, float]] = {}
+        """slave -> the offset that it has to reach next, and when that was the log's end."""
+        self._awaited: dict[int, int] = {}
+        """Slave outside the set -> the report that may let it join."""
+        self._shrink_refused = False
+        self._quorum = Quorum(1)
+
+    @property
+    def quorum(self) -> Quorum:
+        return self._quorum
+
+    # --- the controller's answers
+
+    def confirmed(self, members: Collection[int], epoch: int, asked_at: float) -> None:
+        """The controller named this set in its answer to a request from the time `asked_at`."""
+        self._lease_until = max(self._lease_until, asked_at + self._config.controller_heartbeat_timeout_ms / 1000)
+        if epoch > self.epoch:
+            self.members, self.epoch = frozenset(members) | self._alone, epoch
+            self._unsettled, self._shrink_refused, self.stuck = frozenset(), False, False
+            self._joining -= self.members
+            self._count()
+
+    def refused(self, proposal: frozenset[int]) -> None:
+        """The controller has certainly not accepted the last proposal."""
+        self._unsettled = self._before_proposal
+        self._shrink_refused = proposal < self.members
+        self._count()
+
+    # --- proposals
+
+    def propose(self) -> frozenset[int] | None:
+        """The set to propose now, or None. From now on sends wait for its members."""
+        acks = self.replicas.identified
+        lagging = self.note_progress()
+        ready = {slave for slave in self._joining if acks[slave] >= max(self.committed, self.start)}
+        self._awaited |= dict.fromkeys(self._joining - ready, max(self.committed, self.start))
+        proposal = self._proposal(lagging, ready)
+        if proposal is not None:
+            self._before_proposal, self._unsettled = self._unsettled, self._unsettled | proposal
+        self._count()
+        return proposal
+
+    def _proposal(self, lagging: set[int], ready: set[int]) -> frozenset[int] | None:
+        if self.members & lagging:  # the controller refuses a set with a broker that it cannot hear
+            return self._alone if self._shrink_refused else self.members - lagging
+        if self._unsettled & lagging:  # any accepted change makes the earlier proposal stale
+            self.stuck = self.members == self._alone
+            return None if self.stuck else self._alone
+        return self.members | ready if ready else None
+
+    def note_progress(self) -> set[int]:
+        """Give each slave that has reached its goal a new one. Returns the slaves that lag or are disconnected."""
+        now, end, acks, learners = self._clock(), self._own_end(), self.replicas.identified, self.learners()
+        self._goals = {slave: self._goals.get(slave, (end, now)) for slave in acks}
+        self._awaited = {}
+        for slave, (goal, since) in self._goals.items():
+            outside = slave not in self.members and slave not in learners
+            if acks[slave] >= goal:
+                self._goals[slave] = end, now
+                if outside and (now - since <= NEAR_S or acks[slave] >= end):
+                    self._joining.add(slave)
+            if outside and slave not in self._joining:
+                self._awaited[slave] = self._goals[slave][0]
+        lagging = {slave for slave in self._waited_for() if self._lags(slave, now)}
+        self._joining -= lagging
+        self._count()
+        return lagging
+
+    def _lags(self, slave: int, now: float) -> bool:
+        ack = self.replicas.identified.get(slave)
+        goal, since = self._goals.get(slave, (0, now))
+        if ack is not None and 0 <= ack < self.committed and slave in self.members and self._config.all_ack_in_sync_state_set:
+            return True  # it has lost the end of its log
+        return ack is None or (ack < goal and now - since > self._config.ha_max_time_slave_not_catchup / 1000)
+
+    def _waited_for(self) -> frozenset[int]:
+        return (self.members | self._unsettled | self._joining) - self._alone
+
+    def _count(self) -> None:
+        slaves = self._waited_for()
+        size = 1 + len(slaves)
+        self._quorum = Quorum(size if self._config.all_ack_in_sync_state_set else min(size, self._copies), slaves)
+
+    # --- sends
+
+    def _advance(self) -> None:
+        end = min(self._own_end(), self.replicas.held(self._quorum))
+        if end > self.committed:
+            self.committed = end
+            if self._quorum.size >= self._copies:
+                self.copied = end
+        if self._awaited and any(self.replicas.identified.get(slave, -1) >= goal for slave, goal in self._awaited.items()):
+            self._awaited = {}
+            self._wake()
+
+    def _refusal(self) -> str | None:
+        least, now = self._config.min_in_sync_replicas, self._clock()
+        if len(self.members) < least:
+            return f"IN_SYNC_REPLICAS_NOT_ENOUGH: the SyncStateSet has {len(self.members)} brokers, minInSyncReplicas={least}"
+        if now > self._lease_until and any(self._lags(slave, now) for slave in self.members - self._alone):
+            return "this master reaches neither the controller nor its whole SyncStateSet, so another broker may be the master by now"
+        return None
