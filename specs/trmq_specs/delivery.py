@@ -280,15 +280,14 @@ def masters(history: History) -> Iterator[tuple[Event, set[str]]]:
 )
 def the_last_commit_counts(history: History) -> Witnesses:
     for event, kept in asked(history):
-        told = kept.told[event.node].get((event.consumer_group, event.queue))
-        if told:  # requests of one read are observed together, but answered one by one
-            before = [offset for at, offset in told if at < event.at][-1:]
-            before = before or [
-                -1,
-                *kept.left.get(event.node, {}).get((event.consumer_group, event.queue), ()),
-            ]  # the first since the start
-            now = [offset for at, offset in told if at == event.at]
-            yield event, event.offset in (now + before if now else before)
+        key = (event.consumer_group, event.queue)
+        told, left = kept.told[event.node].get(key, ()), kept.left.get(event.node, {}).get(key)
+        before = [offset for at, offset in told if at < event.at][-1:]
+        now = [offset for at, offset in told if at == event.at]  # requests of one read are observed together, but answered one by one
+        if before:
+            yield event, event.offset in now + before
+        elif now and left != set():  # the query may have come before the first known commit
+            yield event, event.offset in (*now, -1, *(left or ()))
 
 
 @clause(
