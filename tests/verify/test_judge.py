@@ -83,11 +83,11 @@ def test_without_witnesses_nothing_is_said_to_hold() -> None:
 
 async def test_a_loss_is_blamed_once() -> None:
     observer = Observer(TOPIC, "cg")
-    lost, later, other = (observer.begins(id, "key") for id in ("lost", "later", "other"))
+    lost, later, other = (observer.send_began(id, "key") for id in ("lost", "later", "other"))
     loss, order, notes = Finding("P-LOSS-1", "", "", 3, [Witness("", (lost,))]), Finding("P-HIS-7", "", "", 3), list[str]()
     order.violations = [Witness("", (later, lost)), Witness("", (later, other))]
     follows_from_loss([loss, order, Finding("P-HIS-2", "", ""), Finding("P-HIS-5", "", "")], notes)
-    assert [witness.stories for witness in order.violations] == [(later, other)]
+    assert [witness.traces for witness in order.violations] == [(later, other)]
     assert (order.witnesses, len(loss.violations), len(notes)) == (2, 1, 1)
 
 
@@ -111,8 +111,10 @@ async def test_the_longest_time_without_an_answer_counts_to_the_end(autojump_clo
     queue = MessageQueue(TOPIC, "a", 0)
     for _ in range(3):
         await trio.sleep(1.0)
-        story = observer.begins(f"m{len(observer.stories)}", "key")
-        observer.hears(story, observer.tries(story, "p", queue, "a:1"), SendResult(SendStatus.SEND_OK, "key", "", queue, 0))
+        trace = observer.send_began(f"m{len(observer.traces)}", "key")
+        observer.attempt_stored(
+            trace, observer.attempt_began(trace, "p", queue, "a:1"), SendResult(SendStatus.SEND_OK, "key", "", queue, 0)
+        )
     assert observer.longest_gap(5.5) == (2.5, 3.0)
 
 
@@ -129,8 +131,8 @@ def test_a_member_that_is_losing_a_queue_may_still_hand_on_what_it_has() -> None
     owners = [*(("c1", n) for n in range(10)), ("c3", 10), ("c2", 3), ("c2", 4)]
     fair = [*owners, ("c1", 10), ("c2", 5)]
     unfair = [*owners, ("c2", 8)]
-    for story, broken in ((fair, []), (unfair, ["H7"])):
-        given = [MessageDelivered(who, f"m{n}", (TOPIC, 0), "a", n) for who, n in story]
+    for trace, broken in ((fair, []), (unfair, ["H7"])):
+        given = [MessageDelivered(who, f"m{n}", (TOPIC, 0), "a", n) for who, n in trace]
         assert check(History((*sent, *given))).broken() == broken
 
 
@@ -143,5 +145,5 @@ async def test_the_wait_for_a_master_to_start_is_not_a_wait_for_its_slave(at: fl
         "m:1": WatchedBroker("m:1", GROUP, 0, {"brokerRole": "SYNC_MASTER"}, away=[("down", 1.0, 10.0)]),
         "s:1": WatchedBroker("s:1", GROUP, 1, away=[("down", 1.0, 60.0)]),
     }
-    observer.begins("m", "key").attempts.append(Attempt(at, "m:1", GROUP, 0, status, at + 3.6))
+    observer.send_began("m", "key").attempts.append(Attempt(at, "m:1", GROUP, 0, status, at + 3.6))
     assert {finding.clause: finding.state for finding in acknowledgements(observer, members, PLAN)}["P-ACK-9"] == state

@@ -43,7 +43,7 @@ class Witness:
     """One violation of a clause, with the traces of the messages involved."""
 
     text: str
-    stories: tuple[MessageTrace, ...] = ()
+    traces: tuple[MessageTrace, ...] = ()
 
 
 @attrs.define
@@ -113,7 +113,7 @@ def judge(observer: Observer, members: BrokerWatcher, plan: Plan, read: set[str]
 def excuse_reused_offsets(findings: list[Finding], places: set[str], notes: list[str]) -> None:
     """A group need not receive a message that reuses an offset which the group has already passed."""
     (given,) = (finding for finding in findings if finding.clause == CLAUSES["H8"])
-    kept = [witness for witness in given.violations if not any(story.id in places and not story.given for story in witness.stories)]
+    kept = [witness for witness in given.violations if not any(trace.id in places and not trace.given for trace in witness.traces)]
     if skipped := len(given.violations) - len(kept):
         given.violations, given.witnesses = kept, given.witnesses - skipped
         notes.append(
@@ -125,10 +125,10 @@ def excuse_reused_offsets(findings: list[Finding], places: set[str], notes: list
 def follows_from_loss(findings: list[Finding], notes: list[str]) -> None:
     """Reports a lost message only once, as a loss. Its offset is reused, and order relative to it has no meaning."""
     by_clause = {finding.clause: finding for finding in findings}
-    lost = {story.id for witness in by_clause[CLAUSES["H1"]].violations for story in witness.stories}
+    lost = {trace.id for witness in by_clause[CLAUSES["H1"]].violations for trace in witness.traces}
     for rule in ("H2", "H5", "H7"):
         finding = by_clause[CLAUSES[rule]]
-        kept = [witness for witness in finding.violations if not any(story.id in lost for story in witness.stories)]
+        kept = [witness for witness in finding.violations if not any(trace.id in lost for trace in witness.traces)]
         if gone := len(finding.violations) - len(kept):
             finding.violations, finding.witnesses = kept, finding.witnesses - gone
             notes.append(f"{gone:,} witnesses against {finding.clause} name a message that {CLAUSES['H1']} says is lost: not counted twice")
@@ -162,7 +162,7 @@ def believable(events: list[ClusterEvent], read: set[str]) -> Iterator[ClusterEv
 
 def named_in(text: str, observer: Observer) -> tuple[MessageTrace, ...]:
     words = [word.strip(",.;") for word in text.split()]
-    return tuple(observer.stories[word] for word in dict.fromkeys(words) if word in observer.stories)
+    return tuple(observer.traces[word] for word in dict.fromkeys(words) if word in observer.traces)
 
 
 # --- the producer's view of acknowledgements
@@ -170,8 +170,8 @@ def named_in(text: str, observer: Observer) -> tuple[MessageTrace, ...]:
 
 def acknowledgements(observer: Observer, members: BrokerWatcher, plan: Plan) -> list[Finding]:
     in_time, copied, at_once = new_finding("P-ACK-4"), new_finding("P-ACK-8"), new_finding("P-ACK-9")
-    for story in observer.stories.values():
-        for attempt in story.attempts:
+    for trace in observer.traces.values():
+        for attempt in trace.attempts:
             master = members.known.get(attempt.node)
             if master is None or not attempt.ended:
                 continue
@@ -181,15 +181,15 @@ def acknowledgements(observer: Observer, members: BrokerWatcher, plan: Plan) -> 
                 limit = LATE_S + (master.seconds("syncFlushTimeout", 5.0) if for_disk else master.seconds("slaveTimeout", 3.0))
                 in_time.witnesses += 1
                 if took > limit and not stood_still(master, attempt):
-                    in_time.violations.append(Witness(f"{story.id} was answered {attempt.status} after {took:.2f} s", (story,)))
+                    in_time.violations.append(Witness(f"{trace.id} was answered {attempt.status} after {took:.2f} s", (trace,)))
             need = copies_promised(master, plan.expect)
             if need > 1 and attempt.status in (OK, *LATE):
-                _without_slaves(story, attempt, members, plan, need, copied, at_once)
+                _without_slaves(trace, attempt, members, plan, need, copied, at_once)
     return [in_time, copied, at_once]
 
 
 def _without_slaves(
-    story: MessageTrace, attempt: Attempt, members: BrokerWatcher, plan: Plan, need: int, copied: Finding, at_once: Finding
+    trace: MessageTrace, attempt: Attempt, members: BrokerWatcher, plan: Plan, need: int, copied: Finding, at_once: Finding
 ) -> None:
     slaves = [member for member in members.known.values() if member.group == attempt.group and member.address != attempt.node]
     away = [member for member in slaves if was_away(member, attempt, plan)]
@@ -201,16 +201,16 @@ def _without_slaves(
     if attempt.status == OK:
         copied.violations.append(
             Witness(
-                f"{story.id} was sent at {attempt.at:.3f} and answered SEND_OK at {attempt.ended:.3f} (queue "
+                f"{trace.id} was sent at {attempt.at:.3f} and answered SEND_OK at {attempt.ended:.3f} (queue "
                 f"{attempt.group}/{attempt.queue_id} offset {attempt.offset}), all that time without {gone}: no slave can have written it",
-                (story,),
+                (trace,),
             )
         )
     if len(away) == len(slaves) and all(was_away(member, attempt, plan) == DOWN for member in away):
         at_once.witnesses += 1
         if attempt.status in (OK, "FLUSH_SLAVE_TIMEOUT") or _waited(members.known[attempt.node], attempt):
             said = "SEND_OK" if attempt.status == OK else attempt.status
-            at_once.violations.append(Witness(f"{story.id} was answered {said} after {took:.3f} s, while {gone} was down", (story,)))
+            at_once.violations.append(Witness(f"{trace.id} was answered {said} after {took:.3f} s, while {gone} was down", (trace,)))
 
 
 def _waited(master: WatchedBroker, attempt: Attempt) -> bool:

@@ -62,7 +62,7 @@ class Observer:
         self.topic, self.consumer_group = topic, consumer_group
         self.start = trio.current_time()
         self.events: list[ClusterEvent] = []
-        self.stories: dict[str, MessageTrace] = {}
+        self.traces: dict[str, MessageTrace] = {}
         self.acks: list[float] = []
         self.had: set[str] = set()
         self.addresses: set[str] = set()
@@ -75,51 +75,51 @@ class Observer:
 
     # --- sends
 
-    def begins(self, id: str, key: str) -> MessageTrace:
-        story = self.stories[id] = MessageTrace(id, key, self.now)
-        return story
+    def send_began(self, id: str, key: str) -> MessageTrace:
+        trace = self.traces[id] = MessageTrace(id, key, self.now)
+        return trace
 
-    def tries(self, story: MessageTrace, producer: str, queue: MessageQueue, node: str) -> Attempt:
+    def attempt_began(self, trace: MessageTrace, producer: str, queue: MessageQueue, node: str) -> Attempt:
         attempt = Attempt(self.now, node, queue.broker_name, queue.queue_id)
-        story.attempts.append(attempt)
+        trace.attempts.append(attempt)
         self.events.append(
             SendAttempted(
-                story.id, producer, queue.broker_name, queue.queue_id, len(story.attempts), self.topic, chosen=True, at=attempt.at
+                trace.id, producer, queue.broker_name, queue.queue_id, len(trace.attempts), self.topic, chosen=True, at=attempt.at
             )
         )
         return attempt
 
-    def hears(self, story: MessageTrace, attempt: Attempt, result: SendResult) -> None:
+    def attempt_stored(self, trace: MessageTrace, attempt: Attempt, result: SendResult) -> None:
         """Records an answer that means "stored". It ends the attempts for this message."""
         ip, port = decode_message_id(result.offset_message_id)[0] if result.offset_message_id else ("", 0)
         if (stored_by := f"{ip}:{port}") in self.addresses:
             attempt.node = stored_by  # the route may be stale; the answer names the broker that stored it
         status = OK if result.status is SendStatus.SEND_OK else result.status.name
         attempt.status, attempt.ended, attempt.offset = status, self.now, result.offset
-        self.events.append(AnswerReceived(story.id, attempt.node, status, self.now))
-        story.outcome, story.ended = status, self.now
+        self.events.append(AnswerReceived(trace.id, attempt.node, status, self.now))
+        trace.outcome, trace.ended = status, self.now
         place = (self.topic, result.queue.queue_id)
-        self.events.append(SendFinished(story.id, status, story.began, True, self.now, result.queue.broker_name, place, result.offset))
+        self.events.append(SendFinished(trace.id, status, trace.began, True, self.now, result.queue.broker_name, place, result.offset))
         self.acks.append(self.now)
 
-    def fails(self, attempt: Attempt, problem: str, *, unknown: bool) -> None:
+    def attempt_failed(self, attempt: Attempt, problem: str, *, unknown: bool) -> None:
         attempt.status, attempt.ended, attempt.problem = UNKNOWN if unknown else FAILED, self.now, problem
 
-    def gives_up(self, story: MessageTrace, *, unknown: bool) -> None:
-        story.outcome, story.ended = UNKNOWN if unknown else FAILED, self.now
-        self.events.append(SendFinished(story.id, story.outcome, story.began, True, self.now))
+    def send_failed(self, trace: MessageTrace, *, unknown: bool) -> None:
+        trace.outcome, trace.ended = UNKNOWN if unknown else FAILED, self.now
+        self.events.append(SendFinished(trace.id, trace.outcome, trace.began, True, self.now))
 
     # --- deliveries
 
     def given(self, consumer: str, id: str, queue: MessageQueue, offset: int) -> None:
         self.had.add(id)
-        if (story := self.stories.get(id)) is not None:
-            story.given.append((self.now, consumer, queue.broker_name, queue.queue_id, offset))
+        if (trace := self.traces.get(id)) is not None:
+            trace.given.append((self.now, consumer, queue.broker_name, queue.queue_id, offset))
         place = (queue.topic, queue.queue_id)
         self.events.append(MessageDelivered(consumer, id, place, queue.broker_name, offset, self.now, self.consumer_group))
         self.news.unpark_all()
 
-    def rebalances(self) -> None:
+    def group_rebalanced(self) -> None:
         self.events.append(GroupRebalanced(self.consumer_group, self.now))
 
     # --- faults

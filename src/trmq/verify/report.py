@@ -14,26 +14,26 @@ WIDTH = 9
 
 
 def counts(result: Result) -> dict[str, Any]:
-    stories = result.observer.stories.values()
-    outcomes = Counter("SEND_OK" if story.outcome == OK else story.outcome for story in stories if story.outcome)
+    traces = result.observer.traces.values()
+    outcomes = Counter("SEND_OK" if trace.outcome == OK else trace.outcome for trace in traces if trace.outcome)
     longest, since = result.observer.longest_gap(result.sent_until)
     return {
-        "sent": len(stories),
+        "sent": len(traces),
         "outcomes": dict(sorted(outcomes.items())),
-        "attempts": sum(len(story.attempts) for story in stories),
+        "attempts": sum(len(trace.attempts) for trace in traces),
         "read_at_the_end": result.read_count,
         "given_to_consumers": len(result.observer.had),
-        "deliveries": sum(len(story.given) for story in stories),
+        "deliveries": sum(len(trace.given) for trace in traces),
         "longest_time_without_an_answer_s": round(longest, 3),
         "it_began_at_s": round(since, 3),
     }
 
 
-def story_dict(story: MessageTrace) -> dict[str, Any]:
+def trace_dict(trace: MessageTrace) -> dict[str, Any]:
     return {
-        "id": story.id,
-        "unique_key": story.key,
-        "outcome": "SEND_OK" if story.outcome == OK else story.outcome,
+        "id": trace.id,
+        "unique_key": trace.key,
+        "outcome": "SEND_OK" if trace.outcome == OK else trace.outcome,
         "attempts": [
             {
                 "sent_at": round(a.at, 3),
@@ -44,10 +44,10 @@ def story_dict(story: MessageTrace) -> dict[str, Any]:
                 "answer": "SEND_OK" if a.status == OK else a.status,
                 "problem": a.problem,
             }
-            for a in story.attempts
+            for a in trace.attempts
         ],
         "given": [
-            {"at": round(at, 3), "to": who, "queue": f"{group}/{queue}", "offset": offset} for at, who, group, queue, offset in story.given
+            {"at": round(at, 3), "to": who, "queue": f"{group}/{queue}", "offset": offset} for at, who, group, queue, offset in trace.given
         ],
     }
 
@@ -61,7 +61,7 @@ def finding_dict(finding: Finding) -> dict[str, Any]:
         "witnesses": finding.witnesses,
         "violations": len(finding.violations),
         "examples": [
-            {"witness": witness.text, "messages": [story_dict(story) for story in witness.stories]}
+            {"witness": witness.text, "messages": [trace_dict(trace) for trace in witness.traces]}
             for witness in finding.violations[:EXAMPLES_MAX]
         ],
     }
@@ -171,10 +171,10 @@ def _clause(finding: Finding) -> list[str]:
 
 
 def _witness(witness: Witness) -> list[str]:
-    return [witness.text, *(f"  {_tell(story)}" for story in witness.stories[:2])]
+    return [witness.text, *(f"  {_describe(trace)}" for trace in witness.traces[:2])]
 
 
-def _tell(story: MessageTrace) -> str:
+def _describe(trace: MessageTrace) -> str:
     attempts = "; ".join(
         f"sent at {a.at:.3f} s to {a.group}/{a.queue_id} at {a.node}, "
         + (
@@ -182,14 +182,14 @@ def _tell(story: MessageTrace) -> str:
             if a.status
             else "not answered"
         )
-        for a in story.attempts
+        for a in trace.attempts
     )
     given = (
-        f"delivered {len(story.given)} times, first to {story.given[0][1]} at {story.given[0][0]:.3f} s"
-        if story.given
+        f"delivered {len(trace.given)} times, first to {trace.given[0][1]} at {trace.given[0][0]:.3f} s"
+        if trace.given
         else "never delivered"
     )
-    return f"{story.id} (unique key {story.key}): {attempts}; {given}"
+    return f"{trace.id} (unique key {trace.key}): {attempts}; {given}"
 
 
 def _last(result: Result) -> str:

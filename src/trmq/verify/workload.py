@@ -83,27 +83,27 @@ class Workload:
 
     async def _send(self, producer: Producer, id: str, lane: int, number: int) -> None:
         message = producer.prepare(self.plan.topic, body_of(id), keys=[id])
-        story = self.observer.begins(id, message.unique_key)
+        trace = self.observer.send_began(id, message.unique_key)
         unknown, avoid = False, set[str]()
         for turn in range(TRIES):
             if turn:
                 await trio.sleep(AGAIN_S)
             queue = self._queue(self.queues, lane, number, avoid)
             master = self.members.master(queue.broker_name)
-            attempt = self.observer.tries(story, producer.group, queue, master.address if master else queue.broker_name)
+            attempt = self.observer.attempt_began(trace, producer.group, queue, master.address if master else queue.broker_name)
             try:
                 result = await producer.send(message, queue=queue, timeout=SEND_TIMEOUT)
             except SendFailed as error:
                 unknown = unknown or error.unknown
-                self.observer.fails(attempt, str(error), unknown=error.unknown)
+                self.observer.attempt_failed(attempt, str(error), unknown=error.unknown)
                 avoid.add(queue.broker_name)
                 continue
             except TrmqError as error:
-                self.observer.fails(attempt, str(error), unknown=False)
+                self.observer.attempt_failed(attempt, str(error), unknown=False)
                 continue
-            self.observer.hears(story, attempt, result)
+            self.observer.attempt_stored(trace, attempt, result)
             return
-        self.observer.gives_up(story, unknown=unknown)
+        self.observer.send_failed(trace, unknown=unknown)
 
     queues: tuple[MessageQueue, ...] = ()
     """The topic's queues on all brokers. They are set before the first send."""
@@ -129,7 +129,7 @@ class Workload:
         while True:
             with suppress(TrmqError), trio.move_on_after(float("inf") if seconds is None else seconds):
                 await self._live(name)
-            self.observer.rebalances()
+            self.observer.group_rebalanced()
             if seconds is not None:
                 return
             await trio.sleep(0.5)
@@ -140,7 +140,7 @@ class Workload:
             connect(self.plan.namesrv, host=self.host) as mq,
             mq.consumer(self.plan.topic, group=group, from_where=FromWhere.FIRST) as consumer,
         ):
-            self.observer.rebalances()
+            self.observer.group_rebalanced()
             async for message in consumer:
                 self.observer.given(name, identify(message), message.queue, message.offset)
                 await message.ack()
