@@ -68,7 +68,6 @@ class DelayedMessages:
 
     def __init__(self) -> None:
         self.due: dict[str, float] = {}
-        self.lives: dict[str, set[str]] = {}  # message → the brokers that read it
         self.smooth = 0.0
         self.health = ClusterHealth()
         self.wrong_clock: set[str] = set()  # nodes whose wall clock is wrong
@@ -81,7 +80,6 @@ class DelayedMessages:
         match event:
             case DelayRequested(id=id):
                 self.due.setdefault(id, event.at + delay_s(event.level))
-                self.lives.setdefault(id, set()).add(event.node)
                 if event.node in self.wrong_clock:
                     self.stamped[id] = event.node
             case _ if isinstance(event, DISTURBANCES):

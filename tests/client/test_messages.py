@@ -152,8 +152,6 @@ def test_a_key_stays_with_its_queue(key_hash: int, count: int) -> None:
 def test_filters(text: str, tags: set[str]) -> None:
     subscription = subscribe("T", text, 1)
     assert subscription.tags == tags
-    assert subscription.wants("a") is (not tags or "a" in tags)
-    assert subscription.wants(None) is (not tags)
 
 
 @pytest.mark.parametrize("text", ["a|b", "a,b", "a; b", "a || b,c"])

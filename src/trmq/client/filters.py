@@ -29,9 +29,6 @@ class Subscription:
     tags: frozenset[str]
     version: int
 
-    def wants(self, tag: str | None) -> bool:
-        return not self.tags or tag in self.tags
-
     def to_wire(self) -> dict[str, Any]:
         """SubscriptionData of a heartbeat."""
         return {

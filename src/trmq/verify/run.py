@@ -25,7 +25,7 @@ from .reading import read_brokers, to_events
 from .workload import Workload
 
 FIRST_QUESTION, SEND_END, SETTLE, DRAIN_IDLE, GOOD_BYE = 4.0, 20.0, 1.0, 25.0, 15.0
-OK, FAILED, CONNECT, USAGE, BROKEN, INTERRUPTED = 0, 1, 3, 2, 6, 130
+OK, FAILED, BROKEN, INTERRUPTED = 0, 1, 6, 130
 
 
 class NotRocketMQ(ConfigError):
