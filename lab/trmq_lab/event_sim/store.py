@@ -62,7 +62,7 @@ class EventSimStore:
         self.disk.restore(FIRST_START)
         log, checkpoints = CommitLog(self.disk, config.commit_log_path, SEGMENT, []), Checkpoints(self.disk)
         assert checkpoints.marks is not None
-        log.write_limit = checkpoints.marks.reach
+        log.write_limit = checkpoints.marks.write_limit
         store = Store(self.disk, config, now_ms, log, QueueIndexSet(self.disk, units_per_file=QUEUE_UNITS), None)
         return Durability(store, checkpoints, ONE_AT_A_TIME), RecoveryReport("new", 0, 0, 0, None, ())
 

@@ -7,11 +7,11 @@ consume queues, in the key index; then master-flushed and confirm offset, which 
 **Ours, `trmq/checkpoint`**: two slots of 512 bytes (a sector each) at 0 and 4096; the valid one with the higher sequence counts.
 
     magic 8 | sequence 8 | clean 4 | incarnation 4 | segment size 8 | flushed 8 | queues 8 | index 8 | checksum position 8 |
-    last store ms 8 | reach 8 | has queues 4 | has index 4 | Apache crc, old 4 | Apache crc, new 4 | crc 4        big-endian
+    last store ms 8 | write limit 8 | has queues 4 | has index 4 | Apache crc, old 4 | Apache crc, new 4 | crc 4        big-endian
 
 `flushed`: every byte of the log below it is durable. `queues`, `index`: the units and entries of all records below are durable; never above
-`flushed`. `reach`: no byte of the log at or above it was ever written, so recovery need not look there (0: unknown). `checksum position`:
-where the groups from min(queues, index) on begin in the checksum file.
+`flushed`. `write limit`: no byte of the log at or above it was ever written, so recovery need not look there (0: unknown).
+`checksum position`: where the groups from min(queues, index) on begin in the checksum file.
 
 After a clean stop, `queues` is below `flushed` only while queues are being rebuilt. A `segment size` of 0 means that the store is being
 taken over from Apache. Only `queues` is valid then.
@@ -98,7 +98,7 @@ class Marks(Struct, frozen=True):
     index: int = 0
     checksum_position: int = 0
     last_store_ms: int = 0
-    reach: int = 0
+    write_limit: int = 0
     has_queues: bool = False
     has_index: bool = False
     apache_old: int = 0

@@ -56,7 +56,7 @@ class LogEnd:
             self.folders[log.folder] = None
         last = log.segments[-1]
         start = max(0, end - last.base)
-        stop = min(last.size, max(0, self.marks.reach - last.base)) if self.marks.reach else last.size
+        stop = min(last.size, max(0, self.marks.write_limit - last.base)) if self.marks.write_limit else last.size
         zero_out(last.file, start, stop)
         surely = min(stop, start + _COPY_BYTES)
         if surely > start:  # zeros may be in the page cache only, after a refused put or a failed sync

@@ -69,9 +69,9 @@ class MarkKeeper:
         """Make the marks durable, then raise the log's write limit. Raises `DiskFull`, `DiskFailed`."""
         async with self._saving:
             log = self._store.log
-            reach = max(log.max_phy, log.next_phy) + REACH_BYTES
-            await self.checkpoints.save(self._current(reach, clean=clean), apache or self.checkpoints.apache)
-            log.write_limit = reach
+            write_limit = max(log.max_phy, log.next_phy) + REACH_BYTES
+            await self.checkpoints.save(self._current(write_limit, clean=clean), apache or self.checkpoints.apache)
+            log.write_limit = write_limit
 
     async def save_indexed(self, position: Position, *, clean: bool = False) -> None:
         """Record in both checkpoints that the indexes are durable below `position`."""
@@ -79,7 +79,7 @@ class MarkKeeper:
         old, ms = self.checkpoints.apache, self._store.stored_before_ms(position[0])
         await self.save(ApacheMarks(ms, ms, ms, old.master_flushed, old.confirm) if ms else old, clean=clean)
 
-    def _current(self, reach: int, *, clean: bool = False) -> Marks:
+    def _current(self, write_limit: int, *, clean: bool = False) -> Marks:
         store, checkpoints = self._store, self.checkpoints
         crc = checkpoints.apache.crc
         return Marks(
@@ -91,7 +91,7 @@ class MarkKeeper:
             index=self.indexed[0],
             checksum_position=self.indexed[1],
             last_store_ms=store.last_store_ms,
-            reach=reach,
+            write_limit=write_limit,
             has_queues=bool(len(store.indexes)),
             has_index=store.index is not None and bool(store.index.paths),
             apache_old=crc,

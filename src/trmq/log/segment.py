@@ -95,12 +95,12 @@ class OpenSegments:
         self._open[segment] = None
 
 
-def load_segments(disk: Disk, folder: str, segment_size: int, proven: int | None, reach: int = 0) -> tuple[list[Segment], list[str]]:
+def load_segments(disk: Disk, folder: str, segment_size: int, proven: int | None, write_limit: int = 0) -> tuple[list[Segment], list[str]]:
     """The segments of `folder` in order, and the paths of files that were removed, brought to full size, or may not be durable.
 
     `proven` is the physical offset below which everything is known to be durable, None if we can't know (then Apache's rule holds:
     only the last file may be short, and only if there is nothing in it). Above it a power cut may have left files short of their
-    size or missing in the middle; nothing was written at or above `reach` (0: unknown). Raises `StoreMismatch` for any other length,
+    size or missing in the middle; nothing was written at or above `write_limit` (0: unknown). Raises `StoreMismatch` for any other length,
     `CorruptRecord` for any other hole.
     """
     names = [name for name in disk.names(folder) if NAME.match(name) and not disk.is_folder(f"{folder}/{name}")]
@@ -108,7 +108,7 @@ def load_segments(disk: Disk, folder: str, segment_size: int, proven: int | None
     changed: list[str] = []
     for name in names:
         segment, last = Segment(disk, folder, int(name), segment_size), name == names[-1]
-        if not (_continues(disk, segments, segment, proven, reach) and _repair_size(disk, segment, proven, last=last)):
+        if not (_continues(disk, segments, segment, proven, write_limit) and _repair_size(disk, segment, proven, last=last)):
             disk.remove(segment.path)
             changed.append(segment.path)
             continue
@@ -119,14 +119,14 @@ def load_segments(disk: Disk, folder: str, segment_size: int, proven: int | None
     return segments, changed
 
 
-def _continues(disk: Disk, before: list[Segment], segment: Segment, proven: int | None, reach: int) -> bool:
+def _continues(disk: Disk, before: list[Segment], segment: Segment, proven: int | None, write_limit: int) -> bool:
     """False if a power cut took the name of the file before `segment`. Then nothing in it was acknowledged as durable."""
     if not before:
         return _may_be_first(segment, proven)
     previous, path = before[-1], segment.path
     if segment.base == previous.end:
         return True
-    if proven is not None and previous.end >= proven and (not reach or segment.base < reach or _holds_nothing(disk, path)):
+    if proven is not None and previous.end >= proven and (not write_limit or segment.base < write_limit or _holds_nothing(disk, path)):
         return False
     folder, _, name = path.rpartition("/")
     raise CorruptRecord(
