@@ -152,7 +152,7 @@ class GroupTap:
     def _answer(self, asked: Event | Command, client: str, node: str, answer: Command, given_up: frozenset[QueueName]) -> None:
         now = trio.current_time()
         if isinstance(asked, SendBackReceived):
-            good = answer.code in ((0, 10, 11, 12) if asked.anew else (0,))
+            good = answer.code in ((0, 10, 11, 12) if asked.resent else (0,))
             late = good and bool(answer.code or answer.remark)
             self.cluster.note(SendBackAnswered(client, node, asked.consumer_group, asked.id, good, now, late))
         elif isinstance(asked, Command) and asked.code == RequestCode.LOCK_BATCH_MQ and answer.code == 0:

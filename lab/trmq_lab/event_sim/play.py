@@ -41,7 +41,7 @@ class Player:
 
     def __init__(self, scenario: Scenario) -> None:
         self.scenario = scenario
-        self.world = world = EventWorld("heap", scenario.seed)
+        self.world = world = EventWorld("heap", scenario.seed)  # another label would change the run of every seed
         sync = scenario.mode == "sync-pair"
         variant = rng.randrange(1, len(VARIANTS)) if sync and (rng := world.stream("config")).random() < 0.25 else 0
         self.groups: dict[str, BrokerGroup] = {}

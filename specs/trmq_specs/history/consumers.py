@@ -172,7 +172,7 @@ class QueuesUnlocked:
 class SendBackReceived:
     """A broker read that a consumer sends back a message after `times` redeliveries (0: after the first delivery).
 
-    `level` is the wanted delay level; 0 is the default, and a negative level makes a dead letter. `anew`: the request was a send to the
+    `level` is the wanted delay level; 0 is the default, and a negative level makes a dead letter. `resent`: the request was a send to the
     retry topic.
     """
 
@@ -183,7 +183,7 @@ class SendBackReceived:
     times: int
     level: int
     limit: int
-    anew: bool = False
+    resent: bool = False
     at: float = 0.0
 
 
