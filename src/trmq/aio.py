@@ -23,17 +23,19 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Seque
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial, wraps
 from inspect import isawaitable, iscoroutinefunction
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 from weakref import WeakKeyDictionary
 
 import trio
-from outcome import Outcome
 
 from . import entry
 from .client import Client, Consumer, Delivery, Received, SendResult
 from .client.scopes import open_scope
 from .errors import ConfigError, ConnectionLost
 from .host import Host
+
+if TYPE_CHECKING:
+    from outcome import Outcome
 
 __all__ = ["connect"]
 
