@@ -73,11 +73,9 @@ def verify(
     down
         Seconds from --kill to --restart, and from --pause to --resume.
     fault
-        The effect of --kill, which decides the allowed losses. kill: the process dies. os, power: unsynced data is lost too. disk, machine:
-        the whole store is lost.
+        The effect of --kill. kill, close: the process ends. os, power: unsynced data is lost too. disk, machine: the store is lost.
     expect
-        The meaning of SEND_OK. master: the master has the message. slave: a slave has it too. auto: slave for a SYNC_MASTER, otherwise
-        master.
+        The meaning of SEND_OK. master: the master has the message. slave: a slave has it too. auto: slave for a SYNC_MASTER, else master.
     patience
         Seconds without any answer after which the cluster counts as dead.
     keep

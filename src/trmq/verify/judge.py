@@ -79,7 +79,7 @@ def promises(members: BrokerWatcher, plan: Plan) -> list[Promise]:
             continue
         copies = copies_promised(master, plan.expect)
         where = "the master has it" if copies == 1 else f"the master and {copies - 1} of its slaves have it"
-        where += ", on disk" if master.sync_flush else ", in memory that survives the process"
+        where += ", on disk" if master.sync_flush else ", in the page cache at least"
         settings = ", ".join(f"{key}={master.config[key]}" for key in NAMED if key in master.config)
         why = (
             f"--expect {plan.expect}"
@@ -87,10 +87,10 @@ def promises(members: BrokerWatcher, plan: Plan) -> list[Promise]:
             else (
                 "a SYNC_MASTER is documented to answer after master and slave have written the message"
                 if copies > 1
-                else "other masters are documented to answer after they have written the message"
+                else "a master that waits for no slave answers after it has written the message"
             )
         )
-        found.append(Promise(group, copies, f"SEND_OK says: {where}", f"{why}; its settings: {settings or 'unknown'}"))
+        found.append(Promise(group, copies, f"SEND_OK means that {where}", f"{why}; its settings: {settings or 'unknown'}"))
     return found
 
 

@@ -144,7 +144,7 @@ class Verification:
         promised = promises(self.members, self.plan)
         self.say(
             f"topic {self.plan.topic}: {self.plan.rate:g} messages/s for {self.plan.duration:g} s, "
-            f"{workload.lanes} lanes of 3 producers, a consumer group whose members come and go"
+            f"3 producers with {workload.lanes} sends at a time, and a consumer group with changing members"
         )
         async with trio.open_nursery() as consuming:
             consuming.start_soon(workload.consume)
