@@ -166,6 +166,13 @@ def the_event_simulator_uses_public_names_and_no_trio(sources: list[Source]) -> 
                 yield f"{source.path}:{node.lineno} uses {ast.unparse(node)}"
 
 
+def the_event_simulator_drives_modules_without_trio(sources: list[Source]) -> Iterator[str]:
+    """Some of them lie in shell rooms, or are coroutines. `host.py` is exempt: its protocols name Trio's stream types."""
+    for source, target in import_edges(under(sources, "src", "lab/trmq_lab/event_sim")):
+        if source.path.startswith("lab") and target.room != "host":
+            yield from imports_of(target, {"trio", "trmq.signals", "trmq.watermark", "trmq.nursery"})
+
+
 def files_are_short(sources: list[Source]) -> Iterator[str]:
     for source in sources:
         if (lines := source.text.count("\n")) > LINES_MAX:
@@ -224,6 +231,7 @@ RULES: dict[Rule, dict[str, dict[str, str]]] = {
         "imports trmq.log.a._X": {SIM: "from trmq.log.a import _X"},
         "uses a._f": {SIM: "from trmq.log import a\na._f()"},
     },
+    the_event_simulator_drives_modules_without_trio: {"a.py imports trio": {SIM: "import trmq.log.a", A: "import trio", B: "import trio"}},
     files_are_short: {"501 lines": {"tests/a.py": "\n" * 501, B: "\n" * 500}},
     classes_are_short_or_say_why: {"X has 251": {A: "class X:\n" + " x\n" * 250, B: f"class Y:\n '{LONG_CLASS}'\n" + " x\n" * 250}},
     functions_are_short: {"f has 76": {A: "def f():\n" + " x\n" * 75}},
