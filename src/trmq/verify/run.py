@@ -25,7 +25,7 @@ from .reading import read_brokers, to_events
 from .workload import Workload
 
 FIRST_QUESTION, SEND_END, SETTLE, DRAIN_IDLE, GOOD_BYE = 4.0, 20.0, 1.0, 25.0, 15.0
-OK, FAILED, CONNECT, USAGE, BROKEN, INTERRUPTED = 0, 1, 3, 2, 6, 130
+OK, FAILED, BROKEN, INTERRUPTED = 0, 1, 6, 130
 
 
 class NotRocketMQ(ConfigError):
@@ -144,7 +144,7 @@ class Verification:
         promised = promises(self.members, self.plan)
         self.say(
             f"topic {self.plan.topic}: {self.plan.rate:g} messages/s for {self.plan.duration:g} s, "
-            f"{workload.lanes} lanes of 3 producers, a consumer group whose members come and go"
+            f"3 producers with {workload.lanes} sends at a time, and a consumer group with changing members"
         )
         async with trio.open_nursery() as consuming:
             consuming.start_soon(workload.consume)
