@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from trmq.config import BrokerConfig, NamesrvConfig, pairs
+from trmq.config import BrokerConfig, ControllerConfig, NamesrvConfig, pairs
 from trmq.config.load import attributes
 
 PAGE = Path(__file__).parent.parent / "docs" / "configuration.md"
@@ -30,10 +30,12 @@ reads it at the next start. The change overrides flags, environment and file unt
 
 def text() -> str:
     parts = [INTRODUCTION]
-    for title, kind in (("Broker", BrokerConfig), ("Name server", NamesrvConfig)):
+    for title, kind in (("Broker", BrokerConfig), ("Name server", NamesrvConfig), ("Controller", ControllerConfig)):
         defaults = dict(pairs(kind()))
         default = {key: f"`{value}`" if value else "" for key, value in defaults.items()}
-        rows = [f"| `{key}` | {default[key]} | {a.metadata['doc']} |" for key, a in attributes(kind).items()]
+        shared = attributes(ControllerConfig) if kind is NamesrvConfig else {}
+        rows = [f"| `{key}` | {default[key]} | {a.metadata['doc']} |" for key, a in attributes(kind).items() if key not in shared]
+        rows += ["", "A name server also has all keys of a [controller](#controller), with the limits for connections."] if shared else []
         parts.append("\n".join([f"## {title}", "", "| key | default | meaning |", "| --- | --- | --- |", *rows]) + "\n")
     return "\n".join(parts)
 

@@ -36,12 +36,13 @@ ARROWS: dict[str, set[str]] = {
     "replica": VALUES | WAITING | {"log"},
     "remoting": VALUES | WAITING | {"wire"},
     "raft": VALUES | WAITING | {"wire", "remoting"},
+    "controller": VALUES | WAITING | {"wire", "remoting", "raft"},
     "route": VALUES | WAITING | {"wire", "remoting"},
     "broker": VALUES | WAITING | {"wire", "remoting", "log", "route", "replica"},
     "client": VALUES | WAITING | {"wire", "remoting", "route"},
     "sim": VALUES | WAITING,
     "verify": VALUES | WAITING | {"wire", "remoting", "client", "real_host"},
-    "cli": VALUES | WAITING | {"wire", "remoting", "log", "route", "broker", "client", "real_host", "verify", "log_output"},
+    "cli": VALUES | WAITING | {"wire", "remoting", "log", "route", "broker", "controller", "client", "real_host", "verify", "log_output"},
     "entry": {"client", "host", "real_host"},
     "aio": {"client", "errors", "host", "entry"},
     "__init__": {"aio", "client", "entry", "errors", "message"},
@@ -49,6 +50,8 @@ ARROWS: dict[str, set[str]] = {
 }
 SHELL_ROOMS = WAITING | {"remoting", "broker", "client", "sim", "verify", "cli", "real_host", "__init__", "__main__", "aio"}
 SHELL_MODULES = {
+    "controller/service.py",
+    "controller/watch.py",
     "log/truncate.py",
     "log/cleaner.py",
     "log/index_keeper.py",
@@ -63,6 +66,8 @@ SHELL_MODULES = {
     "log/checkpoint.py",
     "log/config_file.py",
     "raft/group.py",
+    "raft/journal.py",
+    "raft/node.py",
     "raft/peers.py",
     "raft/vote_file.py",
     "replica/dispatcher.py",

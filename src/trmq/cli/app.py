@@ -11,7 +11,7 @@ from .exit_codes import EXIT_USAGE, fail
 
 
 def build() -> App:
-    """The command tree. It lists `serve` and `namesrv` only for the help."""
+    """The command tree. It lists the servers only for the help."""
     app = App(
         name="trmq",
         help=SUMMARY,

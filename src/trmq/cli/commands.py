@@ -15,6 +15,7 @@ TRMQ_<KEY> for any configuration key.
 VERBS = {
     "serve": ("trmq.cli.serve", "Run a broker until Ctrl-C, with a name server unless you name one."),
     "namesrv": ("trmq.cli.namesrv", "Run a name server until Ctrl-C."),
+    "controller": ("trmq.cli.controller", "Run a controller until Ctrl-C. It elects the masters of broker groups."),
     "dev": ("trmq.cli.dev", "Run a whole cluster on this machine, a process per node, with a live table."),
     "produce": ("trmq.cli.produce", "Send messages, one per line of standard input (text or jsonl)."),
     "consume": ("trmq.cli.consume", "Print messages as they arrive (text or jsonl)."),
@@ -86,6 +87,6 @@ def unknown_command(word: str, noun: str | None = None) -> str:
 def plain_help() -> str:
     """The text of `trmq --help` without the extra [cli]."""
     helps = {verb: text for verb, (_, text) in VERBS.items()} | NOUN_HELP
-    lines = "\n".join(f"  {name:<9}{text}" for name, text in helps.items())
-    note = "All commands except serve and namesrv need the extra [cli]: pip install 'trmq[cli]'"
+    lines = "\n".join(f"  {name:<11}{text}" for name, text in helps.items())
+    note = "All commands except serve, namesrv and controller need the extra [cli]: pip install 'trmq[cli]'"
     return f"Usage: trmq COMMAND\n\n{SUMMARY}\n\n{lines}\n\n{note}\n\n{EPILOGUE}"

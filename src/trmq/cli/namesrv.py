@@ -10,9 +10,11 @@ import trio
 
 from trmq.config import load_namesrv
 from trmq.real_host import RealHost, raise_file_limit
+from trmq.remoting import server_budget
 from trmq.route import NameServer
 
 from .common import folder_of, text_of
+from .controller import new_controller, say_controller
 from .garbage import settle_memory
 from .running import list_unneeded, run_until_signal, say_namesrv
 
@@ -24,11 +26,19 @@ def namesrv(options: Namespace) -> int:
     async def run(stop: trio.Event) -> None:
         list_unneeded(loaded.unneeded)
         raise_file_limit()
-        server = NameServer(RealHost(folder_of(store)), loaded.config, origins=loaded.origins)
+        host, config = RealHost(folder_of(store)), loaded.config
+        server = NameServer(host, config, origins=loaded.origins)
+        controller = new_controller(config, store) if config.enable_controller_in_namesrv else None
         async with trio.open_nursery() as nursery:
+            if controller is not None:
+                budget = server_budget(host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
+                server.budget = controller.budget = budget
+                say_controller(await nursery.start(controller.run))
             say_namesrv(await nursery.start(server.run))
             settle_memory()
             await stop.wait()
+            if controller is not None:
+                await controller.node.resign()
             nursery.cancel_scope.cancel()
 
     return run_until_signal(run, options)

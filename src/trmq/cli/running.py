@@ -1,4 +1,4 @@
-"""Runs a server until a signal arrives. `serve` and `namesrv` share this."""
+"""Runs a server until a signal arrives. All servers share this."""
 
 from __future__ import annotations
 

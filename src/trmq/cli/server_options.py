@@ -1,4 +1,4 @@
-"""The options of `trmq serve` and `trmq namesrv`. They use argparse, so a server needs no extra and starts fast.
+"""The options of `trmq serve`, `namesrv` and `controller`. They use argparse, so a server needs no extra and starts fast.
 
 An option that sets a configuration key names the key here. Nothing else has to know the option.
 """
@@ -38,8 +38,8 @@ def _words(*words: str) -> dict[str, str]:
 
 ROLE_WORDS = {role.lower(): role for role in ROLES}
 FLUSHES = {"async": "ASYNC_FLUSH", "sync": "SYNC_FLUSH"}
+BIND = Option("--bind ADDRESS", "Address to listen on. Default: loopback only.", "bindAddress")
 COMMON = (
-    Option("--bind ADDRESS", "Address to listen on. Default: loopback only.", "bindAddress"),
     Option("--end-with", "Stop when standard input closes, so that the server ends with its parent process.", choices=_words("stdin")),
     Option("--log-level", "The lowest level that is logged. Default: info.", choices=_words(*get_args(Level))),
     Option("--log-format", "text (default), or json with one object per line.", choices=_words(*get_args(Format))),
@@ -57,12 +57,22 @@ SERVERS = {
         Option("--broker-name NAME", "Name of the broker group: the same for a master and its slaves.", "brokerName"),
         Option("--broker-id ID", "0 for the master, 1 or more for a slave.", "brokerId", int),
         Option("--cluster NAME", "Name of the cluster.", "brokerClusterName"),
+        BIND,
         *COMMON,
     ),
     "namesrv": (
         Option("--config -c FILE", "An Apache namesrv.conf, unchanged.", type=Path),
         Option("--listen-port -p PORT", "Port for clients and brokers. Default: 9876; 0 takes a free one.", "listenPort", int),
         Option("--store FOLDER", "Folder for the KV configuration. Default: ~/.trmq/namesrv.", type=Path),
+        BIND,
+        *COMMON,
+    ),
+    "controller": (
+        Option("--config -c FILE", "An Apache controller.conf, unchanged.", type=Path),
+        Option("--peers LIST", "All controllers as id-host:port;id-host:port. Default: n0-127.0.0.1:9878.", "controllerDLegerPeers"),
+        Option("--id ID", "This controller's id in the list. Default: n0.", "controllerDLegerSelfId"),
+        Option("--store FOLDER", "Folder of its log. Default: ~/.trmq/controller.", "controllerStorePath", Path),
+        Option("--bind ADDRESS", "Address to listen on. Default: its own in the list.", "controllerBindAddress"),
         *COMMON,
     ),
 }

@@ -22,9 +22,9 @@ class Promise(NamedTuple):
 PROMISES: dict[str, Promise] = {
     "enableDLegerCommitLog": Promise(("false",), "failover without an operator is not implemented yet; leave it false"),
     "enableControllerMode": Promise(("false",), "failover without an operator is not implemented yet; leave it false"),
-    "enableControllerInNamesrv": Promise(("false",), "the controller is not implemented yet; leave it false"),
     "enableSlaveActingMaster": Promise(("false",), "failover without an operator is not implemented yet; leave it false"),
     "enableRemoteEscape": Promise(("false",), "failover without an operator is not implemented yet; leave it false"),
+    "controllerType": Promise(("dledger",), "list the controllers in controllerDLegerPeers, and leave controllerType out"),
     "duplicationEnable": Promise(("false",), "only brokerRole controls replication; leave it false"),
     "isBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
     "isInBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
@@ -173,9 +173,8 @@ _NAMESRV = """
     scanNotActiveBrokerInterval unRegisterBrokerQueueCapacity
 """
 _CONTROLLER = """
-    controllerDLegerGroup controllerDLegerPeers controllerDLegerSelfId controllerRequestThreadPoolQueueCapacity controllerStorePath
-    controllerThreadPoolNums controllerType electMasterMaxRetryCount enableElectUncleanMaster jraftConfig mappedFileSize
-    notifyBrokerRoleChanged processReadEvent scanInactiveMasterInterval
+    controllerRequestThreadPoolQueueCapacity controllerThreadPoolNums electMasterMaxRetryCount jraftConfig mappedFileSize
+    isProcessReadEvent processReadEvent scanInactiveMasterInterval
 """
 _TLS = """
     tls.config.file tls.test.mode.enable tls.server.need.client.auth tls.server.keyPath tls.server.keyPassword tls.server.certPath

@@ -20,12 +20,15 @@ from trmq.errors import ConfigError
 
 from . import keys
 from .broker import BrokerConfig
+from .controller import ControllerConfig
 from .fields import in_java, key_of
 from .namesrv import NamesrvConfig
 from .properties import format_properties, parse_properties
+from .server import ServerConfig
 
-C = TypeVar("C", BrokerConfig, NamesrvConfig)
-Kind: TypeAlias = type[BrokerConfig] | type[NamesrvConfig]
+C = TypeVar("C", BrokerConfig, NamesrvConfig, ControllerConfig)
+Running = TypeVar("Running", BrokerConfig, NamesrvConfig)
+Kind: TypeAlias = type[BrokerConfig] | type[ControllerConfig]
 
 ALIASES = {"mapedFileSizeCommitLog": "mappedFileSizeCommitLog", "mapedFileSizeConsumeQueue": "mappedFileSizeConsumeQueue"}
 """Older spellings that Apache's own documents and launchers still use."""
@@ -51,18 +54,21 @@ class Setting(NamedTuple):
     origin: str
 
 
-_BROKER, _NAMESRV = (
-    {key_of(a): a for a in sorted(attrs.fields(kind), key=lambda a: a.inherited)} for kind in (BrokerConfig, NamesrvConfig)
+_BROKER, _NAMESRV, _CONTROLLER = (
+    {key_of(a): a for a in sorted(attrs.fields(kind), key=lambda a: (a.inherited, a.name in attrs.fields_dict(ServerConfig)))}
+    for kind in (BrokerConfig, NamesrvConfig, ControllerConfig)
 )
+_CONTROLLER_OTHERS = keys.NAMESRV_OTHERS | (_NAMESRV.keys() - _CONTROLLER.keys())
+"""A controller also accepts a name server's file."""
 
 
 def attributes(kind: Kind) -> dict[str, attrs.Attribute[Any]]:
     """camelCase key -> attribute, in the order of the class. The shared limits come last."""
-    return _BROKER if kind is BrokerConfig else _NAMESRV
+    return _BROKER if kind is BrokerConfig else _NAMESRV if kind is NamesrvConfig else _CONTROLLER
 
 
 def _others(kind: Kind) -> frozenset[str]:
-    return keys.BROKER_OTHERS if kind is BrokerConfig else keys.NAMESRV_OTHERS
+    return keys.BROKER_OTHERS if kind is BrokerConfig else keys.NAMESRV_OTHERS if kind is NamesrvConfig else _CONTROLLER_OTHERS
 
 
 def _folded(kind: Kind) -> dict[str, str]:
@@ -87,6 +93,17 @@ def load_namesrv(
 ) -> Loaded[NamesrvConfig]:
     """The name server's configuration; see `load_broker`."""
     return _load(NamesrvConfig, text, file, environment or {}, flags or {}, "TRMQ_NAMESRV_")
+
+
+def load_controller(
+    text: str = "",
+    file: str = "controller.conf",
+    *,
+    environment: Mapping[str, str] | None = None,
+    flags: Mapping[str, object] | None = None,
+) -> Loaded[ControllerConfig]:
+    """The controller's configuration; see `load_broker`. Its variables have a name server's prefix, because that can run a controller."""
+    return _load(ControllerConfig, text, file, environment or {}, flags or {}, "TRMQ_NAMESRV_")
 
 
 def _load(kind: type[C], text: str, file: str, environment: Mapping[str, str], flags: Mapping[str, object], prefix: str) -> Loaded[C]:
@@ -165,7 +182,7 @@ CHANGE_CHARS_MAX = 16_384
 """Twice the size of all keys with their values."""
 
 
-def changed(config: C, text: str, origin: str) -> tuple[C, dict[str, str]]:
+def changed(config: Running, text: str, origin: str) -> tuple[Running, dict[str, str]]:
     """Apply the properties of an admin command. Returns the new configuration and the changes (key -> new value as text).
 
     Keys that are known but not needed change nothing. Raises `KeyBarred` for a key on the black list, `ConfigError` for an
@@ -193,11 +210,11 @@ def changed(config: C, text: str, origin: str) -> tuple[C, dict[str, str]]:
     return attrs.evolve(config, **values), done
 
 
-def pairs(config: BrokerConfig | NamesrvConfig) -> Iterable[tuple[str, str]]:
+def pairs(config: BrokerConfig | ControllerConfig) -> Iterable[tuple[str, str]]:
     """(key, value as Java prints it) of every supported key, in the order of the class."""
     return [(key, in_java(getattr(config, a.name))) for key, a in attributes(type(config)).items()]
 
 
-def properties_text(config: BrokerConfig | NamesrvConfig) -> str:
+def properties_text(config: BrokerConfig | ControllerConfig) -> str:
     """The answer to GET_BROKER_CONFIG and GET_NAMESRV_CONFIG: every supported key, as `key=value` lines."""
     return format_properties(pairs(config))

@@ -5,11 +5,11 @@ from __future__ import annotations
 import attrs
 
 from . import fields as f
-from .server import ServerConfig, buffer_bytes
+from .controller import ControllerConfig
 
 
 @attrs.frozen(kw_only=True)
-class NamesrvConfig(ServerConfig):
+class NamesrvConfig(ControllerConfig):
     bind_address: str = f.text("127.0.0.1", "address to listen on")
     listen_port: int = f.whole(9876, "port for clients and brokers; 0 takes a free one", 0, 65535)
     kv_config_path: str = f.path("", "file of the KV configuration; empty: kvConfig.json in the name server's folder")
@@ -25,4 +25,4 @@ class NamesrvConfig(ServerConfig):
     delete_topic_with_broker_registration: bool = f.flag(False, "drop topics that a broker no longer lists (one with fewer than 10,000)")
     config_black_list: str = f.text("configBlackList;configStorePath;kvConfigPath", "keys no admin command may change, separated by ';'")
     broker_timeout_ms: int = f.whole(120_000, "heartbeat timeout in ms for brokers that do not send their own", 1, f.LONG_MAX)
-    buffer_bytes_max: int = buffer_bytes(256 << 20)
+    enable_controller_in_namesrv: bool = f.flag(False, "run a controller in this process, with the keys of a controller")

@@ -1,4 +1,5 @@
 """Raft. `election.py` chooses a leader for any log, and `core.py` adds a log of entries. Both are plain classes.
 
-The shell: `group.py` reads a peer list, `peers.py` carries messages, and `vote_file.py` keeps the term and the vote.
+The shell: `group.py` reads a peer list, and `peers.py` carries messages. `vote_file.py` keeps the state of an `Election`, and `journal.py`
+that of a `Raft`. `node.py` runs a `Raft`.
 """

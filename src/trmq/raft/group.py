@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import attrs
 
-from trmq.errors import ConfigError
+from trmq.errors import ConfigError, StoreMismatch
 from trmq.host import Address
 from trmq.remoting import parse_address
+
+REMEDY = "remove the file, and this member joins again when all others are reachable"
 
 
 @attrs.frozen
@@ -37,6 +39,18 @@ class Group:
             return None
         return f"{self.keys}Peers has {count} members, which survive no more failures than {count - 1}: use an odd number"
 
+    def check_owner(self, path: str, group: str, member: str) -> None:
+        """Raises `StoreMismatch` if the file at `path` was written by another member."""
+        if (group, member) != (self.name, self.me):
+            raise StoreMismatch(
+                f"{path} belongs to {member} of {group}, not to {self.me} of {self.name}: "
+                f"correct {self.keys}SelfId and {self.keys}Group, or {REMEDY}"
+            )
+
+    def damaged(self, path: str, error: Exception) -> StoreMismatch:
+        remedy = REMEDY if len(self.addresses) > 1 else "restore it from a backup"
+        return StoreMismatch(f"{path} is damaged ({error}): {remedy}")
+
 
 def parse_group(name: str, peers: str, me: str, keys: str = "dLeger") -> Group:
     """Raises `ConfigError`."""
@@ -54,10 +68,9 @@ def parse_group(name: str, peers: str, me: str, keys: str = "dLeger") -> Group:
         raise ConfigError(f"{keys}Peers is missing: list all members, as in n0-host:port;n1-host:port;n2-host:port")
     if me not in addresses:
         raise ConfigError(f"{keys}SelfId={me} is not in {keys}Peers: set it to one of {', '.join(addresses)}")
-    group = Group(name, me, addresses, keys)
     if len(addresses) > 1 and any(port == 0 for _, port in addresses.values()):
         raise ConfigError(f"{keys}Peers has port 0, which the other members cannot find: give each member a fixed port")
-    return group
+    return Group(name, me, addresses, keys)
 
 
 def _parse_entry(entry: str, keys: str) -> tuple[str, Address]:

@@ -69,7 +69,7 @@ class Peers:
     async def serve(self, bind: str | None = None, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Listen on this member's port until cancelled: at the address `bind`, or else at the one in the peer list."""
         ip, port = self._group.addresses[self._group.me]
-        await serve_remoting(self._host, self, (bind or ip, port), task_status=task_status)
+        await serve_remoting(self._host, self, (bind or ip, port), key=f"{self._group.keys}Peers", task_status=task_status)
 
     # --- sending
 

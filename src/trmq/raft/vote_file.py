@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 
 from trmq.durable_file import read_file, replace_file
-from trmq.errors import StoreMismatch
 from trmq.host import Disk
 
 from .group import Group
@@ -28,19 +27,14 @@ class VoteFile:
 
     def load(self) -> Vote | None:
         """None if there is no file. Raises `StoreMismatch`."""
-        data, group = read_file(self._disk, self._path), self._group
+        data = read_file(self._disk, self._path)
         if data is None:
             return None
-        remedy = "remove the file, and this member joins again when all others are reachable"
         try:
             found = msgspec.json.decode(data, type=_Content)
         except ValueError as error:
-            raise StoreMismatch(f"{self._path} is damaged ({error}): {remedy}") from None
-        if (found.group, found.member) != (group.name, group.me):
-            raise StoreMismatch(
-                f"{self._path} belongs to {found.member} of {found.group}, not to {group.me} of {group.name}: "
-                f"correct {group.keys}SelfId and {group.keys}Group, or {remedy}"
-            )
+            raise self._group.damaged(self._path, error) from None
+        self._group.check_owner(self._path, found.group, found.member)
         return found.vote
 
     async def save(self, vote: Vote) -> None:

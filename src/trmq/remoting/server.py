@@ -37,16 +37,17 @@ async def serve_remoting(
     limits: Limits | None = None,
     budget: Budget[Connection] | None = None,
     *,
+    key: str = "listenPort",
     task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Listen on `address` and serve every connection until cancelled; `task_status.started` gets the bound address.
 
     Several ports may share a `budget`. A connection that fails ends alone; a bug in the service (an AssertionError) ends the server.
-    Raises `ConfigError` if the port cannot be bound.
+    Raises `ConfigError` if the port cannot be bound; it names `key` as the setting for this port.
     """
     limits, budget = limits or Limits(), budget or Budget()
     delay = loop_delay()
-    listeners = list(await host.listen(address))
+    listeners = list(await host.listen(address, key=key))
     bound = host.bound(listeners[0])
     full = False
 

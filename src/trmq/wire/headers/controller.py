@@ -47,7 +47,8 @@ class ElectMasterResponse(Header):
 
 
 class RegisterToController(Header):
-    """1003: a broker that has an id gives its address."""
+    """1003: a broker that has an id gives its address. Send it only at the broker's start, and repeat it only until it succeeds: to trmq's
+    controller, a master that registers has restarted, and its epoch ends."""
 
     cluster_name: str
     broker_name: str

@@ -1,0 +1,199 @@
+"""The controller's answer to each request, and the change that must be committed before the answer is sent.
+
+Source: ref:ha#5.1, #5.2, #5.3 and #5.4.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import attrs
+from msgspec.structs import replace
+
+from trmq.wire.bodies import Body
+from trmq.wire.bodies.controller import BrokerReplicasInfo, ElectedMaster, ReplicaIdentity, ReplicasInfo, SyncStateSet
+from trmq.wire.bodies.route import MemberGroup
+from trmq.wire.codes import ResponseCode as Code
+from trmq.wire.headers import Header
+from trmq.wire.headers import controller as headers
+
+from .elect import Elector
+from .liveness import Liveness
+from .state import BrokerGroup, Event, Member, State
+
+BROKERS_MAX, MEMBERS_MAX, TEXT_MAX = 4096, 32, 255
+"""All brokers, those of one group, and the bytes of a name or an address. So a snapshot fits one frame."""
+ID_MAX = 1 << 31
+
+
+class Decision(NamedTuple):
+    header: Header | None = None
+    body: Body | None = None
+    event: Event | None = None
+    code: int = Code.SUCCESS
+    remark: str | None = None
+
+
+def refusal(code: int, remark: str) -> Decision:
+    return Decision(code=code, remark=remark)
+
+
+def set_of(group: BrokerGroup) -> SyncStateSet:
+    return SyncStateSet(list(group.in_sync), group.set_epoch)
+
+
+@attrs.frozen
+class Rules:
+    """Reads the state, and never changes it. The state must have every entry of the log."""
+
+    state: State
+    liveness: Liveness
+    unclean: bool
+
+    def elector(self, group: BrokerGroup, now: float) -> Elector:
+        return Elector(group, self.liveness, now, self.unclean)
+
+    def _event(self, group: BrokerGroup) -> Event | None:
+        return None if group == self.state.groups.get(group.name) else Event(group.name, group)
+
+    # --- ids and addresses
+
+    def next_id(self, request: headers.GetNextBrokerId, now: float) -> Decision:
+        group = self.state.groups.get(request.broker_name)
+        return Decision(headers.GetNextBrokerIdResponse(group.next_id if group else 1, request.cluster_name, request.broker_name))
+
+    def apply_id(self, request: headers.ApplyBrokerId, now: float) -> Decision:
+        name, id, check_code = request.broker_name, request.applied_broker_id, request.register_check_code
+        group = self.state.groups.get(name) or BrokerGroup(name, request.cluster_name)
+        if problem := _bad_names(group, request.cluster_name, check_code):
+            return problem
+        if id not in group.members:
+            if not 1 <= id < ID_MAX or (name not in self.state.groups and id != 1):
+                return refusal(Code.CONTROLLER_BROKER_ID_INVALID, f"{name} cannot give the id {id}: ask for the next id")
+            if len(group.members) >= MEMBERS_MAX or self.state.brokers >= BROKERS_MAX:
+                limits = f"the controller keeps {MEMBERS_MAX} brokers of one name and {BROKERS_MAX} in all"
+                return refusal(Code.CONTROLLER_INVALID_REQUEST, f"{limits}: remove old ids with cleanBrokerMetadata")
+            members = group.members | {id: Member(check_code.partition(";")[0], check_code)}
+            group = replace(group, members=members, next_id=max(group.next_id, id + 1))
+        elif group.members[id].check_code != check_code:
+            return refusal(Code.CONTROLLER_BROKER_ID_INVALID, f"another broker of {name} has the id {id}: ask for the next id")
+        return Decision(headers.ApplyBrokerIdResponse(request.cluster_name, name), event=self._event(group))
+
+    def register(self, request: headers.RegisterToController, now: float) -> Decision:
+        """A broker registers once, at its start. So a master that registers has restarted, and may have lost the end of its log. It must
+        not go on in its epoch: another member of the set takes over, if one is alive."""
+        name, id, address = request.broker_name, request.broker_id, request.broker_address
+        group = self.state.groups.get(name)
+        if group is None or id not in group.members:
+            return _unregistered(name, id)
+        if problem := _bad_names(group, request.cluster_name, address):
+            return problem
+        elector, old = self.elector(group, now), group.members[id]
+        if old.address != address and not elector.dead(id):
+            remedy = "if this store is a copy, remove its file brokerIdentity; if the broker has moved, stop the old one"
+            return refusal(Code.CONTROLLER_BROKER_ID_INVALID, f"the broker at {old.address} has the id {id} of {name}: {remedy}")
+        has_master = elector.has_master
+        if group.master == id:
+            group = elector.led_by(elector.best(set(group.in_sync) - {id}))
+            has_master = group.master is not None
+        group = replace(group, members=group.members | {id: replace(old, address=address)})
+        master = (group.master, group.master_address, group.master_epoch, group.set_epoch) if has_master else ()
+        return Decision(headers.RegisterToControllerResponse(group.cluster, name, *master), set_of(group), self._event(group))
+
+    def clean(self, request: headers.CleanBrokerData, now: float) -> Decision:
+        name, text, code = request.broker_name, request.broker_controller_ids_to_clean or "", Code.CONTROLLER_INVALID_CLEAN_BROKER_METADATA
+        group = self.state.groups.get(name)
+        if group is None:
+            return refusal(code, f"the controller knows no broker group {name}")
+        words = text[:TEXT_MAX].replace(";", " ").split()
+        if len(text) > TEXT_MAX or not all(word.isdecimal() for word in words) or (text.strip() and not words):
+            return refusal(code, "brokerControllerIdsToClean is not a list of ids: write it as 1;2")
+        elector, ids = self.elector(group, now), {int(word) for word in words} or set(group.members)
+        living = sorted(id for id in ids & group.members.keys() if not elector.dead(id))
+        if living and not request.is_clean_living_broker:
+            return refusal(code, f"broker {living[0]} of {name} is still alive: stop it first, or set cleanLivingBroker")
+        if not words:
+            return Decision(event=Event(name, None))
+        if group.master in ids:
+            group = elector.led_by(None)
+        if ids.intersection(group.in_sync):
+            group = replace(group, in_sync=tuple(id for id in group.in_sync if id not in ids), set_epoch=group.set_epoch + 1)
+        return Decision(event=self._event(replace(group, members={id: one for id, one in group.members.items() if id not in ids})))
+
+    # --- the master and its set
+
+    def elect(self, request: headers.ElectMaster, now: float) -> Decision:
+        name, id = request.broker_name, request.broker_id
+        group = self.state.groups.get(name)
+        if group is None or (id != -1 and id not in group.members):
+            return _unregistered(name, id)
+        elector = self.elector(group, now)
+        if not group.master_epoch:
+            winner = elector.best(group.members) if id == -1 else id
+        elif elector.has_master and (id in (-1, group.master) or not request.designate_elect):
+            return _elected(group)._replace(code=Code.CONTROLLER_MASTER_STILL_EXIST, remark=f"broker {group.master} stays master of {name}")
+        elif request.designate_elect and id != -1:
+            winner = id if elector.may_lead(id) else None
+        else:
+            winner = elector.successor()
+        if winner is None:
+            code = Code.CONTROLLER_MASTER_NOT_AVAILABLE if id == -1 else Code.CONTROLLER_ELECT_MASTER_FAILED
+            return refusal(code, f"{name} gets no new master: it must be alive, and in the SyncStateSet {list(group.in_sync)}")
+        group = elector.led_by(winner)
+        return _elected(group)._replace(event=self._event(group))
+
+    def alter(self, request: headers.AlterSyncStateSet, wanted: SyncStateSet, now: float) -> Decision:
+        name, ids = request.broker_name, set(wanted.sync_state_set)
+        group = self.state.groups.get(name)
+        if group is None:
+            return refusal(Code.CONTROLLER_ALTER_SYNC_STATE_SET_FAILED, f"the controller knows no broker group {name}")
+        if group.master != request.master_broker_id:
+            return refusal(Code.CONTROLLER_INVALID_MASTER, f"broker {request.master_broker_id} is not the master of {name}")
+        if group.master_epoch != request.master_epoch:
+            return refusal(Code.CONTROLLER_FENCED_MASTER_EPOCH, f"the master epoch of {name} is {group.master_epoch}")
+        if group.set_epoch != wanted.sync_state_set_epoch:
+            return refusal(Code.CONTROLLER_FENCED_SYNC_STATE_SET_EPOCH, f"the epoch of the SyncStateSet of {name} is {group.set_epoch}")
+        if ids == set(group.in_sync) or group.master not in ids:
+            return refusal(Code.CONTROLLER_ALTER_SYNC_STATE_SET_FAILED, "the new SyncStateSet must differ, and must contain the master")
+        if unknown := ids - group.members.keys():
+            return refusal(Code.CONTROLLER_INVALID_REPLICAS, f"{name} has no broker {min(unknown)}")
+        if dead := [id for id in ids if id not in group.in_sync and self.liveness.dead(group, id, now)]:
+            return refusal(Code.CONTROLLER_BROKER_NOT_ALIVE, f"broker {min(dead)} of {name} sends no heartbeats to the controller")
+        group = replace(group, in_sync=tuple(sorted(ids)), set_epoch=group.set_epoch + 1)
+        return Decision(headers.AlterSyncStateSetResponse(group.set_epoch), set_of(group), self._event(group))
+
+    # --- questions
+
+    def replica_info(self, request: headers.GetReplicaInfo, now: float) -> Decision:
+        group = self.state.groups.get(request.broker_name)
+        if group is None:
+            return refusal(Code.CONTROLLER_BROKER_METADATA_NOT_EXIST, f"the controller knows no broker group {request.broker_name}")
+        return Decision(headers.GetReplicaInfoResponse(group.master, group.master_address, group.master_epoch), set_of(group))
+
+    def sync_state_data(self, names: list[str], now: float) -> Decision:
+        table = {}
+        for group in [self.state.groups[name] for name in sorted(self.state.groups.keys() & names)]:
+            info = table[group.name] = ReplicasInfo(group.master, group.master_address, group.master_epoch, group.set_epoch)
+            for id, member in sorted(group.members.items()):
+                replicas = info.in_sync_replicas if id in group.in_sync else info.not_in_sync_replicas
+                replicas.append(ReplicaIdentity(group.name, id, member.address, self.liveness.alive(group, id, now)))
+        return Decision(body=BrokerReplicasInfo(table))
+
+
+def _elected(group: BrokerGroup) -> Decision:
+    members = MemberGroup({id: member.address for id, member in group.members.items()}, group.name, group.cluster)
+    header = headers.ElectMasterResponse(group.master, group.master_address, group.master_epoch, group.set_epoch)
+    return Decision(header, ElectedMaster(list(group.in_sync), members))
+
+
+def _unregistered(name: str, id: int) -> Decision:
+    remedy = "a broker gets a new id when its file brokerIdentity is removed"
+    return refusal(Code.CONTROLLER_BROKER_NEED_TO_BE_REGISTERED, f"the controller knows no broker {id} of {name}: {remedy}")
+
+
+def _bad_names(group: BrokerGroup, cluster: str, address: str) -> Decision | None:
+    if not all(0 < len(text.encode()) <= TEXT_MAX for text in (group.name, cluster, address)):
+        return refusal(Code.CONTROLLER_INVALID_REQUEST, f"a name, an address or a check code must have 1 to {TEXT_MAX} bytes")
+    if cluster != group.cluster:
+        return refusal(Code.CONTROLLER_INVALID_REQUEST, f"{group.name} belongs to the cluster {group.cluster}: choose another brokerName")
+    return None

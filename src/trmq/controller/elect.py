@@ -1,0 +1,80 @@
+"""The choice of a master.
+
+Source: ref:ha#5.4.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import attrs
+from msgspec.structs import replace
+
+from .liveness import Liveness
+from .state import BrokerGroup
+
+EPOCH_MAX = 1 << 30
+"""A higher epoch in a heartbeat is ignored, because epochs must fit 32 bits."""
+
+
+@attrs.frozen
+class Elector:
+    """The rules for one group at one moment. `unclean` allows a master from outside the SyncStateSet."""
+
+    group: BrokerGroup
+    liveness: Liveness
+    now: float
+    unclean: bool
+
+    def alive(self, id: int) -> bool:
+        return self.liveness.alive(self.group, id, self.now)
+
+    def dead(self, id: int) -> bool:
+        return self.liveness.dead(self.group, id, self.now)
+
+    @property
+    def has_master(self) -> bool:
+        return self.group.master is not None and not self.dead(self.group.master)
+
+    @property
+    def awaited(self) -> list[int]:
+        """The members of the set that are neither alive nor dead. An election waits for them, because one may have the best log."""
+        return [id for id in self.group.in_sync if not self.alive(id) and not self.dead(id)]
+
+    def may_lead(self, id: int) -> bool:
+        """Whether an operator may choose this broker. If the operator has removed the whole set, any broker will do."""
+        return self.alive(id) and (id in self.group.in_sync or self.unclean or not self.group.in_sync)
+
+    def best(self, ids: Iterable[int]) -> int | None:
+        """The live broker with the newest epoch, then the longest log, then the lowest priority number (ref:ha#H22)."""
+        heard = {id: last for id in ids if self.alive(id) and (last := self.liveness.last(self.group, id))}
+        return min(heard, key=lambda id: (-heard[id].epoch, -heard[id].max_offset, heard[id].priority, id), default=None)
+
+    def successor(self) -> int | None:
+        if self.awaited:
+            return None
+        return self.best(self.group.in_sync) or (self.best(self.group.members) if self.unclean else None)
+
+    def led_by(self, master: int | None) -> BrokerGroup:
+        """The group in its next epoch. A new master is alone in its set. Without a master, the set stays for the next election.
+
+        The epoch is also above every epoch that a broker has reported. Their logs may be older than this controller's state.
+        """
+        group = self.group
+        reported = [last.epoch for id in group.members if (last := self.liveness.last(group, id)) and last.epoch < EPOCH_MAX]
+        epoch = max([group.master_epoch, *reported]) + 1
+        if master is None:
+            return replace(group, master=None, master_epoch=epoch)
+        return replace(group, master=master, master_epoch=epoch, in_sync=(master,), set_epoch=group.set_epoch + 1)
+
+    def repaired(self) -> BrokerGroup | None:
+        """The group after the election that it needs now, if any. The first election waits for a broker's request."""
+        if self.has_master or not self.group.master_epoch or self.awaited:
+            return None
+        successor = self.successor()
+        return None if successor is None and self.group.master is None else self.led_by(successor)
+
+    def next_check(self) -> float:
+        """The time at which `repaired` may change without any heartbeat."""
+        ids = [self.group.master] if self.has_master and self.group.master is not None else self.awaited
+        return min((self.liveness.deadline(self.group, id) for id in ids), default=float("inf"))

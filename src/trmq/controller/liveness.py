@@ -1,0 +1,94 @@
+"""Which brokers are alive, as one controller knows it from their heartbeats. Brokers send them to all controllers. This is not replicated.
+
+A broker may be neither alive nor dead. A new leader cannot know what the old one heard, so it gives every silent broker one more heartbeat
+timeout (ref:ha#H24). A heartbeat replaces the previous one, also if the broker's log has become shorter (ref:ha#H23).
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from trmq.wire.headers.route import BrokerHeartbeat
+
+from .state import BrokerGroup
+
+TIMEOUT_SECONDS = 10.0
+"""Apache's default, for a broker that has named no timeout."""
+LAST_PRIORITY = (1 << 31) - 1
+NEVER = float("-inf")
+
+
+@attrs.define
+class Heard:
+    """The last heartbeat of a broker. `link` stands for its connection."""
+
+    address: str
+    link: object
+    timeout: float
+    expires: float
+    epoch: int
+    max_offset: int
+    priority: int
+    closed: bool = False
+
+
+class Liveness:
+    """Only registered brokers get an entry, so the limits of the state are the limits of this table."""
+
+    def __init__(self) -> None:
+        self._heard: dict[str, dict[int, Heard]] = {}
+        self._since = NEVER
+        self._expected: dict[str, float] = {}
+
+    def begin(self, now: float) -> None:
+        """This controller has become leader, or has not listened for a while."""
+        self._since = now
+
+    def expect(self, name: str, now: float) -> None:
+        """The same for one group: its first master may be elected before its first heartbeat."""
+        self._expected[name] = now
+
+    def heartbeat(self, group: BrokerGroup, beat: BrokerHeartbeat, link: object, now: float) -> bool:
+        """Returns whether the heartbeat counts. It does not if it comes from another broker that claims the id (ref:ha#H21)."""
+        member = group.members.get(beat.broker_id or 0)
+        if member is None or (member.address, group.cluster) != (beat.broker_addr, beat.cluster_name):
+            return False
+        timeout = max(0, beat.heartbeat_timeout_mills or 0) / 1000 or TIMEOUT_SECONDS
+        priority = LAST_PRIORITY if beat.election_priority is None else beat.election_priority
+        heard = Heard(member.address, link, timeout, now + timeout, beat.epoch or 0, beat.max_offset or 0, priority)
+        self._heard.setdefault(group.name, {})[beat.broker_id or 0] = heard
+        return True
+
+    def closed(self, name: str, link: object) -> None:
+        """A connection with heartbeats of this group has closed."""
+        for heard in self._heard.get(name, {}).values():
+            if heard.link is link:
+                heard.link, heard.closed = None, True
+
+    def keep(self, name: str, group: BrokerGroup | None) -> None:
+        """The group has changed: forget the brokers that have left it or have moved."""
+        old = self._heard.pop(name, {})
+        if group is None:
+            self._expected.pop(name, None)
+        else:
+            members = group.members
+            self._heard[name] = {id: heard for id, heard in old.items() if id in members and members[id].address == heard.address}
+
+    def last(self, group: BrokerGroup, id: int) -> Heard | None:
+        return self._heard.get(group.name, {}).get(id)
+
+    def alive(self, group: BrokerGroup, id: int, now: float) -> bool:
+        heard = self.last(group, id)
+        return heard is not None and not heard.closed and now < heard.expires
+
+    def dead(self, group: BrokerGroup, id: int, now: float) -> bool:
+        return now >= self.deadline(group, id)
+
+    def deadline(self, group: BrokerGroup, id: int) -> float:
+        """The time from which the broker is dead, unless a heartbeat comes."""
+        heard, since = self.last(group, id), max(self._since, self._expected.get(group.name, NEVER))
+        if heard is None:
+            return since + max((other.timeout for other in self._heard.get(group.name, {}).values()), default=TIMEOUT_SECONDS)
+        if heard.closed and heard.expires > since:  # recent enough for a new leader too: the old one may have died with the broker
+            return NEVER
+        return max(heard.expires, since + heard.timeout)

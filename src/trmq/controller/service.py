@@ -1,0 +1,188 @@
+"""`Controller`: one controller behind the remoting protocol. Brokers, admin tools and the other controllers use the same port.
+
+The leader decides a request when it has applied its whole log. It answers when the change is committed. If nothing changes, it answers when
+a majority has confirmed that it still leads. So no answer comes from an old state.
+
+Source: ref:ha#5.1 and #5.5.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any
+
+import trio
+
+from trmq.config import ControllerConfig
+from trmq.errors import DiskFailed, RemoteProtocolError
+from trmq.host import Address, Host
+from trmq.raft.election import Timeouts
+from trmq.raft.group import parse_group
+from trmq.raft.node import Node, NotLeader
+from trmq.remoting import Answer, Budget, Connection, Job, Limits, Steps, serve_remoting, server_budget
+from trmq.wire.bodies import decode_in_steps, encode_body
+from trmq.wire.bodies.controller import SyncStateSet
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command, encode_response
+from trmq.wire.headers import Header
+from trmq.wire.headers import controller as headers
+from trmq.wire.headers.route import BrokerHeartbeat
+
+from .decide import Decision, Rules
+from .liveness import Liveness
+from .state import State
+from .watch import MasterWatch
+
+log = logging.getLogger("trmq.controller")
+
+HEARTBEATS_PER_TIMEOUT = 10
+BODY_BYTES_MAX = 64 * 1024
+"""A body is a list of ids or of broker names. It is kept while its request waits."""
+WITHOUT_BODY: dict[int, tuple[type[Header], Callable[[Rules, Any, float], Decision]]] = {
+    RequestCode.CONTROLLER_GET_NEXT_BROKER_ID: (headers.GetNextBrokerId, Rules.next_id),
+    RequestCode.CONTROLLER_APPLY_BROKER_ID: (headers.ApplyBrokerId, Rules.apply_id),
+    RequestCode.CONTROLLER_REGISTER_BROKER: (headers.RegisterToController, Rules.register),
+    RequestCode.CONTROLLER_ELECT_MASTER: (headers.ElectMaster, Rules.elect),
+    RequestCode.CONTROLLER_GET_REPLICA_INFO: (headers.GetReplicaInfo, Rules.replica_info),
+    RequestCode.CLEAN_BROKER_DATA: (headers.CleanBrokerData, Rules.clean),
+}
+
+
+class Controller:
+    """One controller. Its log is a file in the root of the host's disk. Raises `ConfigError` for a bad peer list."""
+
+    node: Node
+    _watch: MasterWatch
+
+    def __init__(self, host: Host, config: ControllerConfig | None = None) -> None:
+        self._host = host
+        self.config = config = config or ControllerConfig()
+        self.group = parse_group(config.controller_group, config.controller_peers, config.controller_self_id, "controllerDLeger")
+        self.state = State()
+        self.budget: Budget[Connection] | None = None
+        """Set this to share one budget with other servers of the process."""
+        self._rules = Rules(self.state, Liveness(), config.enable_elect_unclean_master)
+
+    async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
+        """Serve until cancelled. `task_status.started` gets the bound address; a single controller leads by then.
+
+        Raises `ConfigError`, `StoreLocked` or `StoreMismatch` at the start, and `DiskFull` or `DiskFailed` when its log cannot be written.
+        """
+        if self.group.warning:
+            log.warning("%s", self.group.warning)
+        name = f"controller-{self.group.me}"
+        if self._host.disk.exists(f"dledger-{self.group.me}") and not self._host.disk.exists(f"{name}.log"):
+            log.warning("the folder dledger-%s of Apache's controller is not read: the brokers must register again", self.group.me)
+        self._host.disk.lock(f"{name}.lock")
+        try:
+            async with trio.open_nursery() as nursery:
+                await self._start_raft(nursery, f"{name}.log")
+                task_status.started(await self._listen(nursery))
+        finally:
+            self._host.disk.unlock(f"{name}.lock")
+
+    async def _start_raft(self, nursery: trio.Nursery, path: str) -> None:
+        seconds = self.config.controller_election_timeout_ms / 1000
+        self.node = await Node.open(self._host, nursery, self.group, path, self.state, Timeouts(seconds / HEARTBEATS_PER_TIMEOUT, seconds))
+        self._watch = MasterWatch(self._host, nursery, self.node, self._rules, notify=self.config.notify_broker_role_changed)
+        nursery.start_soon(self.node.run, self._watch.on_change)
+        nursery.start_soon(self._watch.run)
+        if len(self.group.addresses) == 1:
+            await self.node.until(lambda: self.node.raft.settled)
+
+    async def _listen(self, nursery: trio.Nursery) -> Address:
+        config, (ip, port) = self.config, self.group.addresses[self.group.me]
+        limits = Limits(
+            frame_bytes_max=config.frame_bytes_max,
+            outbox_bytes_max=config.outbox_bytes_max,
+            jobs_max=config.requests_in_flight_max,
+            idle_timeout=config.server_channel_max_idle_time_seconds,
+        )
+        budget = self.budget or server_budget(self._host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
+        serve = partial(serve_remoting, key="controllerDLegerPeers")
+        bound: Address = await nursery.start(serve, self._host, self, (config.controller_bind_address or ip, port), limits, budget)
+        self.group.addresses[self.group.me] = ip, bound[1]  # a single controller may have asked for a free port
+        return bound
+
+    # --- the `Service` protocol
+
+    def handle(self, conn: Connection, command: Command) -> Answer:
+        code = command.code
+        if code == RequestCode.TRMQ_RAFT_MESSAGE:
+            self.node.peers.handle(conn, command)
+            return None
+        if code == RequestCode.BROKER_HEARTBEAT:
+            return self._heartbeat(conn, command)
+        if code == RequestCode.CONTROLLER_GET_METADATA_INFO:
+            return self._metadata(command)
+        if code in WITHOUT_BODY:
+            kind, rule = WITHOUT_BODY[code]
+            return Job(partial(self._answer, command, partial(rule, self._rules, command.header(kind))))
+        if code in (RequestCode.CONTROLLER_ALTER_SYNC_STATE_SET, RequestCode.CONTROLLER_GET_SYNC_STATE_DATA):
+            return self._with_body(command)
+        return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, remark=f" request type {code} not supported")
+
+    def closed(self, conn: Connection) -> None:
+        self.node.peers.closed(conn)
+        for name in conn.state.get("groups", ()):
+            self._rules.liveness.closed(name, conn)
+            self._watch.wake.set()
+
+    def opened(self, conn: Connection) -> None: ...
+
+    def finish(self, conn: Connection, deferred: list[Any]) -> Iterable[bytes]:
+        raise AssertionError("the controller defers nothing")
+
+    def disk_failed(self, error: DiskFailed) -> None:
+        raise AssertionError("only the task of Raft writes")
+
+    # --- requests that every controller answers
+
+    def _heartbeat(self, conn: Connection, command: Command) -> bytes:
+        beat, now, liveness = command.header(BrokerHeartbeat), trio.current_time(), self._rules.liveness
+        if beat.broker_id is None:
+            return encode_response(command, ResponseCode.CONTROLLER_INVALID_REQUEST, remark="the heartbeat has no brokerId")
+        if (group := self.state.groups.get(beat.broker_name)) is not None:
+            was_alive = liveness.alive(group, beat.broker_id, now)
+            if liveness.heartbeat(group, beat, conn, now):
+                conn.state.setdefault("groups", set()).add(group.name)
+                sooner = beat.broker_id == group.master and liveness.deadline(group, beat.broker_id) < self._watch.due
+                if not was_alive or (sooner and self.node.raft.leading):
+                    self._watch.wake.set()
+        return encode_response(command, ResponseCode.SUCCESS)
+
+    def _metadata(self, command: Command) -> bytes:
+        group, leader = self.group, self.node.raft.election.leader
+        peers = "".join(f"{member}:{group.address_text(member)};" for member in sorted(group.addresses))
+        address = None if leader is None else group.address_text(leader)
+        header = headers.GetControllerMetadataResponse(group.name, leader, address, leader == group.me, peers)
+        return encode_response(command, ResponseCode.SUCCESS, header)
+
+    # --- requests for the leader
+
+    def _with_body(self, command: Command) -> Steps:
+        size_max = min(BODY_BYTES_MAX, self.config.request_body_bytes_max)
+        if len(command.body) > size_max:
+            remark = f"the body has {len(command.body)} bytes, requests of type {command.code} may have {size_max}"
+            raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
+        if command.code == RequestCode.CONTROLLER_GET_SYNC_STATE_DATA:
+            names = yield from decode_in_steps(command.body, list[str])
+            return Job(partial(self._answer, command, partial(self._rules.sync_state_data, names)))
+        wanted = yield from decode_in_steps(command.body, SyncStateSet)
+        return Job(partial(self._answer, command, partial(self._rules.alter, command.header(headers.AlterSyncStateSet), wanted)))
+
+    async def _answer(self, command: Command, decide: Callable[[float], Decision]) -> bytes:
+        try:
+            await self.node.settle()
+            decision = decide(self._watch.now())
+            if decision.event is None:
+                await self.node.confirm()
+            else:
+                await self.node.applied(self.node.propose(decision.event.encode()))
+        except NotLeader:
+            remark = f"controller {self.group.me} is not the leader: ask any controller for the leader's address"
+            return encode_response(command, ResponseCode.CONTROLLER_NOT_LEADER, remark=remark)
+        body = b"" if decision.body is None else encode_body(decision.body)
+        return encode_response(command, decision.code, decision.header, remark=decision.remark, body=body)

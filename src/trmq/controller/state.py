@@ -1,0 +1,73 @@
+"""The replicated state of the controllers. A log entry has the whole new value of one broker group, so `apply` decides nothing.
+
+Source: ref:ha#5.3.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class Member(msgspec.Struct, frozen=True):
+    address: str
+    check_code: str
+
+
+class BrokerGroup(msgspec.Struct, frozen=True):
+    """The brokers of one name. `master_epoch` is 0 before the first election."""
+
+    name: str
+    cluster: str
+    members: dict[int, Member] = msgspec.field(default_factory=dict)
+    next_id: int = 1
+    master: int | None = None
+    master_epoch: int = 0
+    in_sync: tuple[int, ...] = ()
+    set_epoch: int = 0
+
+    @property
+    def master_address(self) -> str | None:
+        return None if self.master is None else self.members[self.master].address
+
+
+class Event(msgspec.Struct, frozen=True):
+    """The new value of the group `name`. None removes it."""
+
+    name: str
+    group: BrokerGroup | None
+
+    def encode(self) -> bytes:
+        return msgspec.msgpack.encode(self)
+
+
+class State:
+    """Raft's state machine."""
+
+    def __init__(self) -> None:
+        self.groups: dict[str, BrokerGroup] = {}
+        self._before: dict[str, BrokerGroup | None] = {}
+
+    @property
+    def brokers(self) -> int:
+        """An empty group counts as one broker."""
+        return sum(len(group.members) or 1 for group in self.groups.values())
+
+    def apply(self, data: bytes) -> None:
+        event = msgspec.msgpack.decode(data, type=Event)
+        self._before.setdefault(event.name, self.groups.get(event.name))
+        if event.group is None:
+            del self.groups[event.name]
+        else:
+            self.groups[event.name] = event.group
+
+    def dump(self) -> bytes:
+        return msgspec.msgpack.encode(self.groups)
+
+    def restore(self, data: bytes) -> None:
+        self._before = dict(self.groups) | self._before
+        self.groups = msgspec.msgpack.decode(data, type=dict[str, BrokerGroup])
+
+    def take_changes(self) -> dict[str, BrokerGroup | None]:
+        """The groups that have changed since the last call, with their values at that call."""
+        changes, self._before = self._before, {}
+        return changes

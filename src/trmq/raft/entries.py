@@ -1,0 +1,89 @@
+"""The log of a `Raft`: a snapshot and the entries after it, and the messages that copy them. The first entry has index 1."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TypeAlias
+
+import msgspec
+
+from .messages import ElectionMessage, Message, Position
+
+
+class Entry(msgspec.Struct, frozen=True):
+    """`data` is for the state machine. It is empty in a leader's first entry, and in an entry that changes the `members`."""
+
+    term: int
+    data: bytes = b""
+    members: tuple[str, ...] | None = None
+
+
+class Snapshot(msgspec.Struct, frozen=True):
+    """The state machine after the entry at `index`. `members` is None while no entry has changed them."""
+
+    index: int = 0
+    term: int = 0
+    data: bytes = b""
+    members: tuple[str, ...] | None = None
+
+
+class Append(Message, frozen=True):
+    """The entries that follow the position `after` in the leader's log."""
+
+    after: Position
+    entries: tuple[Entry, ...]
+    commit: int
+
+
+class Install(Message, frozen=True):
+    snapshot: Snapshot
+
+
+class AppendAnswer(Message, frozen=True):
+    """If `accepted`, the follower has the leader's log up to `index`. If not, the leader must go back to `index`."""
+
+    accepted: bool
+    index: int
+
+
+RaftMessage: TypeAlias = ElectionMessage | Append | Install | AppendAnswer
+
+
+class Entries:
+    def __init__(self, snapshot: Snapshot | None = None, entries: Sequence[Entry] = ()) -> None:
+        self.snapshot = snapshot or Snapshot()
+        self._entries = list(entries)
+
+    @property
+    def last(self) -> int:
+        return self.snapshot.index + len(self._entries)
+
+    def position(self) -> Position:
+        return Position(self._entries[-1].term if self._entries else self.snapshot.term, self.last)
+
+    def term_at(self, index: int) -> int | None:
+        """None for an index outside the log."""
+        if index == self.snapshot.index:
+            return self.snapshot.term
+        return self._entries[index - self.snapshot.index - 1].term if self.snapshot.index < index <= self.last else None
+
+    def between(self, after: int, last: int) -> tuple[Entry, ...]:
+        assert after >= self.snapshot.index
+        return tuple(self._entries[after - self.snapshot.index : max(after, last) - self.snapshot.index])
+
+    def members_at(self, index: int) -> tuple[int, tuple[str, ...] | None]:
+        """The last change of the members up to `index`: its index, and the members."""
+        for at in range(index, self.snapshot.index, -1):
+            if (members := self._entries[at - self.snapshot.index - 1].members) is not None:
+                return at, members
+        return self.snapshot.index, self.snapshot.members
+
+    def replace(self, after: int, entries: Sequence[Entry]) -> None:
+        """Drop all entries behind the index `after`, and append `entries`."""
+        assert self.snapshot.index <= after <= self.last
+        self._entries[after - self.snapshot.index :] = entries
+
+    def install(self, snapshot: Snapshot) -> None:
+        """Begin the log with `snapshot`. Later entries stay if they continue it."""
+        kept = self.between(snapshot.index, self.last) if self.term_at(snapshot.index) == snapshot.term else ()
+        self.snapshot, self._entries = snapshot, list(kept)

@@ -1,0 +1,99 @@
+"""The durable state of a `Raft` in one file: term, vote, snapshot and entries. So a member cannot lose its log and keep its vote.
+
+The file is a series of records: a mark (4 bytes), a length (4), a CRC-32 (4), and MessagePack. The first record has the owner and the whole
+state, and is written by replacing the file. Each later record has one `Change`, and costs one sync. A crash can tear only the last record.
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+
+import msgspec
+
+from trmq.durable_file import read_file, replace_file
+from trmq.host import Disk, File
+
+from .core import Change, merged
+from .group import Group
+
+_MARK = b"\xc1RFT"
+_HEAD = struct.Struct(">4sII")
+
+
+class _First(msgspec.Struct):
+    group: str
+    member: str
+    state: Change
+
+
+class Journal:
+    """Call `load` first, and `close` at the end."""
+
+    def __init__(self, disk: Disk, path: str, group: Group) -> None:
+        self._disk = disk
+        self._path = path
+        self._group = group
+        self._file: File | None = None
+
+    async def load(self) -> Change | None:
+        """The saved state, if any. It is written again, which drops a torn record and syncs what a killed process left in the page cache.
+
+        Raises `StoreMismatch`.
+        """
+        data = read_file(self._disk, self._path)
+        if data is None:
+            return None
+        try:
+            records = _records(data)
+            first = msgspec.msgpack.decode(records[0], type=_First)
+            state = merged([first.state, *(msgspec.msgpack.decode(record, type=Change) for record in records[1:])])
+        except ValueError as error:
+            raise self._group.damaged(self._path, error) from None
+        self._group.check_owner(self._path, first.group, first.member)
+        assert state is not None
+        await self.save(state)
+        return state
+
+    async def save(self, change: Change) -> None:
+        """Raises `DiskFull` or `DiskFailed`. The member must then stop."""
+        if self._file is None or change.snapshot is not None:
+            self.close()
+            await replace_file(self._disk, self._path, _record(_First(self._group.name, self._group.me, change)))
+            self._file = self._disk.open(self._path)
+        else:
+            await self._disk.ready()
+            self._file.write_at(self._file.size, _record(change))
+            await self._file.sync()
+
+    def close(self) -> None:
+        if self._file is not None:
+            self._file.close()
+            self._file = None
+
+
+def _record(value: _First | Change) -> bytes:
+    data = msgspec.msgpack.encode(value)
+    return _HEAD.pack(_MARK, len(data), zlib.crc32(data)) + data
+
+
+def _record_at(data: bytes, at: int) -> bytes | None:
+    if at + _HEAD.size > len(data):
+        return None
+    mark, size, crc = _HEAD.unpack_from(data, at)
+    record = data[at + _HEAD.size : at + _HEAD.size + size]
+    return record if mark == _MARK and len(record) == size > 0 and zlib.crc32(record) == crc else None
+
+
+def _records(data: bytes) -> list[bytes]:
+    """The whole records. Raises `ValueError` if a bad record is the first one, or has a good one behind it."""
+    records, end = [], 0
+    while (record := _record_at(data, end)) is not None:
+        records.append(record)
+        end += _HEAD.size + len(record)
+    at = end
+    while (at := data.find(_MARK, at + 1)) >= 0 and _record_at(data, at) is None:
+        pass
+    if at >= 0 or not records:
+        raise ValueError(f"bad record at offset {end}")
+    return records

@@ -1,0 +1,153 @@
+"""`Node`: runs a `Raft` with its journal, its peers and a state machine."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import closing
+from typing import Protocol
+
+import trio
+
+from trmq.errors import TrmqError
+from trmq.host import Host
+from trmq.signals import Broadcast, Signal
+
+from .core import Raft, Ready
+from .election import Timeouts
+from .entries import RaftMessage
+from .group import Group
+from .journal import Journal
+from .peers import Peers
+
+log = logging.getLogger("trmq.raft")
+
+COMPACT_AFTER = 1000
+"""Applied entries that are kept before a snapshot replaces them."""
+
+
+class NotLeader(TrmqError):
+    """This member does not lead, or has stopped leading. An entry that it has proposed may still be committed."""
+
+    definite = False
+
+
+class StateMachine(Protocol):
+    def apply(self, data: bytes) -> None: ...
+    def dump(self) -> bytes: ...
+    def restore(self, data: bytes) -> None: ...
+
+
+class Node:
+    """One member. `open` makes it. Its server gives Raft's requests and all closed connections to `peers`."""
+
+    def __init__(self, host: Host, nursery: trio.Nursery, group: Group, raft: Raft, journal: Journal, machine: StateMachine) -> None:
+        self.raft = raft
+        self.group = group
+        self.peers = Peers(host, nursery, group, self._on_message, self._on_lost, RaftMessage)
+        self._journal = journal
+        self._machine = machine
+        self._work = Signal()
+        self._changed = Broadcast()
+        self._said = ""
+        self._started = trio.current_time()
+
+    @classmethod
+    async def open(cls, host: Host, nursery: trio.Nursery, group: Group, path: str, machine: StateMachine, timeouts: Timeouts) -> Node:
+        """Read the journal at `path`. Raises `StoreMismatch`."""
+        journal = Journal(host.disk, path, group)
+        raft = Raft(group.me, group.addresses, await journal.load(), host.random, trio.current_time(), timeouts)
+        return cls(host, nursery, group, raft, journal, machine)
+
+    async def run(self, on_change: Callable[[], None]) -> None:
+        """Work until cancelled. `on_change` is called after each round of work. Raises `DiskFull` or `DiskFailed`."""
+        with closing(self._journal):
+            while True:
+                self.raft.tick(trio.current_time())
+                ready = self.raft.ready()
+                if ready.change is not None:
+                    await self._journal.save(ready.change)
+                self._finish(ready)
+                self._report()
+                on_change()
+                self._changed.notify_all()
+                if ready.change is None and not ready.committed:
+                    with trio.move_on_at(self.raft.election.deadline):
+                        await self._work.wait()
+
+    def propose(self, data: bytes) -> int:
+        """Append an entry and return its index. Raises `NotLeader`."""
+        index = self.raft.propose(data)
+        if index is None:
+            raise NotLeader
+        self._work.set()
+        return index
+
+    async def settle(self) -> None:
+        """Wait until the state machine has every entry of the log. That holds until the caller's next checkpoint. Raises `NotLeader`."""
+        await self._lead_until(lambda: self.raft.settled)
+
+    async def applied(self, index: int) -> None:
+        """Wait for the entry that was just proposed. Raises `NotLeader`."""
+        await self._lead_until(lambda: self.raft.applied >= index)
+
+    async def confirm(self) -> None:
+        """Wait until a majority has confirmed that this member led at the time of the call. Raises `NotLeader`."""
+        if not self.raft.leading:
+            raise NotLeader
+        beat = self.raft.election.confirm(trio.current_time())
+        self._work.set()
+        await self._lead_until(lambda: self.raft.election.confirmed >= beat)
+
+    async def resign(self) -> None:
+        """Before an orderly stop: hand the leadership over. Takes at most one election timeout."""
+        election = self.raft.election
+        election.resign(trio.current_time())
+        self._work.set()
+        with trio.move_on_after(election.timeouts.election):
+            await self.until(lambda: not self.raft.leading)
+
+    async def until(self, condition: Callable[[], bool]) -> None:
+        """Wait until `condition` holds. It is checked after each round of work."""
+        while not condition():
+            await self._changed.wait()
+
+    async def _lead_until(self, condition: Callable[[], bool]) -> None:
+        term = self.raft.election.term
+
+        def deposed() -> bool:
+            return not self.raft.leading or self.raft.election.term != term
+
+        await self.until(lambda: deposed() or condition())
+        if deposed():
+            raise NotLeader
+
+    def _finish(self, ready: Ready) -> None:
+        self.peers.send(ready.messages)
+        if ready.restore is not None:
+            self._machine.restore(ready.restore.data)
+        for entry in ready.committed:
+            if entry.data:
+                self._machine.apply(entry.data)
+        self.raft.advance(ready)
+        if self.raft.applied - self.raft.log.snapshot.index >= COMPACT_AFTER:
+            self.raft.compact(self._machine.dump())
+
+    def _report(self) -> None:
+        election = self.raft.election
+        if election.blank:
+            waited = trio.current_time() - self._started > election.timeouts.election
+            text = f"has no saved state, and waits until it has heard from {', '.join(election.awaited)}" if waited else ""
+        else:
+            text = f"knows {election.leader} as the leader of term {election.term}" if election.leader else "knows no leader"
+        if text != self._said:
+            self._said = text
+            log.info("%s of %s %s", self.group.me, self.group.name, text)
+
+    def _on_message(self, message: RaftMessage) -> None:
+        self.raft.step(message, trio.current_time())
+        self._work.set()
+
+    def _on_lost(self, member: str) -> None:
+        self.raft.election.peer_lost(member, trio.current_time())
+        self._work.set()

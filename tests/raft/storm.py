@@ -1,0 +1,219 @@
+"""Runs `Raft`s under random faults, and checks Raft's safety properties after every step.
+
+Messages are lost, repeated and reordered. Links are cut, members crash before or after a write, and one member at a time loses its disk.
+A write takes time, and messages arrive meanwhile.
+"""
+
+from __future__ import annotations
+
+import heapq
+import random
+from collections import Counter
+from itertools import count
+
+from trmq.raft.core import Change, Raft, Ready, merged
+from trmq.raft.election import Timeouts
+from trmq.raft.entries import Entry
+
+TIMEOUTS = Timeouts(heartbeat=0.3, election=1.0, hurry=0.03)
+
+
+class Violation(Exception):
+    """Its text is the name of the property."""
+
+
+def demand(condition: object, name: str) -> None:
+    if not condition:
+        raise Violation(name)
+
+
+class Member:
+    """A running process. Its state machine is the series of the commands that it has applied."""
+
+    def __init__(self, raft: Raft) -> None:
+        self.raft, self.state = raft, b""
+        self.writing: Ready | None = None
+
+
+class Storm:
+    """A run either changes the members or wipes disks: a wiped member would need the current list."""
+
+    def __init__(self, seed: int) -> None:
+        self.dice, self.now = random.Random(seed), 0.0
+        self.first = "abcde"[: self.dice.choice((2, 3, 3, 3, 4, 5))]
+        self.changing = self.dice.random() < 0.35
+        self.names = "abcde" if self.changing else self.first
+        self.loss = self.dice.choice((0.0, 0.05, 0.2))
+        self.disks: dict[str, Change | None] = dict.fromkeys(self.names)
+        self.up: dict[str, Member] = {}
+        self.cuts: set[tuple[str, str]] = set()
+        self.leaders: dict[int, str] = {}
+        self.committed: dict[int, tuple[Entry, int]] = {}  # with the term in which it was first applied
+        self.entries: dict[tuple[int, int], tuple[Entry, int | None]] = {}  # (index, term) -> the entry, and the term before it
+        self.states: dict[int, bytes] = {}
+        self.seen: Counter[str] = Counter()
+        self._events: list = []
+        self._order = count()
+        for name in self.names:
+            self._start(name)
+
+    def run(self, faults: int = 100) -> Counter[str]:
+        self._pass(1)
+        for _ in range(faults):
+            self._fault()
+            self._pass(self.dice.choice((0.002, 0.01, 0.05, 0.3, 1.0)))
+        self._calm_down()
+        return self.seen
+
+    def _calm_down(self) -> None:
+        self.loss = 0.0
+        self.cuts.clear()
+        for name in self.names:
+            self._start(name)
+        for _ in range(60):
+            self._pass(1)
+            for member in self.up.values():
+                if member.raft.settled and all(self.up[name].state == member.state for name in member.raft.election.members):
+                    demand(member.raft.applied >= len(self.committed), "committed entries stay")
+                    return
+        raise Violation("progress")
+
+    # --- faults and requests
+
+    def _fault(self) -> None:
+        dice = self.dice
+        leaders = [name for name, member in self.up.items() if member.raft.leading]
+        name = dice.choice(leaders if leaders and dice.random() < 0.6 else self.names)
+        kind = dice.choice(
+            ("propose",) * 4 + ("start", "start", "crash", "cut", "isolate", "heal", "compact", "transfer", "lost", "special")
+        )
+        if kind == "start":
+            for other in self.names:
+                self._start(other)
+        elif kind == "heal":
+            self.cuts.clear()
+        elif kind == "cut":
+            self.cuts.add((name, dice.choice(self.names)))
+        elif kind == "isolate":
+            side = {name, dice.choice(self.names)} if len(self.names) > 3 else {name}
+            self.cuts = {(one, other) for one in self.names for other in self.names if (one in side) != (other in side)}
+            self._report_lost(name)
+        elif kind == "special" and not self.changing:
+            self._wipe(dice.choice(self.names))
+        elif kind == "crash":
+            self._crash(name)
+            if dice.random() < 0.5:
+                self._start(name)
+        elif name in self.up:
+            self._request(kind, name, self.up[name])
+
+    def _request(self, kind: str, name: str, member: Member) -> None:
+        raft, other = member.raft, self.dice.choice(self.names)
+        if kind == "propose":
+            raft.propose(b"%d," % next(self._order))
+        elif kind == "compact" and member.writing is None:
+            raft.compact(member.state)
+        elif kind == "transfer":
+            self.seen["transfer"] += raft.election.transfer(other, self.now)
+        elif kind == "lost":
+            raft.election.peer_lost(other, self.now)
+        elif kind == "special":
+            for other in self.dice.sample(self.names, 2):
+                self.seen["members changed"] += raft.change_members(set(raft.election.members) ^ {other}) is not None
+        self._work(name)
+
+    def _start(self, name: str) -> None:
+        if name not in self.up:
+            self.up[name] = Member(Raft(name, self.first, self.disks[name], self.dice, self.now, TIMEOUTS))
+
+    def _crash(self, name: str) -> None:
+        member = self.up.pop(name, None)
+        if member is not None and member.writing is not None and self.dice.random() < 0.5:
+            self._save(name, member.writing)
+        if self.dice.random() < 0.7:
+            self._report_lost(name)
+
+    def _report_lost(self, name: str) -> None:
+        for member in self.up.values():
+            member.raft.election.peer_lost(name, self.now)
+
+    def _wipe(self, name: str) -> None:
+        if all(disk is not None and disk.vote.floor is None for disk in self.disks.values()):
+            self._crash(name)
+            self.disks[name] = None
+            self.seen["wipe"] += 1
+            self._start(name)
+
+    # --- the shell
+
+    def _later(self, delay: float, *call) -> None:
+        heapq.heappush(self._events, (self.now + delay, next(self._order), call))
+
+    def _pass(self, seconds: float) -> None:
+        end = self.now + seconds
+        while self.now < end:
+            timers = [(member.raft.election.deadline, name) for name, member in self.up.items()]
+            deadline, name = min(timers, default=(end, ""))
+            event = self._events[0][0] if self._events else end
+            self.now = max(self.now, min(deadline, event, end))
+            if self._events and event <= self.now:
+                function, *arguments = heapq.heappop(self._events)[2]
+                function(*arguments)
+            elif name and deadline <= self.now:
+                self.up[name].raft.tick(self.now)
+                self._work(name)
+
+    def _deliver(self, message) -> None:
+        if message.to in self.up and (message.sender, message.to) not in self.cuts:
+            self.up[message.to].raft.step(message, self.now)
+            self._work(message.to)
+
+    def _work(self, name: str) -> None:
+        member = self.up[name]
+        while member.writing is None:
+            member.writing = ready = member.raft.ready()
+            if ready.change is not None:
+                self._later(self.dice.choice((0.001, 0.005, 0.05)), self._written, name, member, member.raft.leading)
+                return
+            self._finish(member, ready)
+            if not ready.committed:
+                return
+
+    def _written(self, name: str, member: Member, leading: bool) -> None:
+        if self.up.get(name) is member:
+            change = member.writing.change
+            self._save(name, member.writing)
+            if leading:
+                self._check_leader(name, change.vote.term)
+            self._finish(member, member.writing)
+            self._work(name)
+
+    def _save(self, name: str, ready: Ready) -> None:
+        old = self.disks[name]
+        self.seen["truncation"] += old is not None and ready.change.snapshot is None and ready.change.after < old.after + len(old.entries)
+        disk = self.disks[name] = merged([ready.change] if old is None else [old, ready.change])
+        before = disk.snapshot.term
+        for index, entry in enumerate(disk.entries, disk.after + 1):
+            demand(self.entries.setdefault((index, entry.term), (entry, before)) == (entry, before), "log matching")
+            before = entry.term
+
+    def _check_leader(self, name: str, term: int) -> None:
+        demand(self.leaders.setdefault(term, name) == name, "one leader per term")
+        disk = self.disks[name]
+        log = dict(enumerate(disk.entries, disk.after + 1))
+        for index, (entry, since) in self.committed.items():
+            demand(since > term or index <= disk.after or log.get(index) == entry, "committed entries stay")
+
+    def _finish(self, member: Member, ready: Ready) -> None:
+        for message in ready.messages:
+            for _ in range((self.dice.random() >= self.loss) + (self.dice.random() < self.loss / 2)):
+                self._later(self.dice.uniform(0, 2 if self.dice.random() < self.loss else 0.01), self._deliver, message)
+        if ready.restore is not None:
+            member.state = ready.restore.data
+            self.seen["restore"] += 1
+        for index, entry in enumerate(ready.committed, ready.applied - len(ready.committed) + 1):
+            demand(self.committed.setdefault(index, (entry, member.raft.election.term))[0] == entry, "committed entries stay")
+            member.state += entry.data
+        demand(self.states.setdefault(ready.applied, member.state) == member.state, "equal state machines")
+        member.raft.advance(ready)
+        member.writing = None
