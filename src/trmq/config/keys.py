@@ -20,9 +20,9 @@ class Promise(NamedTuple):
 
 
 PROMISES: dict[str, Promise] = {
-    "enableControllerInNamesrv": Promise(("false",), "the controller is not implemented yet; leave it false"),
     "enableSlaveActingMaster": Promise(("false",), "use enableControllerMode or enableDLegerCommitLog for failover; leave it false"),
     "enableRemoteEscape": Promise(("false",), "use enableControllerMode or enableDLegerCommitLog for failover; leave it false"),
+    "controllerType": Promise(("dledger",), "list the controllers in controllerDLegerPeers, and leave controllerType out"),
     "duplicationEnable": Promise(("false",), "only brokerRole controls replication; leave it false"),
     "isBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
     "isInBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
@@ -171,9 +171,8 @@ _NAMESRV = """
     scanNotActiveBrokerInterval unRegisterBrokerQueueCapacity
 """
 _CONTROLLER = """
-    controllerDLegerGroup controllerDLegerPeers controllerDLegerSelfId controllerRequestThreadPoolQueueCapacity controllerStorePath
-    controllerThreadPoolNums controllerType electMasterMaxRetryCount enableElectUncleanMaster jraftConfig mappedFileSize
-    notifyBrokerRoleChanged processReadEvent scanInactiveMasterInterval
+    controllerRequestThreadPoolQueueCapacity controllerThreadPoolNums electMasterMaxRetryCount jraftConfig mappedFileSize
+    isProcessReadEvent processReadEvent scanInactiveMasterInterval
 """
 _TLS = """
     tls.config.file tls.test.mode.enable tls.server.need.client.auth tls.server.keyPath tls.server.keyPassword tls.server.certPath
