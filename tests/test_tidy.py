@@ -13,7 +13,7 @@ import pytest
 
 from source_tree import ROOT, Source, circle, import_edges, import_graph, read
 
-VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles"}
+VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles", "key_window"}
 """Modules at the top that every room may use."""
 WAITING = {"watermark", "signals", "nursery", "durable_file"}
 """Modules at the top that only the shell may use."""
@@ -23,7 +23,8 @@ ARROWS: dict[str, set[str]] = {
     "message": {"errors"},
     "record": {"errors", "message"},
     "broker_roles": set(),
-    "config": {"errors", "message", "broker_roles"},
+    "key_window": set(),
+    "config": {"errors", "message", "broker_roles", "key_window"},
     "watermark": {"errors"},
     "signals": set(),
     "message_filter": set(),
@@ -66,6 +67,7 @@ SHELL_MODULES = {
     "replica/slave.py",
     "route/broker_requests.py",
     "route/config_requests.py",
+    "route/master_notices.py",
     "route/notifier.py",
     "route/service.py",
     "route/watch.py",

@@ -22,6 +22,7 @@ import trio
 from trmq.errors import DiskFull
 from trmq.remoting import RemotingClient
 
+from .duplicates import window_tasks
 from .loading import refit_tables
 from .master_role import MasterRole
 from .ports import listen
@@ -107,7 +108,8 @@ class Rounds:
         role = self._role = SlaveRole(broker) if broker.is_slave else MasterRole(broker)
         await role.prepare()
         services = broker.acks, broker.commits, broker.holds, broker.notices, broker.departures
-        async with _running(*(service.run for service in services), broker.departures.watch) as broker.nursery:
+        window = await window_tasks(broker.duplicates, master=not broker.is_slave)
+        async with _running(*(service.run for service in services), broker.departures.watch, *window) as broker.nursery:
             await self._serve(role, change)
             while len(broker.commits) and not broker.rounds.closes_store:
                 with suppress(DiskFull):

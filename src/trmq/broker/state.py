@@ -47,6 +47,7 @@ from .commits import Commits
 from .deletion import DeletedTopics
 from .departures import Departures
 from .detours import Detour, Draft, RealTopics, refuse_timers, refuse_transactions, take_detour
+from .duplicates import Duplicates
 from .groups import GroupTable
 from .holds import HoldDriver, Holds
 from .identity import Identity, save_identity
@@ -158,6 +159,7 @@ class BrokerState:
         self.phy_at_start = self.store.max_phy
         self.use_store_host(self.store.config.store_host)
         self.store.on_arrival = self._arrived
+        self.duplicates = Duplicates(self.config, service) if self.config.duplicate_window_keys else None
         self._make_detours(service)
 
     def use_store_host(self, store_host: bytes) -> None:
@@ -253,6 +255,10 @@ class BrokerState:
         self.holds.quiet = True
         try:
             end = self.store.commit()
+        except DiskFull:
+            if self.duplicates is not None:
+                self.duplicates.refused()
+            raise
         finally:
             self.holds.quiet = False
         if self.no_room.last:

@@ -14,6 +14,7 @@ import attrs
 
 from trmq.broker_roles import ROLES
 from trmq.errors import ConfigError
+from trmq.key_window import KEYS_MAX
 from trmq.message import DELAY_LEVELS_MS, READ, TRACE_TOPIC, WRITE
 
 from . import fields as f
@@ -78,6 +79,9 @@ class BrokerConfig(ServerConfig):
     ha_token_required: bool = f.flag(False, "only slaves that this master admitted may copy its log; Apache's slaves cannot be admitted")
     ha_max_gap_not_in_sync: int = f.whole(256 << 20, "bytes a slave may be behind and still count as in sync", 1)
     sync_from_last_file: bool = f.flag(False, "an empty slave begins with the last file of the master's log, not with the first")
+    # --- duplicates (trmq's own)
+    duplicate_window_keys: int = f.whole(0, "a retry of one of this many latest messages is not stored again; 0: off", 0, KEYS_MAX)
+    duplicate_window_ms: int = f.whole(120_000, "ms for which a message stays in that window", 1_000, 3_600_000)
     # --- retention
     file_reserved_time: int = f.whole(72, "hours a file is kept")
     delete_when: str = f.hours("04", "hours of the day at which old files are deleted, separated by ';'")

@@ -26,6 +26,8 @@ POOL_CAPACITY = {"send": 10_000, "pull": 100_000, "litePull": 100_000, "query": 
 def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     table = _about_broker(broker) | _about_store(broker) | _about_traffic(broker) | _absent_parts() | broker.delay.running_statistics()
     table |= broker.replication.report() | _about_loop()
+    if broker.duplicates is not None:
+        table |= broker.duplicates.report()
     if not broker.is_slave:
         table["haReign"] = str(broker.topics.version.state_version)
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(KVTable(dict(sorted(table.items())))))

@@ -4,7 +4,8 @@ This is the broker's hot path. Each message costs one typed header, one topic lo
 formatted answer. Nothing waits here. `MainPort.finish` commits once per read batch, and the answers are sent after that.
 
 A message is stored as it was sent, plus MSG_REGION, TRACE_ON, CLUSTER and, if it has none, a UNIQ_KEY; POP_CK is removed. A
-DELAY level sends it through the schedule topic, a retry message beyond its limit into the dead-letter topic.
+DELAY level sends it through the schedule topic, a retry message beyond its limit into the dead-letter topic. With
+duplicateWindowKeys, a send that repeats a stored message stores nothing (`repeats`).
 
 Source: ref:protocol#7, #8, #11.2, ref:client#6; `AbstractSendMessageProcessor#msgCheck`,
 `SendMessageProcessor#sendMessage`.
@@ -19,7 +20,9 @@ from functools import lru_cache
 import msgspec
 
 from trmq.broker.detours import DETOUR_PROPERTIES, Draft
+from trmq.broker.handlers.repeats import first_key, repeated, repeated_batch
 from trmq.broker.pending_acks import SendAnswer
+from trmq.broker.recent_keys import has_window, key_hash
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError
 from trmq.host import Held
@@ -43,6 +46,7 @@ from trmq.message import (
     UNIT_SUBSCRIPTION,
     WAIT,
     WRITE,
+    decode_properties,
     encode_properties,
     split_unique,
     tags_code,
@@ -186,6 +190,10 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
     sys_flag = header.sys_flag
     if config.topic_filter_type == "MULTI_TAG":
         sys_flag |= MULTI_TAGS
+    if (duplicates := broker.duplicates) is not None and duplicates.window.find(hashed := key_hash((topic, unique))) >= 0:
+        draft = Draft(topic, queue_id, body, decode_properties(stored), header.flag, sys_flag)
+        if (again := repeated(broker, duplicates, command, draft, hashed)) is not None:
+            return again
     put = broker.store.append(
         topic,
         queue_id,
@@ -199,6 +207,8 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
         own.tags_code,
         (unique, *own.keys),
     )
+    if duplicates is not None:
+        duplicates.window.add(hashed, put.phy_offset)
     broker.stats.topic_puts[topic] += 1
     message_id, queue_offset = broker.message_id_prefix + put.phy_offset.to_bytes(8).hex().upper(), put.queue_offset
     answer = None if command.flag & FLAG_ONEWAY else send_ok(command, 0, message_id, queue_id, queue_offset, unique)
@@ -258,7 +268,13 @@ def _send_rare(
     properties.update(broker.own_properties)
     sys_flag = header.sys_flag | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
     born = header.born_timestamp, conn.state["born_host"]
-    put = broker.put(Draft(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0))
+    draft = Draft(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
+    duplicates, hashed = broker.duplicates if has_window(topic) else None, key_hash((topic, properties[UNIQ_KEY]))
+    if duplicates is not None and (again := repeated(broker, duplicates, command, draft, hashed)) is not None:
+        return again
+    put = broker.put(draft)
+    if duplicates is not None:
+        duplicates.window.add(hashed, put.phy_offset)
     message_id = f"{broker.message_id_prefix}{put.phy_offset:016X}"
     unique, waits = properties[UNIQ_KEY], properties.get(WAIT) != "false"
     answer = None if command.is_oneway else send_ok(command, 0, message_id, queue_id, put.queue_offset, unique)
@@ -340,9 +356,20 @@ def _batch_in_steps(
         wait_for_index(broker)
     while large and broker.store.put_keys():
         yield  # index the keys of earlier batches first, or the backlog could grow without limit
+    return (yield from _store_batch(broker, command, header, batch, common, waits))
+
+
+def _store_batch(broker: BrokerState, command: Command, header: SendMessage, batch: Batch, common: bytes, waits: bool) -> Steps:
+    topic, queue_id, hashed = batch.topic, batch.queue_id, None
+    if (duplicates := broker.duplicates) is not None and has_window(topic) and (unique := first_key(command)):
+        hashed = key_hash((topic, unique))
+        if (again := (yield from repeated_batch(broker, duplicates, command, header, common, hashed))) is not None:
+            return again
     if topic not in broker.topics:
         raise RemoteProtocolError(f"topic[{topic}] was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
     put = broker.store.append_prepared(batch)
+    if duplicates is not None and hashed is not None:
+        duplicates.window.add(hashed, put.phy_offset)
     broker.stats.topic_puts[topic] += len(batch)
     prefix = broker.message_id_prefix
     offsets = struct.pack(f">{len(batch)}Q", *batch.offsets)
