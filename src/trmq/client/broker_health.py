@@ -95,6 +95,8 @@ class BrokerHealth:
         """The brokers that have ever answered."""
         self._refuses: set[str] = set()
         """Lost brokers whose last probe failed at once: the machine is up, but the process is not."""
+        self._pauses: dict[str, trio.CancelScope] = {}
+        """The pause before the next probe of each lost broker."""
         self._checking: set[str] = set()
         self._watched: set[str] = set()
         self._held: dict[str, dict[trio.CancelScope, None]] = {}
@@ -158,7 +160,13 @@ class BrokerHealth:
         for scope in self._held.get(address, ()):
             scope.cancel()
         self._changed()
+        self._pauses[address] = trio.CancelScope()
         self._nursery.start_soon(self._probe, address, pause)
+
+    def probe_now(self, address: str) -> None:
+        """There is news that the broker is up. If it is lost, skip the pause before its next probe."""
+        if address in self._pauses:
+            self._pauses[address].cancel()
 
     def broker_appeared(self) -> None:
         """A broker has returned or is new in a route. Pulls at a fallback choose their broker again."""
@@ -171,7 +179,9 @@ class BrokerHealth:
         """Send heartbeats until the broker answers or is in no route. If a later route names it, it counts as a new broker."""
         silent, told = 0, False
         while True:
-            await trio.sleep(pause)
+            with self._pauses[address]:
+                await trio.sleep(pause)
+            self._pauses[address] = trio.CancelScope()
             if not self._known(address):
                 self._turns.pop(address, None)
                 break
@@ -189,6 +199,7 @@ class BrokerHealth:
             if silent == 2:
                 self._remoting.abandon(address)
             pause = PROBE
+        del self._pauses[address]
         self.down.remove(address, trio.current_time())
         self._refuses.discard(address)
         self.broker_appeared()

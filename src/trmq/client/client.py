@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from functools import partial
 from typing import TypedDict, Unpack
 
 import trio
@@ -25,11 +26,12 @@ from .consumer import Consumer
 from .consumer_info import ConsumerRequests
 from .delivery import Delivery
 from .failover import RETRIES
+from .group_retry import GroupSender
 from .instance import Instance
 from .local_offsets import LocalOffsets
 from .messages import COMPRESS_OVER
 from .offsets import BrokerOffsets, Offsets
-from .options import ConsumerOptions, FromWhere, check, check_group_name, start_of, subscriptions_of, whole_ms
+from .options import DUPLICATE_WINDOW_S, ConsumerOptions, FromWhere, check, check_group_name, start_of, subscriptions_of, whole_ms
 from .parallel import ask_each
 from .process_queue import CacheLimits
 from .producer import Producer
@@ -71,6 +73,8 @@ class ConsumerSettings(TypedDict, total=False):
     prefetch_bytes: int
     max_reconsume_times: int | None
     raise_errors: bool
+    duplicate_window: int
+    duplicate_window_s: float
     drain_timeout: float | None
 
 
@@ -103,6 +107,8 @@ class Client:
         create_topics: bool = True,
         avoid_slow: bool = False,
         retry_other_broker_when_not_stored_ok: bool = False,
+        retry_in_group: float | None = None,
+        then_other_groups: bool = False,
     ) -> AsyncIterator[Producer]:
         """A producer of `group`.
 
@@ -111,8 +117,13 @@ class Client:
         `avoid_slow`: avoid slow brokers for a while, like Java's sendLatencyFaultEnable. Failed brokers are always avoided.
         `retry_other_broker_when_not_stored_ok`: after a status other than SEND_OK (stored, but not flushed or replicated in time), store
         the message again on another broker. If no try gets SEND_OK, the last status is returned.
+        `retry_in_group`: seconds for which a send with an unknown outcome is repeated at the same broker group, which can recognise it
+        (duplicateWindowKeys). Then the send fails, or with `then_other_groups` it goes on at other groups and may be stored twice.
         """
-        sender = Sender(
+        if then_other_groups and retry_in_group is None:
+            raise ConfigError("then_other_groups needs retry_in_group: without it, every retry goes to another broker group")
+        make = Sender if retry_in_group is None else partial(GroupSender, stay_s=retry_in_group, then_elsewhere=then_other_groups)
+        sender = make(
             self._instance,
             group,
             retries=retries,
@@ -153,6 +164,8 @@ class Client:
         prefetch_bytes: int = 100 << 20,
         max_reconsume_times: int | None = None,
         raise_errors: bool = False,
+        duplicate_window: int = 0,
+        duplicate_window_s: float = DUPLICATE_WINDOW_S,
         drain_timeout: float | None = None,
     ) -> AsyncIterator[Consumer]:
         """A member of `group`, consuming `topic`: a name, several, or a mapping of names to filters. Iterate it with `async for`.
@@ -161,7 +174,8 @@ class Client:
         message blocks its queue. `broadcasting`: every member gets every message, keeps its progress in a local file, and retries nothing.
         `from_where`: where a new group starts: "last", "first", or "timestamp" with `from_ms`. `max_reconsume_times`: redeliveries before a
         message becomes a dead letter (None: the group's setting, 16 by default; unlimited if orderly). `raise_errors`: `async with message`
-        raises the exception again after the nack. `prefetch_*`: cache limits per queue.
+        raises the exception again after the nack. `prefetch_*`: cache limits per queue. `duplicate_window`: drop the copies of this many
+        acknowledged messages, each for `duplicate_window_s` seconds.
 
         If the cluster is not up yet, this logs a warning and waits. Raises `ConfigError` or `RouteNotFound` before anything is consumed.
         """
@@ -182,6 +196,8 @@ class Client:
                 limits=CacheLimits(prefetch_messages, prefetch_bytes, None if orderly else 2 * prefetch_messages),
                 max_reconsume_times=max_reconsume_times,
                 raise_errors=raise_errors,
+                duplicate_window=duplicate_window,
+                duplicate_window_s=duplicate_window_s,
                 drain_timeout=self._drain_timeout if drain_timeout is None else drain_timeout,
             )
         )

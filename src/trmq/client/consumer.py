@@ -19,6 +19,7 @@ from typing import Any
 import trio
 
 from trmq.errors import ConfigError, ConnectionLost
+from trmq.key_window import KeyWindow
 from trmq.message import MessageQueue
 
 from .assignment import Assignment
@@ -26,6 +27,7 @@ from .broker_tasks import BrokerTasks
 from .delivery import Delivery
 from .filters import Subscription, subscribe
 from .first_routes import first_routes
+from .handled import Handled
 from .offsets import Offsets
 from .options import ConsumerOptions
 from .parallel import ask_each
@@ -66,7 +68,9 @@ class Consumer:
         self.stall_warnings = StallWarnings(options.group)
         self.assignment = Assignment(instance, options, offsets, self)
         self.ready = ReadyQueues(self.assignment.may_use)
-        self.take_nowait = self.ready.take_nowait
+        size, seconds = options.duplicate_window, options.duplicate_window_s
+        self.handled = Handled(KeyWindow(size, seconds), self._finish, self._offer_again) if size else None
+        self.take_nowait = self.ready.take_nowait if self.handled is None else partial(self.handled.take, self.ready)
         self.opened = False
         self._rebalancer = Rebalancer(instance, options, self.assignment, strategy, self)
         self._pulls: dict[ProcessQueue[Delivery], trio.CancelScope] = {}
@@ -143,7 +147,10 @@ class Consumer:
             message = self.take_nowait()
             if message is not None:
                 return message
-            await self.ready.readers.park()  # no other checkpoint: a task cancelled there would lose its wake-up
+            if self.ready.caches:  # a long run of duplicates
+                await self.ready.pass_turn()
+            else:
+                await self.ready.readers.park()  # no other checkpoint: a task cancelled there would lose its wake-up
         raise StopAsyncIteration
 
     @property
@@ -169,6 +176,8 @@ class Consumer:
         if to > cache.pull_offset and not reset:
             cache.add((), to)  # keep the cached messages: the broker has deleted them, and those up to `to`
             return
+        if reset and self.handled is not None:
+            self.handled.forget()
         shorter = not reset and 0 < to == cache.max_offset < cache.pull_offset
         if to < cache.pull_offset and not reset:
             to = min(to, cache.commit_offset)  # unfinished messages below `to` must still be delivered
@@ -179,6 +188,8 @@ class Consumer:
 
     def reset(self, table: dict[MessageQueue, int]) -> None:
         """A tool moved the group: drop these queues, store the new offsets and take the queues again."""
+        if self.handled is not None:
+            self.handled.forget()
         for cache in self.assignment.drop_moved(table):
             self._tasks.start(cache.queue.broker_name, self.assignment.resume_at, cache, table[cache.queue])
 
@@ -193,19 +204,28 @@ class Consumer:
     def lost(self, cache: ProcessQueue[Delivery]) -> None:
         if (scope := self._pulls.pop(cache, None)) is not None:
             scope.cancel()
+        if self.handled is not None:
+            self.handled.lost(cache)
         self.ready.prune(len(self.assignment.caches))
 
     # --- decisions
 
     def acked(self, message: Delivery) -> None:
-        cache = message.cache
         self.acked_count += 1
+        self._finish(message)
+        if self.handled is not None:
+            self.handled.acked(message)
+
+    def _finish(self, message: Delivery) -> None:
+        cache = message.cache
         cache.finish(message)
         if cache.orderly:
             self.ready.advance(cache)
 
     def nacked(self, message: Delivery, delay_level: int) -> None:
         self.nacked_count += 1
+        if self.handled is not None:
+            self.handled.not_acked(message)
         cache = message.cache
         if cache.dropped:
             cache.free()
@@ -218,6 +238,11 @@ class Consumer:
             self._tasks.start(message.queue.broker_name, self.redelivery.give_back, message, delay_level)
 
     def put_back(self, message: Delivery) -> None:
+        if self.handled is not None:
+            self.handled.not_acked(message)
+        self._offer_again(message)
+
+    def _offer_again(self, message: Delivery) -> None:
         message.cache.put_back(message.again())
         self.ready.offer(message.cache)
 

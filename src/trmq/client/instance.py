@@ -23,6 +23,7 @@ from .broker_health import BrokerHealth
 from .calls import API_TIMEOUT, SOON, call, offset_of
 from .heartbeats import Heartbeats, RegisteredConsumer, heartbeat_bodies
 from .name_servers import NameServers
+from .new_masters import NewMasters
 from .route_table import RouteTable
 from .routes import MASTER, TopicRoute
 from .window import Windows
@@ -59,7 +60,8 @@ class Instance:
         self.health = BrokerHealth(self.remoting, nursery, bodies, table.knows, self._brokers_changed)
         self.heartbeats = Heartbeats(self.client_id, self.consumers, self.producers, self.remoting, self.health, table, nursery)
         self._features: dict[object, object] = {}
-        self._handlers: dict[int, Handler] = {}
+        self._new_masters = NewMasters(self.remoting, self.name_servers, table, self.health, nursery)
+        self._handlers: dict[int, Handler] = {RequestCode.TRMQ_NEW_MASTERS: self._new_masters.notified}
 
     def new_key(self) -> str:
         return self.keys.next(self.host.wall_ms())
@@ -108,7 +110,8 @@ class Instance:
     def _route_changed(self, old: TopicRoute | None, new: TopicRoute) -> None:
         if old is None or old.brokers != new.brokers:
             self.heartbeats.send_soon()
-            if old is None or new.addresses() - old.addresses():
+            self._new_masters.first_route.set()
+            if old is None or new.addresses() - old.addresses() or new.masters().items() - old.masters().items():
                 self.health.broker_appeared()
 
     async def _has_topic(self, address: str, topic: str) -> bool:
@@ -154,6 +157,7 @@ class Instance:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.table.run)
             nursery.start_soon(self.heartbeats.run)
+            nursery.start_soon(self._new_masters.run)
 
     def _on_closed(self, address: Address) -> None:
         """A broker forgets our groups when the connection ends. So it counts as lost until it has answered a new heartbeat."""

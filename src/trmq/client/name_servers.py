@@ -7,11 +7,13 @@ from collections.abc import Callable, Mapping, Sequence
 
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, RequestTimeout, TrmqError
 from trmq.host import Address
+from trmq.message import AUTO_CREATE_TOPIC
 from trmq.remoting import RemotingClient
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import TopicRouteData
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
+from trmq.wire.headers.route import TELL_NEW_MASTERS
 
 from .calls import API_TIMEOUT, call
 from .parallel import NO_ANSWER, ask_each, ask_first
@@ -84,7 +86,7 @@ class NameServers:
 
     async def route_data(self, topic: str) -> TopicRouteData:
         """The route of a topic. A restarted name server knows few topics, so "no such topic" counts only if no other one knows it."""
-        code, fields = RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": topic, "acceptStandardJsonOnly": "true"}
+        code, fields = RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": topic, "acceptStandardJsonOnly": "true", TELL_NEW_MASTERS: "true"}
         try:
             answer = await self.ask(code, fields)
         except RemoteRefused as error:
@@ -99,6 +101,15 @@ class NameServers:
                 raise
             self._current, answer = next(iter(answers.items()))
         return decode_body(answer.body, TopicRouteData)
+
+    async def ask_for_notices(self) -> None:
+        """Ask every name server for its notices of new masters. The route in the answers is not needed."""
+        code, fields = RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": AUTO_CREATE_TOPIC, TELL_NEW_MASTERS: "true"}
+        await ask_each(self.addresses, lambda address: self._ask_one(address, code, fields, b"", API_TIMEOUT))
+
+    def prefer(self, address: Address) -> None:
+        """Ask this name server first from now on."""
+        self._current = self.addresses.index(address)
 
     def disconnected(self, address: Address) -> None:
         """Go to the next name server. If this one has restarted, some brokers register with it only after half a minute."""

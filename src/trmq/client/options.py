@@ -8,12 +8,14 @@ from enum import Enum
 import attrs
 
 from trmq.errors import ConfigError
+from trmq.key_window import KEYS_MAX
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX
 from trmq.wire.names import check_group, check_topic
 
 from .filters import Subscription, subscribe
 from .process_queue import CacheLimits
 
+DUPLICATE_WINDOW_S = 600.0
 EARLIEST_MS = 100_000_000_000
 """A time in 1973. Read as seconds, it is in the year 5138."""
 
@@ -60,6 +62,8 @@ class ConsumerOptions:
     max_reconsume_times: int | None = None
     """Deliveries after the first before a message becomes a dead letter. None: the broker goes by the group's setting."""
     raise_errors: bool = False
+    duplicate_window: int = 0
+    duplicate_window_s: float = DUPLICATE_WINDOW_S
     commit_interval: float = 5.0
     drain_timeout: float = 5.0
 
@@ -105,4 +109,8 @@ def check(options: ConsumerOptions) -> ConsumerOptions:
         raise ConfigError("prefetch_messages and prefetch_bytes must be at least 1")
     if options.max_reconsume_times is not None and options.max_reconsume_times < 0:
         raise ConfigError(f"max_reconsume_times={options.max_reconsume_times}: must be 0 or more, or None for the default")
+    if not 0 <= options.duplicate_window <= KEYS_MAX:
+        raise ConfigError(f"duplicate_window={options.duplicate_window}: must be between 0 (off) and {KEYS_MAX} messages")
+    if not options.duplicate_window_s > 0:
+        raise ConfigError(f"duplicate_window_s={options.duplicate_window_s}: must be more than 0 seconds")
     return options

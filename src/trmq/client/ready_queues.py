@@ -40,6 +40,11 @@ class ReadyQueues:
             async with self._turn:
                 self._yield_at = trio.current_time() + YIELD_S
 
+    async def pass_turn(self) -> None:
+        """A checkpoint while messages are ready. Another reader is woken, because this one may be cancelled."""
+        self.readers.unpark()
+        await trio.lowlevel.checkpoint()
+
     def take_nowait(self) -> Delivery | None:
         """The next cached message. An orderly queue gives one only if its last message is decided and its lock is valid."""
         ready = self.caches

@@ -6,7 +6,7 @@ does not affect the others.
 Routes are refreshed every 30 s, and at once after a failed send or pull. While a broker group lacks its master, they are refreshed after 2,
 4, 8, 10, 10 … seconds. That covers a master that is unlisted or silent, and a whole group that has left the route. Each loss or return
 restarts the sequence. A master that has left the routes is still `awaited` at its old address, because it usually returns there. Without a
-name server, the client continues with the cached routes.
+name server, the client continues with the cached routes. trmq's name servers also announce each new master (`NewMasters`).
 
 Source: `MQClientInstance#updateTopicRouteInfoFromNameServer`; ref:client#1, #3.
 """
@@ -25,7 +25,7 @@ from trmq.wire.bodies.route import TopicRouteData
 from trmq.wire.codes import ResponseCode
 
 from .parallel import NO_ANSWER
-from .routes import MASTER, UNLISTED, TopicRoute, borrow_route, keep_groups, masterless, read_route
+from .routes import UNLISTED, TopicRoute, borrow_route, keep_groups, masterless, read_route
 
 logger = logging.getLogger("trmq.client")
 
@@ -73,6 +73,8 @@ class RouteTable:
         """Topic -> broker groups without a master, and since when."""
         self._masters: dict[str, str] = {}
         """Broker group -> its master's address, by the last route that named one."""
+        self.replaced: dict[str, str] = {}
+        """Broker group -> the address of the master before that one."""
         self._watchers: dict[str, list[Callable[[], None]]] = {}
         self._stale: set[str] = set()
         self._wanted = Signal()
@@ -157,7 +159,9 @@ class RouteTable:
         old = self.routes.get(topic)
         self.routes[topic] = route
         if old != route:
-            self._masters |= {name: members[MASTER] for name, members in route.brokers.items() if MASTER in members}
+            masters = route.masters()
+            self.replaced |= {name: self._masters[name] for name, at in masters.items() if self._masters.get(name, at) != at}
+            self._masters |= masters
             self._changed(old, route)
             for wake in self._watchers.get(topic, []):
                 wake()
@@ -167,6 +171,10 @@ class RouteTable:
     def masterless(self, topic: str) -> tuple[str, ...]:
         """The topic's current and recent broker groups that have no master in the newest route."""
         return tuple(self._masterless.get(topic, ()))
+
+    def topics_of(self, broker_name: str) -> list[str]:
+        """The topics whose routes name this broker group, or did so recently."""
+        return [topic for topic, route in self.routes.items() if broker_name in route.brokers or broker_name in self.masterless(topic)]
 
     def awaited(self) -> set[str]:
         """The last addresses of the masters that are missing from the routes."""

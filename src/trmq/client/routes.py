@@ -43,6 +43,10 @@ class TopicRoute:
             key=lambda member: (first.index(member[0]) if member[0] in first else len(first), member[0]),
         )
 
+    def masters(self) -> dict[str, str]:
+        """Broker group -> the address of its master, for the groups that have one."""
+        return {name: members[MASTER] for name, members in self.brokers.items() if MASTER in members}
+
     def addresses(self) -> set[str]:
         """The addresses of all masters and slaves."""
         return {address for members in self.brokers.values() for address in members.values()}

@@ -52,7 +52,7 @@ OFF_LOOP = 64 << 10
 
 
 @attrs.define
-class _Send:
+class Send:
     """One send, over all its tries."""
 
     message: Message
@@ -136,7 +136,7 @@ class Sender:
         tries = SendTries(self.retries, fixed_queue=fixed, retry_not_ok=self.retry_not_ok)
         self._active += 1
         try:
-            return await self._send(_Send(message, code, queue, selector, fixed, reconsume, tries), timeout)
+            return await self._send(Send(message, code, queue, selector, fixed, reconsume, tries), timeout)
         except trio.Cancelled as cancelled:
             cancelled.add_note(f"the outcome of a send to {message.topic!r} is unknown; its unique key is {key}")
             raise
@@ -164,7 +164,7 @@ class Sender:
         if self._active:
             await self._idle.wait()
 
-    async def _send(self, send: _Send, timeout: float | None) -> SendResult:
+    async def _send(self, send: Send, timeout: float | None) -> SendResult:
         now = trio.current_time()
         send.deadline = now + (self.timeout if timeout is None else timeout)
         while now < send.deadline:
@@ -178,7 +178,7 @@ class Sender:
             raise SendFailed(text, send.message.unique_key, unknown=send.tries.unknown) from send.problem
         return send.stored
 
-    async def _find_slot(self, send: _Send, now: float) -> _Slot | None:
+    async def _find_slot(self, send: Send, now: float) -> _Slot | None:
         """Choose the queue and enter its broker's window. None: this try cannot be made."""
         message, left = send.message, send.deadline - now
         try:
@@ -197,7 +197,7 @@ class Sender:
             send.deadline = trio.current_time() + left  # the time in line does not count
         return slot
 
-    async def _wait_for_window(self, send: _Send, target: MessageQueue, address: str) -> _Slot | None:
+    async def _wait_for_window(self, send: Send, target: MessageQueue, address: str) -> _Slot | None:
         """Wait in line: at the broker of a fixed queue, otherwise at all good brokers.
 
         None: the broker has gone bad meanwhile. After its second wait, a send tries a bad broker all the same.
@@ -217,7 +217,7 @@ class Sender:
             return None
         return window, queue, found
 
-    async def _try(self, send: _Send, window: Window, target: MessageQueue, address: str, left: float) -> None:
+    async def _try(self, send: Send, window: Window, target: MessageQueue, address: str, left: float) -> None:
         """Send the message once, and leave the window."""
         message, began, batch = send.message, trio.current_time(), send.code == RequestCode.SEND_BATCH_MESSAGE
         size, dial_s = len(message.body), send.tries.connect_s(left)
@@ -238,7 +238,7 @@ class Sender:
         else:
             await self._answered(send, target, address, answer, began)
 
-    async def _answered(self, send: _Send, target: MessageQueue, address: str, answer: Command, began: float) -> None:
+    async def _answered(self, send: Send, target: MessageQueue, address: str, answer: Command, began: float) -> None:
         verdict = send.tries.answered(target.broker_name, answer.code, answer.remark)
         if verdict is Verdict.STORED:
             if self.avoid_slow:
@@ -255,7 +255,7 @@ class Sender:
         elif send.queue is None and answer.code == ResponseCode.INVALID_PARAMETER and await self.routes.queue_is_gone(target, self.timeout):
             send.tries.queue_removed()
 
-    async def _unanswered(self, send: _Send, target: MessageQueue | None, error: TrmqError) -> None:
+    async def _unanswered(self, send: Send, target: MessageQueue | None, error: TrmqError) -> None:
         send.problem = error
         send.tries.unanswered(None if target is None else target.broker_name, definite=error.definite)
         self.instance.refresh_soon(send.message.topic)

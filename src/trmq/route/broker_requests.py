@@ -34,6 +34,7 @@ class BrokerRequests:
     _watch: LivenessWatch
     _tell: Callable[[Iterable[Notice]], None]
     _order_topics: Callable[[], fastjson.Steps[bytes]]
+    _new_master: Callable[[str, str], None]
 
     def register(self, conn: Connection, command: Command) -> Steps:
         header = command.header(headers.RegisterBroker)
@@ -41,6 +42,7 @@ class BrokerRequests:
             return encode_response(command, ResponseCode.SYSTEM_ERROR, remark="crc32 not match")
         member = _member(header)
         new = self._registry.known_version(member.cluster, member.address) is None
+        was_master = self._registry.master_address(member.broker_name) == member.address
         topics = yield from _read_topics(command, bool(header.compressed))
         if former := self._registry.former(member):
             yield from self._remove(former)
@@ -53,6 +55,8 @@ class BrokerRequests:
             self._announce(member, done)
             if part is not topics:
                 yield
+        if not was_master and self._registry.master_address(member.broker_name) == member.address:
+            self._new_master(member.broker_name, member.address)
         return (yield from self._registered(command, member, done, new=new))
 
     def _register_part(

@@ -339,6 +339,10 @@ class Registry:
         """Whether the member's id is in use in its group."""
         return member.broker_name in self._groups and member.broker_id in self._groups[member.broker_name].broker_addrs
 
+    def master_address(self, broker_name: str) -> str | None:
+        group = self._groups.get(broker_name)
+        return None if group is None else group.broker_addrs.get(MASTER_ID)
+
     def has_members(self, broker_name: str, count: int) -> bool:
         """Whether a group has at least `count` members."""
         group = self._groups.get(broker_name)

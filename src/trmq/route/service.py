@@ -1,7 +1,7 @@
 """The name server: the registry behind the remoting protocol, with a clock, a disk and connections.
 
 Handlers are synchronous, so the tables need no lock. A route request is answered at once. Large requests run in steps, and other requests
-are answered in between. Only three things wait: the write of a configuration file, the notices about a new lowest broker id, and the
+are answered in between. Only three things wait: the write of a configuration file, the notices to brokers and clients, and the
 liveness watch, which sleeps until the next broker times out.
 
 The name server stops when its disk fails, as a broker does. An invalid request gets an error answer, and its connection stays open.
@@ -33,6 +33,7 @@ from .broker_requests import BrokerRequests
 from .config_requests import ConfigRequests
 from .kv import ORDER_TOPICS, KeyValues
 from .lists import encode_list
+from .master_notices import MasterNotices
 from .notifier import Notifier
 from .registry import Registry
 from .views import keep_zone
@@ -57,7 +58,10 @@ class NameServer:
         self._configuration = ConfigRequests(host.disk, self.registry, folder, origins)
         self._notifier = Notifier(host)
         self._watch = LivenessWatch(self.registry, self._notifier.tell)
-        self._brokers = BrokerRequests(self.registry, self._watch, self._notifier.tell, lambda: self.kv.body(ORDER_TOPICS))
+        self._masters = MasterNotices()
+        self._brokers = BrokerRequests(
+            self.registry, self._watch, self._notifier.tell, lambda: self.kv.body(ORDER_TOPICS), self._masters.tell
+        )
         self._ready_at = -math.inf
         self._handlers = self._table()
         self._disk_error: DiskFailed | None = None
@@ -85,6 +89,7 @@ class NameServer:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch.run)
             nursery.start_soon(self._notifier.run)
+            nursery.start_soon(self._masters.run)
             nursery.start_soon(self._end_with_the_disk)
             config = self.config
             budget = self.budget or server_budget(self._host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
@@ -121,6 +126,7 @@ class NameServer:
         pass
 
     def closed(self, conn: Connection) -> None:
+        self._masters.clients.pop(conn, None)
         self._watch.ended(conn)
 
     async def _end_with_the_disk(self) -> None:
@@ -131,6 +137,8 @@ class NameServer:
     # --------------------------------------------------------------------------------------------------- routes
     def _route(self, conn: Connection, command: Command) -> Answer:
         header = command.header(headers.GetRouteInfo)
+        if headers.TELL_NEW_MASTERS in command.ext:
+            self._masters.clients[conn] = None
         if self.config.need_wait_for_service and trio.current_time() < self._ready_at:
             return encode_response(command, ResponseCode.SYSTEM_ERROR, remark="name server not ready")
         if header.zone_mode and header.zone_name:

@@ -200,6 +200,7 @@ class RequestCode(IntEnum):
     TRMQ_JOIN = 31001  # trmq only: a slave asks its master for permission to replicate
     TRMQ_METADATA_CHANGED = 31002  # trmq only: a master tells its slave which table changed
     TRMQ_CHANGE_ROLE = 31003  # trmq only: an operator promotes or demotes a running broker
+    TRMQ_NEW_MASTERS = 31020  # trmq only: a name server tells a client which broker groups have a new master
     CHANGE_MESSAGE_INVISIBLETIME = 200053
     NOTIFICATION = 200054
     POLLING_INFO = 200055

@@ -9,6 +9,9 @@ import msgspec
 
 from .base import Header, Int32, Int64
 
+TELL_NEW_MASTERS = "tellNewMasters"
+"""A field of a route request, trmq only: the client wants TRMQ_NEW_MASTERS on this connection."""
+
 
 class GetRouteInfo(Header):
     """105 GET_ROUTEINFO_BY_TOPIC. Zone fields are plain extFields in Java."""

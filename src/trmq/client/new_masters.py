@@ -1,0 +1,65 @@
+"""`NewMasters`: follows the notices of trmq's name servers, so that a client finds a new master without waiting for its next poll.
+
+Each route request asks for the notices. The client also asks the name servers that it does not use at present, because the one in use may
+die together with the master. Apache's name servers send no notices: there the pauses of `RouteTable` apply.
+
+A replaced master may be silent. So its connection is reset, which ends the sends and pulls that wait there. Upholds P-ONCE-5.
+"""
+
+from __future__ import annotations
+
+import msgspec
+import trio
+
+from trmq.host import Address
+from trmq.remoting import Connection, RemotingClient
+from trmq.signals import Signal
+from trmq.wire.command import Command
+
+from .broker_health import BrokerHealth
+from .name_servers import NameServers
+from .parallel import ask_each
+from .route_table import POLL_NAME_SERVER, RouteTable
+
+
+class NewMasters:
+    """One per client. Its tasks run in `nursery`."""
+
+    def __init__(
+        self, remoting: RemotingClient, names: NameServers, table: RouteTable, health: BrokerHealth, nursery: trio.Nursery
+    ) -> None:
+        self._remoting = remoting
+        self._names = names
+        self._table = table
+        self._health = health
+        self._nursery = nursery
+        self._following: set[tuple[Address, str, str]] = set()
+        self.first_route = Signal()
+
+    def notified(self, conn: Connection, command: Command) -> None:
+        """Handle TRMQ_NEW_MASTERS."""
+        source = conn.state["dialled"]
+        if source not in self._names.addresses or self._table.closed:
+            return
+        for name, address in msgspec.json.decode(command.body, type=dict[str, str]).items():
+            self._health.probe_now(address)  # a promoted slave has just closed its connections
+            if self._table.topics_of(name) and (source, name, address) not in self._following:
+                self._following.add((source, name, address))
+                self._nursery.start_soon(self._follow, source, name, address)
+
+    async def _follow(self, source: Address, name: str, address: str) -> None:
+        table = self._table
+        if stale := [topic for topic in table.topics_of(name) if table.routes[topic].address(name) != address]:
+            self._names.prefer(source)
+            await ask_each(stale, table.refresh)
+        self._following.remove((source, name, address))
+        if (former := table.replaced.pop(name, None)) is not None and not table.knows(former):
+            self._remoting.abandon(former)
+
+    async def run(self) -> None:
+        """Keep asking all name servers for their notices, until cancelled."""
+        if len(self._names.addresses) > 1:
+            await self.first_route.wait()
+            while True:
+                await self._names.ask_for_notices()
+                await trio.sleep(POLL_NAME_SERVER)

@@ -1,0 +1,47 @@
+"""Tells trmq's clients at once that a broker group has a new master. Other clients find it with their next poll.
+
+A client asks for the notices with a field in a route request, and gets them until its connection ends. A notice is only a hint: the client
+then asks for its routes. So a lost notice costs time, and nothing else.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+import msgspec
+import trio
+
+from trmq.remoting import Connection
+from trmq.signals import Signal
+from trmq.wire.codes import RequestCode
+
+CLIENTS_A_STEP = 100
+GROUPS_A_NOTICE, GROUPS_MAX = 100, 10_000
+PAUSE_S = 0.05
+"""After a notice, further changes are gathered for this long. A thousand brokers may start at once."""
+
+
+class MasterNotices:
+    """`run` must be running."""
+
+    def __init__(self) -> None:
+        self.clients: dict[Connection, None] = {}
+        self._masters: dict[str, str] = {}
+        self._changed = Signal()
+
+    def tell(self, broker_name: str, address: str) -> None:
+        if self.clients and len(self._masters) < GROUPS_MAX:
+            self._masters[broker_name] = address
+            self._changed.set()
+
+    async def run(self) -> None:
+        """Never returns."""
+        while True:
+            await self._changed.wait()
+            while self._masters:
+                body = msgspec.json.encode({name: self._masters.pop(name) for name in list(islice(self._masters, GROUPS_A_NOTICE))})
+                for number, conn in enumerate(list(self.clients), 1):
+                    conn.oneway(RequestCode.TRMQ_NEW_MASTERS, None, body)
+                    if not number % CLIENTS_A_STEP:
+                        await trio.lowlevel.checkpoint()
+                await trio.sleep(PAUSE_S)
