@@ -11,7 +11,7 @@ import trmq
 from trmq.errors import SendFailed
 from trmq.sim.world import World
 from trmq_lab.choices import Choices
-from trmq_specs.history import Event, MessageDelivered, MessageHandled, SendFinished
+from trmq_specs.history import Event, MessageDelivered, MessageHandled, ProducerStays, SendFinished
 
 TOPIC = "T"
 
@@ -44,6 +44,8 @@ class Clients:
         if name not in self._producers:
             self._producers[name] = await self.nursery.start(self._keep_producer, name, options)
             self.choices.setdefault(name, Choices()).watch(self._producers[name]._sender)
+            if options.get("retry_in_group"):
+                self.note(ProducerStays(name, options["retry_in_group"], trio.current_time()))
         return self._producers[name]
 
     async def _keep_producer(self, name: str, options: Mapping[str, Any], *, task_status: trio.TaskStatus[trmq.Producer]) -> None:

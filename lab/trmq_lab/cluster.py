@@ -33,6 +33,7 @@ from trmq_lab.network_tap import HA_PORT, PORT, NetworkTap
 from trmq_lab.old_log import make_old_log
 from trmq_lab.probe import Probe
 from trmq_specs.history import (
+    BrokerRemembers,
     BrokerStarted,
     Event,
     FinalRead,
@@ -224,6 +225,8 @@ class Cluster(Faults):
         self.roles[node] = config.broker_id
         self.served_at = trio.current_time()
         self.note(_start_event(node, config, log))
+        if config.duplicate_window_keys:
+            self.note(BrokerRemembers(node, config.duplicate_window_keys, config.duplicate_window_ms / 1000, self.served_at))
         return log
 
     def _role_changed(self, host: SimHost, config: BrokerConfig) -> None:

@@ -29,6 +29,8 @@ from trmq_lab.cluster import NAMES, Cluster
 from trmq_specs.history import (
     ConsumerJoined,
     ConsumerLeft,
+    ConsumerRemembers,
+    CopyDropped,
     CopyStored,
     GroupRebalanced,
     MessageDelivered,
@@ -95,6 +97,7 @@ class GroupMember:
         ):
             self.consumer = consumer
             self._watch(consumer)
+            self._watch_window(consumer)
             async with trio.open_nursery() as nursery:
                 for _ in range(self.workers):
                     nursery.start_soon(self._work, consumer)
@@ -131,6 +134,22 @@ class GroupMember:
             note(cache, held.add)
             if self.official:
                 cache.trail.__class__ = EmptyTrail
+
+    def _watch_window(self, consumer: trmq.Consumer) -> None:
+        """Record the consumer's window, and each copy that it drops."""
+        if (handled := consumer.handled) is None:
+            return
+        self._note(
+            ConsumerRemembers(self.name, consumer.options.duplicate_window, consumer.options.duplicate_window_s, trio.current_time())
+        )
+        finish = handled._finish
+
+        def dropped(message: Delivery) -> None:
+            place = (message.queue.topic, message.queue.queue_id), message.queue.broker_name, message.offset
+            self._note(CopyDropped(self.name, message.message_id, *place, trio.current_time(), self.known_as, message.reconsume_times))
+            finish(message)
+
+        handled._finish = dropped
 
     async def _work(self, consumer: trmq.Consumer) -> None:
         async for message in consumer:

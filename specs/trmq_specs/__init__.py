@@ -17,6 +17,7 @@ from . import (
     key_index,
     log_format,
     loss,
+    once,
     order,
     rebalance,
     recovery,
@@ -45,6 +46,7 @@ CLUSTER_PAGES = (
     retry,
     delay,
     duplicates,
+    once,
     bad_input,
 )
 """The pages about brokers, name servers and clients together."""

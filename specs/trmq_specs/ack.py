@@ -180,7 +180,7 @@ def slow_disks(history: History) -> set[str]:
     "P-ACK-1",
     "A SYNC_MASTER that needs k copies sends SEND_OK only after k-1 distinct slaves have reported at least the record's end.",
     source=BOTH_WROTE,
-    mutants=("ack_before_report", "two_connections_count_twice", "believes_any_report"),
+    mutants=("ack_before_report", "two_connections_count_twice", "believes_any_report", "a_retry_is_answered_at_once"),
     upstream="holds with inSyncReplicas=2; the default of 1 waits for no slave; one slave on two connections counts twice",
     modes=SYNC_PAIR,
 )

@@ -35,6 +35,7 @@ from .history import (
     BrokerStarted,
     ConsumerJoined,
     ConsumerLeft,
+    CopyDropped,
     CopyStored,
     Event,
     FaultBegan,
@@ -82,7 +83,7 @@ class Progress:
         match event:
             case ConsumerJoined(consumer=consumer, consumer_group=of):
                 self.member_of[consumer] = of
-            case MessageHandled(consumer_group=of, good=True):
+            case MessageHandled(consumer_group=of, good=True) | CopyDropped(consumer_group=of):
                 self.done((of, event.group, event.queue), event.queue_offset)
             case MessageHandled(consumer_group=of, consumer=consumer, id=id):
                 self.failed.setdefault((of, consumer, id), []).append(((of, event.group, event.queue), event.queue_offset))

@@ -17,7 +17,8 @@ RocketMQ 5.4.0.
 
 **Not promised**:
 
-- That none of these cases happens. A handler must tolerate a duplicate, and can recognise it by its UNIQ_KEY.
+- That none of these cases happens. A handler must tolerate a duplicate, and can recognise it by its UNIQ_KEY. The page `once` has
+  remedies for the first case.
 """
 
 from __future__ import annotations

@@ -27,6 +27,7 @@ from .delivery import DEAD, RETRY, GroupQueue, RetryCopies, memberships
 from .history import (
     ConsumerJoined,
     ConsumerLeft,
+    CopyDropped,
     CopyStored,
     FinalRead,
     History,
@@ -166,7 +167,7 @@ def comes_again(history: History) -> Witnesses:
                 back = asked[event.client, event.node, event.id]
                 if back.level >= 0 and back.times < back.limit:
                     waits[event.consumer_group, event.id, back.times + 1] = due_at(back)
-            case MessageDelivered(consumer_group=of) if (of, event.id, event.times) in waits:
+            case MessageDelivered(consumer_group=of) | CopyDropped(consumer_group=of) if (of, event.id, event.times) in waits:
                 due = max(waits.pop((of, event.id, event.times)), membership.since(of) + SETTLED_S)
                 yield event, event.at - due <= PUNCTUAL_S
             case FinalRead():

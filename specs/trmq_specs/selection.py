@@ -24,7 +24,18 @@ from __future__ import annotations
 from collections.abc import Iterator, Set
 
 from .clause import Witnesses, clause
-from .history import BrokerStarted, FaultBegan, FaultsHealed, History, NodePaused, NodeResumed, NodeStopped, SendAttempted, SendFinished
+from .history import (
+    BrokerStarted,
+    FaultBegan,
+    FaultsHealed,
+    History,
+    NodePaused,
+    NodeResumed,
+    NodeStopped,
+    ProducerStays,
+    SendAttempted,
+    SendFinished,
+)
 
 OTHERS = "ref:articles#sending"
 
@@ -52,10 +63,10 @@ class Choice:
 
 
 def attempts(history: History) -> Iterator[tuple[SendAttempted, Choice]]:
-    """Yields each attempt for which the producer chose the queue, with the earlier attempts."""
-    choice = Choice()
+    """Yields each attempt for which the producer chose the queue, with the earlier attempts. A retry in the group is no choice."""
+    choice, staying = Choice(), {event.producer for event in history.all(ProducerStays)}
     for event in history.all(SendAttempted):
-        if not event.chosen:
+        if not event.chosen and not (event.producer in staying and event.id in choice.tried):
             yield event, choice
         choice.step(event)
 
@@ -100,6 +111,8 @@ def bad_ones_wait(history: History) -> Witnesses:
     mutants=("sends_once", "gives_up_without_trying"),
 )
 def sends_get_through(history: History) -> Witnesses:
+    staying = {event.producer for event in history.all(ProducerStays)}
+    stays = {attempt.id for attempt in history.all(SendAttempted) if attempt.producer in staying}  # P-ONCE-3
     masters: dict[str, str] = {}
     down: set[str] = set()
     without = 0.0  # until then there was no master at all
@@ -124,4 +137,4 @@ def sends_get_through(history: History) -> Witnesses:
         elif (
             isinstance(event, SendFinished) and not event.chosen and down and masters and not troubles and event.began > max(without, calm)
         ):
-            yield event, event.status not in ("FAILED", "UNKNOWN")
+            yield event, event.status not in ("FAILED", "UNKNOWN") or (event.status == "UNKNOWN" and event.id in stays)

@@ -8,6 +8,8 @@ from chaos import (
     consume_scenarios,
     failover_mutants,
     failover_scenarios,
+    once_mutants,
+    once_scenarios,
     pair_group_scenarios,
     pair_scenarios,
     reading_mutants,
@@ -36,6 +38,8 @@ MODULES = (
     table_scenarios,
     table_mutants,
     arrival_scenarios,
+    once_scenarios,
+    once_mutants,
 )
 
 __all__ = ["MODULES", "MUTANTS", "SCENARIOS"]

@@ -120,6 +120,7 @@ from .store import (
     SyncFailed,
     TimeSearched,
 )
+from .windows import BrokerRemembers, ConsumerRemembers, CopyDropped, ProducerStays, WindowEvent
 
 __all__ = [
     "LATE",
@@ -131,6 +132,7 @@ __all__ = [
     "BadInputReceived",
     "BrokerLinkLost",
     "BrokerRegistered",
+    "BrokerRemembers",
     "BrokerStarted",
     "BrokerUnregistered",
     "ClusterEvent",
@@ -139,6 +141,8 @@ __all__ = [
     "ConfigSaving",
     "ConsumerJoined",
     "ConsumerLeft",
+    "ConsumerRemembers",
+    "CopyDropped",
     "CopyStored",
     "DelayRequested",
     "Disconnected",
@@ -168,6 +172,7 @@ __all__ = [
     "NodeStopped",
     "OffsetAnswered",
     "OffsetCommitted",
+    "ProducerStays",
     "PullAnswered",
     "PutAccepted",
     "PutAnswered",
@@ -215,7 +220,7 @@ __all__ = [
     "TopicDrained",
 ]
 
-ClusterEvent = NodeEvent | ReplicationEvent | SendEvent | RouteEvent | ConsumerEvent
+ClusterEvent = NodeEvent | ReplicationEvent | SendEvent | RouteEvent | ConsumerEvent | WindowEvent
 Event = StoreEvent | ClusterEvent
 E = TypeVar("E")
 

@@ -1,0 +1,194 @@
+"""# Once: three remedies for the duplicate after a lost answer
+
+One article asks how to avoid the duplicate that appears when a master stores a message and dies before it answers
+(ref:articles#practice). P-DUP-2 shows that duplicate. Three remedies remove it. Each is off by default.
+
+- A broker has a window over the UNIQ_KEYs of its latest messages. It follows the replicated log, so a new master has it too. A retry gets
+  the answer of its first copy, and is SEND_OK under the same conditions as a new record (P-ACK-1, P-FLUSH-1).
+- A producer repeats a send with an unknown outcome at the same broker group, and waits there for the next master.
+- A consumer has a window over the messages that it has acknowledged. It covers the copies that different groups have stored.
+
+Other sources: ref:design#D6. Apache RocketMQ 5.4.0 has none of the three.
+
+**Not promised**:
+
+- Anything beyond a window's count or time, or at a broker that has no window.
+- That a broker recognises a batch of which a failover left only the first messages.
+- That a broker recognises a retry after another message with the same topic and UNIQ_KEY.
+- That a consumer recognises a message that another member, or an earlier process, has acknowledged.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from .clause import PAIRS, Witnesses, clause
+from .history import (
+    LATE,
+    AnswerReceived,
+    BrokerRegistered,
+    BrokerRemembers,
+    BrokerStarted,
+    ConsumerLeft,
+    ConsumerRemembers,
+    CopyDropped,
+    DelayRequested,
+    History,
+    LogSnapshot,
+    MessageDelivered,
+    MessageHandled,
+    NodeStopped,
+    ProducerStays,
+    SendAnswered,
+    SendAttempted,
+    SendFinished,
+    SendReceived,
+)
+from .rebalance import ClusterHealth
+
+SOURCE = "ref:articles#practice; ref:design#D6"
+NO_WINDOW = "has no such window"
+NOTICE_S = 0.1
+
+
+class Window:
+    """Model: the ids of the last `keys` entries, each for `seconds` after its first entry."""
+
+    def __init__(self, keys: int, seconds: float) -> None:
+        self.keys, self.seconds = keys, seconds
+        self.count = 0
+        self.entered: dict[str, tuple[int, float]] = {}
+
+    def add(self, id: str, now: float) -> None:
+        self.entered.setdefault(id, (self.count, now))
+        self.count += 1
+
+    def has(self, id: str, now: float) -> bool:
+        return id in self.entered and self.count - self.entered[id][0] <= self.keys and now - self.entered[id][1] < self.seconds
+
+
+def group_windows(history: History) -> dict[str, Window]:
+    """An empty window for each broker group whose members had one at every start. It has their smallest limits."""
+    group_of = {broker.node: broker.group for broker in history.all(BrokerStarted)}
+    starts, windows = Counter(broker.group for broker in history.all(BrokerStarted)), {}
+    for group, count in starts.items():
+        own = [window for window in history.all(BrokerRemembers) if group_of[window.node] == group]
+        if len(own) == count:
+            windows[group] = Window(min(window.keys for window in own), min(window.seconds for window in own))
+    return windows
+
+
+@clause(
+    "P-ONCE-1",
+    "If all brokers of a group have a window, a retry within the window adds no copy to its log, also after a restart or a failover.",
+    source=SOURCE,
+    mutants=("window_is_not_read_from_the_log", "window_forgets_at_once"),
+    upstream=NO_WINDOW,
+)
+def stored_once(history: History) -> Witnesses:
+    """The delivered copy of a delayed message is a second record on purpose, and so is a message that a consumer sent back."""
+    windows, group_of = group_windows(history), {broker.node: broker.group for broker in history.all(BrokerStarted)}
+    topic_of = {attempt.id: attempt.topic for attempt in history.all(SendAttempted)}
+    delayed = {event.id for event in history.all(DelayRequested)}
+    in_time: dict[tuple[str, str], bool] = {}  # (group, id) of each retry → all its retries came within the window
+    for event in history.all(SendReceived) if windows else ():
+        if (window := windows.get(group := group_of[event.node])) is not None:
+            if event.id in window.entered and event.id not in delayed:
+                in_time[group, event.id] = window.has(event.id, event.at)
+            window.add(event.id, event.at)
+    for log in history.all(LogSnapshot) if in_time else ():
+        copies = Counter(record.id for record in log.records if record.queue[0] == topic_of.get(record.id))
+        for id, count in copies.items():
+            if in_time.get((log.group, id)):
+                yield (log.node, id, count), count == 1
+
+
+@clause(
+    "P-ONCE-2",
+    "A window drops no message: each answer that says stored names a record of that message in the broker's log.",
+    source=SOURCE,
+    mutants=("window_trusts_its_hash",),
+    upstream=NO_WINDOW,
+)
+def answers_name_the_message(history: History) -> Witnesses:
+    told: dict[str, list[SendAnswered]] = {window.node: [] for window in history.all(BrokerRemembers)}
+    for event in history.of(SendAnswered, NodeStopped, LogSnapshot) if told else ():
+        match event:
+            case SendAnswered(node=node) if node in told and event.status in {"OK", *LATE}:
+                told[node].append(event)
+            case NodeStopped(node=node) if node in told:
+                told[node] = []  # its log may lose its end now
+            case LogSnapshot(node=node) if node in told:
+                ids = {record.end: record.id for record in event.records}
+                yield from ((answer, ids[answer.end] == answer.id) for answer in told[node] if answer.end in ids)
+
+
+@clause(
+    "P-ONCE-3",
+    "A producer that retries in the group sends a message with an unknown outcome to no other group before its time there is over.",
+    source=SOURCE,
+    mutants=("leaves_the_group_at_once",),
+    upstream="retries at another group",
+    visible="client",
+)
+def stays_in_the_group(history: History) -> Witnesses:
+    seconds = {event.producer: event.seconds for event in history.all(ProducerStays)}
+    unknown: dict[str, list[SendAttempted]] = {}  # the attempts without a clear answer
+    for event in history.of(SendAttempted, AnswerReceived) if seconds else ():
+        if isinstance(event, SendAttempted) and event.producer in seconds:
+            earlier = unknown.setdefault(event.id, [])
+            if earlier:
+                yield event, event.group == earlier[0].group or event.at >= earlier[0].at + seconds[event.producer]
+            earlier.append(event)
+        elif isinstance(event, AnswerReceived) and unknown.get(event.id) and event.status != "REFUSED 1":
+            unknown[event.id].pop()
+
+
+@clause(
+    "P-ONCE-4",
+    "A consumer with a window delivers no copy of a message that it has acknowledged within the window. It drops no other message.",
+    source=SOURCE,
+    mutants=("consumer_forgets_its_acks", "failed_counts_as_handled"),
+    upstream=NO_WINDOW,
+    visible="client",
+)
+def handled_once(history: History) -> Witnesses:
+    windows: dict[str, Window] = {}
+    for event in history.of(ConsumerRemembers, ConsumerLeft, MessageDelivered, MessageHandled, CopyDropped):
+        match event:
+            case ConsumerRemembers():
+                windows[event.consumer] = Window(event.keys, event.seconds)
+            case ConsumerLeft():
+                windows.pop(event.consumer, None)
+            case MessageDelivered(consumer=consumer) if consumer in windows:
+                yield event, not windows[consumer].has(event.id, event.at)
+            case MessageHandled(consumer=consumer, good=True) if consumer in windows:
+                windows[consumer].add(event.id, event.at)
+            case CopyDropped(consumer=consumer):
+                yield event, consumer in windows and event.id in windows[consumer].entered
+
+
+@clause(
+    "P-ONCE-5",
+    "A send that waits in its group reaches a new master within 100 ms of the master's registration, if no fault is active.",
+    source=SOURCE,
+    kind="eventually",
+    mutants=("new_masters_are_not_announced",),
+    upstream="a client finds the new master with its next poll, within 30 s",
+    modes=PAIRS,
+)
+def finds_the_new_master(history: History) -> Witnesses:
+    staying = {event.producer for event in history.all(ProducerStays)}
+    health, masters, waiting = ClusterHealth(), dict[str, str](), dict[str, str]()  # group → address; id → the group of its last attempt
+    for event in history.events if staying else ():
+        health.step(event)
+        match event:
+            case SendAttempted() if event.producer in staying:
+                waiting[event.id] = event.group
+            case SendFinished():
+                waiting.pop(event.id, None)
+            case BrokerRegistered(broker_id=0, group=group):
+                is_new, masters[group] = masters.get(group, event.address) != event.address, event.address
+                for id in [id for id, at in waiting.items() if at == group and is_new and not health.troubled]:
+                    steps = [*history.all(SendReceived), *history.all(SendFinished)]
+                    yield (id, event), any(step.id == id and event.at <= step.at <= event.at + NOTICE_S for step in steps)
