@@ -78,6 +78,7 @@ SHELL_MODULES = {
     "route/broker_requests.py",
     "route/config_requests.py",
     "route/master_notices.py",
+    "route/controller_client.py",
     "route/notifier.py",
     "route/service.py",
     "route/watch.py",

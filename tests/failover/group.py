@@ -11,12 +11,13 @@ import trio
 from broker.harness import Client
 from broker.pair import Pair
 from client.lab import ClusterRig
+from controller.rig import start_controller
 from trmq.broker.service import Broker
 from trmq.record import decode_records
 from trmq.sim.world import World
 from trmq.wire.codes import ResponseCode
 
-MODES = ("vote",)
+MODES = ("vote", "controller")
 OK = ResponseCode.SUCCESS
 
 
@@ -25,13 +26,14 @@ class Group:
 
     def __init__(self, lab: ClusterRig, mode: str, size: int, config: dict[str, Any]) -> None:
         self.lab, self.world, self.mode, self.config = lab, lab.world, mode, config
+        self.controller = ""
         self.names = [str(number) for number in range(size)]
         self.peers = ";".join(f"n{name}-{self.world.host(f'broker-{name}').ip}:40911" for name in self.names)
 
     def keys(self, name: str) -> dict[str, Any]:
         if self.mode == "vote":
             return {"enable_dleger_commit_log": True, "dleger_peers": self.peers, "dleger_self_id": f"n{name}"}
-        return {}
+        return {"enable_controller_mode": True, "controller_addr": self.controller}
 
     async def start(self, name: str, **config: Any) -> Broker:
         return await self.lab.start_broker(name, **({"broker_name": "a"} | self.keys(name) | self.config | config))
@@ -98,6 +100,8 @@ async def group(mode: str, size: int = 3, seed: int = 1, **config: Any) -> Async
         lab = ClusterRig(World(seed), nursery)
         await lab.start_names()
         made = Group(lab, mode, size, config)
+        if mode == "controller":
+            made.controller = await start_controller(lab.world, nursery)
         for name in made.names:
             await made.start(name)
         yield made

@@ -29,7 +29,7 @@ NOUN_HELP = {
     "group": "Consumer groups: subscriptions, lag, offsets.",
     "message": "Look messages up by id or key.",
     "cluster": "The brokers registered at the name server.",
-    "ha": "Replication: roles, offsets, lag.",
+    "ha": "Replication and failover: roles, offsets, lag, elections.",
     "store": "Offline tools for a store: check, resync, tail.",
     "spec": "The specification, clause by clause.",
     "demo": "Demonstrations with real processes.",
@@ -55,6 +55,9 @@ NOUNS: dict[str, dict[str, str]] = {
         "status": "Members, offsets, lag and links of every broker group.",
         "promote": "Make a running slave the master of its group.",
         "demote": "Make a running master a slave.",
+        "transfer": "Let an elected master hand over to one of its slaves.",
+        "elect": "Ask the controller to elect a slave.",
+        "epochs": "The epochs of a group's logs: which master wrote from where.",
     },
     "store": {
         "check": "Verify log, queues, index and checkpoints of a store, trmq's or Apache's. Read-only.",

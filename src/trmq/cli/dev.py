@@ -18,7 +18,7 @@ from trmq.real_host import RealHost
 from .common import folder_of, pairs_of
 from .dev_table import SAMPLE_S, BrokerStatus, event_line, problems_of, rows_of, watch
 from .exit_codes import EXIT_INTERRUPTED, EXIT_USAGE
-from .nodes import ClusterShape, plan
+from .nodes import ClusterShape, Mode, plan
 from .options import Settings, Switch
 from .supervisor import NodeProcess, Supervisor, choose_ports, take_folder
 
@@ -28,7 +28,8 @@ EVENTS_MAX = 8
 def dev(
     *,
     groups: int = 1,
-    slaves: int = 1,
+    slaves: int | None = None,
+    mode: Mode = "manual",
     role: Literal["sync_master", "async_master"] = "sync_master",
     base_port: int | None = None,
     folder: Path = Path("./trmq-dev"),
@@ -42,13 +43,16 @@ def dev(
 
     Example: trmq dev
     Example: trmq dev --groups 2 --slaves 2 --role async_master
+    Example: trmq dev --mode raft
 
     Parameters
     ----------
     groups
         Broker groups, named a, b, c ...
     slaves
-        Slaves of each group.
+        Slaves of each group. Default: 1, or 2 if the master is elected.
+    mode
+        Who chooses the master. manual: an operator. controller: a controller process. raft: the brokers vote.
     role
         Role of the masters (brokerRole).
     base_port
@@ -62,7 +66,7 @@ def dev(
     set
         Any other configuration key of the brokers, as KEY=VALUE; may be repeated.
     """
-    shape = ClusterShape(groups, slaves, role, flush, pairs_of(set))
+    shape = ClusterShape(groups, (1 if mode == "manual" else 2) if slaves is None else slaves, role, flush, pairs_of(set), mode)
     here = folder_of(folder)
     received: list[int] = []
 

@@ -26,19 +26,21 @@ class BrokerStatus:
     answers: bool = True
     max_offset: int | None = None
     problem: str = ""
+    leads: bool = False
     samples: list[tuple[float, int]] = attrs.field(factory=list)
 
     def take(self, runtime: Mapping[str, str], now: float) -> None:
         """Record an answer to GET_BROKER_RUNTIME_INFO."""
         self.answers = True
         self.max_offset = int(runtime.get("commitLogMaxOffset") or 0)
-        self.problem = "" if runtime.get("haState") == "master" else runtime.get("haProblem", "")
+        self.leads = runtime.get("haState") == "master"
+        self.problem = "" if self.leads else runtime.get("haProblem", "")
         self.samples = [sample for sample in self.samples if sample[0] > now - RATE_S - SAMPLE_S]
         self.samples.append((now, int(runtime.get("msgPutTotalTodayNow") or 0)))
 
     def lost(self) -> None:
         """Forget the state of a broker that does not answer."""
-        self.answers, self.max_offset, self.problem = False, None, ""
+        self.answers, self.max_offset, self.problem, self.leads = False, None, "", False
         self.samples.clear()
 
     @property
@@ -75,11 +77,14 @@ async def sample_broker(mq: Client, member: NodeProcess, status: BrokerStatus) -
 
 def rows_of(supervisor: Supervisor, statuses: Mapping[str, BrokerStatus]) -> list[dict[str, Any]]:
     """One row per node: the name server first, then the brokers by name."""
-    ends = {member.node.broker_name: statuses[name].max_offset for name, member in supervisor.members.items() if is_master(member)}
+    masters = [member.node for name, member in supervisor.members.items() if is_master(member, statuses.get(name))]
+    ends = {node.broker_name: statuses[node.name].max_offset for node in masters}
     return [row_of(member, statuses.get(name), ends.get(member.node.broker_name)) for name, member in sorted_members(supervisor)]
 
 
-def is_master(member: NodeProcess) -> bool:
+def is_master(member: NodeProcess, status: BrokerStatus | None) -> bool:
+    if member.node.elected:
+        return member.state == "up" and status is not None and status.leads
     return member.node.is_broker and member.node.broker_id == 0
 
 
@@ -89,11 +94,12 @@ def sorted_members(supervisor: Supervisor) -> Sequence[tuple[str, NodeProcess]]:
 
 def row_of(member: NodeProcess, status: BrokerStatus | None, end: int | None) -> dict[str, Any]:
     """`end` is the end offset of the master's log, or None if it is unknown."""
-    node = member.node
-    row = {"node": node.name, "role": node.role, "pid": member.pid or "", "address": node.address, "state": state_of(member, status)}
+    node, master = member.node, is_master(member, status)
+    role = ("SYNC_MASTER" if master else "SLAVE") if node.elected and member.state == "up" else node.role
+    row = {"node": node.name, "role": role, "pid": member.pid or "", "address": node.address, "state": state_of(member, status)}
     own = status.max_offset if status is not None and member.state == "up" else None
-    behind = "" if own is None or end is None or node.broker_id == 0 else amount(max(0, end - own))
-    rate = f"{status.rate:,.0f}" if status is not None and own is not None and node.broker_id == 0 else ""
+    behind = "" if own is None or end is None or master else amount(max(0, end - own))
+    rate = f"{status.rate:,.0f}" if status is not None and own is not None and master else ""
     return row | {"max offset": "" if own is None else f"{own:,}", "lag": behind, "in/s": rate}
 
 

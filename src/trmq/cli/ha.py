@@ -1,5 +1,6 @@
 """`trmq ha status`: the state of replication. It asks every broker of every group, Apache's brokers too.
-`trmq ha promote` and `trmq ha demote` change the role of a running trmq broker.
+`trmq ha promote` and `trmq ha demote` change the role of a running trmq broker. `transfer`, `elect` and `epochs` are for groups that
+elect their master.
 
 It shows each link from the master's side and from the slave's side, because a difference between them points to a problem.
 """
@@ -65,12 +66,7 @@ def status_ha(
     """
 
     async def work(mq: Client) -> int:
-        infos = await mq.admin.cluster()
-        if broker is not None and broker not in {info.broker_name for info in infos}:
-            known = ", ".join(sorted({info.broker_name for info in infos})) or "none"
-            raise ConfigError(f"no broker group {broker} is registered at the name server; registered: {known}")
-        reports = await ask_all(mq, [info for info in infos if broker in (None, info.broker_name)])
-        groups = describe(reports, now_ms())
+        groups = describe(await ask_all(mq, await members_of(mq, broker)), now_ms())
         if output is Output.table:
             show_groups(groups)
         else:
@@ -108,6 +104,80 @@ def demote_ha(address: str, /, *, broker_id: int, namesrv: NameServer = None) ->
         Its id as a slave: above 0, and not used by another member of the group.
     """
     return with_client(lambda mq: change_role(mq, address, "SLAVE", broker_id), namesrv)
+
+
+def transfer_ha(address: str, /, *, namesrv: NameServer = None) -> int:
+    """Let an elected master hand its role to one of its slaves, for example before maintenance.
+
+    Example: trmq ha transfer 10.0.0.4:10911
+
+    Parameters
+    ----------
+    address
+        The slave, as `trmq ha status` shows it.
+    """
+
+    async def work(mq: Client) -> int:
+        group = (await mq.admin.broker_config(address)).get("brokerName", "")
+        masters = [info.address for info in await members_of(mq, group) if info.broker_id == 0]
+        if not masters:
+            raise ConfigError(f"no master of {group} is registered, so none can hand over: `trmq ha status` says why")
+        await mq.admin.elections.transfer(masters[0], address)
+        print(f"the broker at {address} is the master of {group}")
+        return 0
+
+    return with_client(work, namesrv)
+
+
+def elect_ha(address: str, /, *, namesrv: NameServer = None) -> int:
+    """Ask the controller to elect a slave of the SyncStateSet. The present master is not asked. (mqadmin electMaster)
+
+    Example: trmq ha elect 10.0.0.4:10911
+
+    Parameters
+    ----------
+    address
+        The slave, as `trmq ha status` shows it.
+    """
+
+    async def work(mq: Client) -> int:
+        await mq.admin.elections.elect(address)
+        print(f"the broker at {address} is the master of its group")
+        return 0
+
+    return with_client(work, namesrv)
+
+
+def epochs_ha(broker: str, /, *, namesrv: NameServer = None, output: Format = Output.table) -> int:
+    """The epochs in the log of each member of a group. Each elected master begins one. (mqadmin getBrokerEpoch)
+
+    Example: trmq ha epochs a
+
+    Parameters
+    ----------
+    broker
+        The broker group (brokerName).
+    """
+
+    async def work(mq: Client) -> int:
+        found = []
+        for info in await members_of(mq, broker):
+            log, where = await mq.admin.elections.epochs(info.address), {"id": info.broker_id, "address": info.address}
+            epochs = [entry for entry in log.epoch_list if entry.start_offset <= log.max_offset]
+            found += [where | {"epoch": one.epoch, "start": one.start_offset, "end": min(one.end_offset, log.max_offset)} for one in epochs]
+        show(found, output, empty=f"{broker} has had no master yet")
+        return 0
+
+    return with_client(work, namesrv)
+
+
+async def members_of(mq: Client, broker: str | None) -> list[BrokerInfo]:
+    """The registered brokers of one group, or of all. Raises `ConfigError` for an unknown group."""
+    infos = await mq.admin.cluster()
+    if broker is not None and broker not in {info.broker_name for info in infos}:
+        known = ", ".join(sorted({info.broker_name for info in infos})) or "none"
+        raise ConfigError(f"no broker group {broker} is registered at the name server; registered: {known}")
+    return [info for info in infos if broker in (None, info.broker_name)]
 
 
 async def change_role(mq: Client, address: str, role: str, broker_id: int) -> int:
@@ -168,6 +238,7 @@ def describe_member(report: BrokerReport, end: int | None, now: int) -> dict[str
         "address": report.info.address,
         "alive": not report.error,
         "role": report.config.get("brokerRole", ""),
+        **({"epoch": int(report.runtime["haEpoch"])} if "haEpoch" in report.runtime else {}),
         "max_offset": own,
         "lag_bytes": max(0, end - own) if is_slave and end is not None and own is not None else None,
         "in_sync_slaves": ha.in_sync_slave_nums if ha is not None and ha.master else None,
@@ -306,6 +377,7 @@ def member_row(member: Mapping[str, Any]) -> dict[str, Any]:
     return {
         "address": member["address"],
         "role": member["role"],
+        **({"epoch": member["epoch"]} if "epoch" in member else {}),
         "state": "up" if member["alive"] else "no answer",
         "max offset": member["max_offset"],
         "lag": "" if member["lag_bytes"] is None else amount(member["lag_bytes"]),

@@ -47,6 +47,8 @@ def own_name_server(loaded: Loaded[BrokerConfig], port: int | None) -> int | Non
                 f"({loaded.origins['namesrvAddr']}): leave one of the two out"
             )
         return None
+    if config.elects:
+        raise ConfigError("clients find an elected master through name servers that all its brokers share: give --namesrv")
     if config.broker_role != "SLAVE":
         return DEFAULT_NAMESRV_PORT if port is None else port
     if port is not None:

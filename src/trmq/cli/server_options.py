@@ -26,6 +26,8 @@ class Option(NamedTuple):
     key: str = ""
     type: Callable[[str], object] = str
     choices: Mapping[str, str] | None = None
+    enables: str = ""
+    """A second key, which the option sets to true."""
 
     @property
     def names(self) -> list[str]:
@@ -56,6 +58,16 @@ SERVERS = {
         Option("--namesrv-port PORT", "Port of the name server in this process. Default: 9876; 0 takes a free one.", type=int),
         Option("--broker-name NAME", "Name of the broker group: the same for a master and its slaves.", "brokerName"),
         Option("--broker-id ID", "0 for the master, 1 or more for a slave.", "brokerId", int),
+        Option(
+            "--controller ADDRESSES",
+            "A controller elects the master: host:port;host:port.",
+            "controllerAddr",
+            enables="enableControllerMode",
+        ),
+        Option(
+            "--voters LIST", "The group votes for its master: n0-host:port;n1-host:port.", "dLegerPeers", enables="enableDLegerCommitLog"
+        ),
+        Option("--voter ID", "This broker's id among the voters, such as n0.", "dLegerSelfId"),
         Option("--cluster NAME", "Name of the cluster.", "brokerClusterName"),
         BIND,
         *COMMON,
@@ -82,6 +94,7 @@ EXAMPLES = {
   trmq serve -c broker.conf -n 10.0.0.5:9876
   trmq serve --role sync_master --broker-name a -n "10.0.0.5:9876;10.0.0.6:9876"
   trmq serve --role slave --broker-name a --broker-id 1 -n "10.0.0.5:9876;10.0.0.6:9876"
+  trmq serve --controller 10.0.0.5:9878 --broker-name a -n 10.0.0.5:9876
 """
 }
 
@@ -96,6 +109,7 @@ def parse_options(command: str, words: Sequence[str]) -> Namespace:
     for option in SERVERS[command]:
         if option.key and (value := getattr(options, option.key)) is not None:
             options.flags[option.key] = option.choices[value] if option.choices else str(value)
+            options.flags |= {option.enables: "true"} if option.enables else {}
     options.flags |= pairs_of(options.set)
     return options
 

@@ -18,6 +18,7 @@ from typing import Any
 import attrs
 import trio
 
+from trmq.client.elections import Elections
 from trmq.client.role_change import change_role
 from trmq.errors import ConfigError, ConnectionLost, MessageIllegal, RemoteRefused, RouteNotFound
 from trmq.message import AUTO_CREATE_TOPIC, DLQ_PREFIX, RETRY_PREFIX, MessageQueue, decode_message_id
@@ -98,6 +99,7 @@ class Admin:
     """
 
     def __init__(self, instance: Instance) -> None:
+        self.elections = Elections(instance, self.broker_config)
         self._instance = instance
         self._groups = BrokerGroups(instance)
 

@@ -16,14 +16,17 @@ ASK_AGAIN_S = 0.05
 
 
 async def change_role(instance: Instance, address: str, role: str, broker_id: int) -> None:
+    await instance.ask(address, RequestCode.TRMQ_CHANGE_ROLE, {"brokerRole": role, "brokerId": str(broker_id)}, timeout=CHANGE_S)
+    await until_role(instance, address, role, broker_id)
+
+
+async def until_role(instance: Instance, address: str, role: str, broker_id: int) -> None:
     """No connection is left on which the broker could report the result, so this asks until it sees the new role."""
-    wanted = {"brokerRole": role, "brokerId": str(broker_id)}
-    lines = {f"{key}={value}".encode() for key, value in wanted.items()}
-    await instance.ask(address, RequestCode.TRMQ_CHANGE_ROLE, wanted, timeout=CHANGE_S)
+    lines = {f"brokerRole={role}".encode(), f"brokerId={broker_id}".encode()}
     with trio.move_on_after(CHANGE_S):
         while True:
             await trio.sleep(ASK_AGAIN_S)
             with suppress(ConnectionLost, RequestTimeout):
                 if lines.issubset(bytes((await instance.ask(address, RequestCode.GET_BROKER_CONFIG)).body).splitlines()):
                     return
-    raise RequestTimeout(f"the broker at {address} accepted the role {role}, but does not serve after {CHANGE_S:g} s: look at its log")
+    raise RequestTimeout(f"the broker at {address} does not serve as {role} after {CHANGE_S:g} s: look at its log")

@@ -200,7 +200,7 @@ class RequestCode(IntEnum):
     TRMQ_JOIN = 31001  # trmq only: a slave asks its master for permission to replicate
     TRMQ_METADATA_CHANGED = 31002  # trmq only: a master tells its slave which table changed
     TRMQ_CHANGE_ROLE = 31003  # trmq only: an operator promotes or demotes a running broker
-    TRMQ_TRANSFER_MASTER = 31004  # trmq only: an operator lets another voter of a group take over
+    TRMQ_TRANSFER_MASTER = 31004  # trmq only: an operator asks an elected master to hand over
     TRMQ_RAFT_MESSAGE = 31020  # trmq only: a message between the members of a Raft group
     TRMQ_NEW_MASTERS = 31021  # trmq only: a name server tells a client which broker groups have a new master
     CHANGE_MESSAGE_INVISIBLETIME = 200053

@@ -12,10 +12,9 @@ from trmq.config import BrokerConfig
 from trmq.durable_file import read_file, replace_file
 from trmq.errors import StoreMismatch
 from trmq.host import Disk
+from trmq.route.controller_client import ControllerClient
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.controller import ApplyBrokerId, GetNextBrokerId, GetNextBrokerIdResponse
-
-from .controller_client import ControllerClient
 
 PATH = "brokerIdentity"
 CLAIM_PATH = "brokerIdentity-temp"

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import logging
 import math
+from functools import partial
 
 import trio
 
@@ -20,6 +21,7 @@ from trmq.broker.cluster_lookup import is_master
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, ConnectionLost, DiskFull, RemoteProtocolError, RemoteRefused, RequestTimeout
 from trmq.replica.sync_state_set import SyncStateSet
+from trmq.route.controller_client import ControllerClient
 from trmq.signals import Broadcast
 from trmq.wire.bodies import controller as bodies
 from trmq.wire.bodies import decode_body, encode_body
@@ -28,7 +30,6 @@ from trmq.wire.headers.controller import AlterSyncStateSet, ElectMaster, GetRepl
 from trmq.wire.headers.route import BrokerHeartbeat
 
 from .broker_id import PATH, claim_id, saved_id
-from .controller_client import ControllerClient
 from .mandate import Failover, Mandate
 
 logger = logging.getLogger("trmq.replica")
@@ -61,6 +62,7 @@ class ControllerLink:
         """Whether heartbeats are sent. The controller elects only a broker that sends them."""
         self._beat_now = Broadcast()
         self._stepped_down_at = -math.inf
+        failover.transfer = partial(self._controller.designate, *self._group)
 
     async def own_id(self) -> int:
         """A new store waits for the controller. Raises `StoreMismatch`."""

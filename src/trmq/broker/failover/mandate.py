@@ -7,12 +7,12 @@ Source: ref:ha#4.3, #4.7; `ReplicasManager`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 import attrs
 
 from trmq.durable_file import read_file, replace_file
-from trmq.errors import ConfigError, StoreMismatch, Unreadable
+from trmq.errors import StoreMismatch, Unreadable
 from trmq.host import Disk
 from trmq.log import Store
 from trmq.replica.commit import CommitRule
@@ -52,8 +52,8 @@ class Failover:
         """Asks the elector to look at the group now."""
         self.on_master: Callable[[Mandate], None] = lambda former: None
         """Tells the slave's role that it must leave the master of the former mandate."""
-        self.transfer: Callable[[int], None] = _no_transfer
-        """Begins to hand the master's role to the voter with this broker id."""
+        self.transfer: Callable[[int], Awaitable[None]]
+        """Begins to hand the master's role to the slave with this id. Raises `TrmqError`. The elector sets it."""
         self.problem = "no election yet"
         self._store, self._end_round = store, end_round
 
@@ -158,7 +158,3 @@ def _load(disk: Disk) -> EpochList:
         raise StoreMismatch(
             f"{PATH} in the store cannot be read: {error}; start this broker with an empty store, and it copies the log from its master"
         ) from None
-
-
-def _no_transfer(_broker_id: int) -> None:
-    raise ConfigError("the controller chooses the master of this group: give its address to `trmq ha transfer`")

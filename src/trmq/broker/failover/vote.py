@@ -150,7 +150,7 @@ class GroupVote:
                 self._failover.problem = f"this voter cannot save its vote: {error}"
                 await trio.sleep(FULL_DISK_S)
 
-    def _transfer(self, broker_id: int) -> None:
+    async def _transfer(self, broker_id: int) -> None:
         """Raises `ConfigError`."""
         election, member = self._election, self._known(f"n{broker_id - 1}", f"broker id {broker_id}")
         if not election.transfer(member, trio.current_time()):

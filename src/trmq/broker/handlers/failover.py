@@ -9,7 +9,7 @@ from trmq.broker import delay, offsets
 from trmq.broker.failover.mandate import Failover
 from trmq.broker.replication import TELL_S
 from trmq.broker.state import BrokerState
-from trmq.errors import ConfigError, RemoteProtocolError
+from trmq.errors import RemoteProtocolError, TrmqError
 from trmq.remoting import Answer, Connection, Job
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.controller import EpochEntry, EpochEntryCache
@@ -47,8 +47,8 @@ def transfer(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     async def hand_over() -> bytes:
         await broker.replication.tables_copied((offsets.PATH, delay.PATH), TELL_S)
         try:
-            failover.transfer(broker_id)
-        except ConfigError as error:
+            await failover.transfer(broker_id)
+        except TrmqError as error:
             raise RemoteProtocolError(str(error), ResponseCode.NO_PERMISSION) from None
         return encode_response(command, ResponseCode.SUCCESS)
 

@@ -53,6 +53,6 @@ class ChangeRole(Header):
 
 
 class TransferMaster(Header):
-    """31004, operator to the master of a voting group: let the voter with this broker id take over."""
+    """31004, operator to an elected master: let the slave with this broker id take over."""
 
     broker_id: Int64

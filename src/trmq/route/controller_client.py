@@ -1,4 +1,4 @@
-"""A broker's connections to the nodes of its controller. Requests go to their leader, heartbeats to all.
+"""Connections to the nodes of a controller, for a broker or an admin tool. Requests go to their leader, heartbeats to all.
 
 Source: ref:ha#5.1; `BrokerOuterAPI`.
 """
@@ -16,7 +16,7 @@ from trmq.remoting import Answer, Connection, RemotingClient
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers import Header
-from trmq.wire.headers.controller import GetControllerMetadataResponse
+from trmq.wire.headers.controller import ElectMaster, GetControllerMetadataResponse
 
 ASK_S = 1.0
 SILENT_S = 5.0
@@ -28,6 +28,7 @@ class ControllerClient:
 
     def __init__(self, host: Host, nursery: trio.Nursery, addresses: Sequence[str], on_notice: Callable[[], None]) -> None:
         self.addresses = addresses
+        self._wall_ms = host.wall_ms
         self._on_notice = on_notice
         self._client = RemotingClient(host, nursery, on_request=self._notified, on_closed=lambda _: on_notice(), connect_timeout=ASK_S)
         self._leader: str | None = None
@@ -47,6 +48,10 @@ class ControllerClient:
         if answer.code != ResponseCode.SUCCESS and answer.code not in also:
             raise RemoteRefused(answer.code, answer.remark or "")
         return answer
+
+    async def designate(self, cluster: str, group: str, broker_id: int) -> None:
+        """Ask for the election of this broker. Raises like `ask`."""
+        await self.ask(RequestCode.CONTROLLER_ELECT_MASTER, ElectMaster(cluster, group, broker_id, True, self._wall_ms()))
 
     async def _request(self, address: str, code: int, fields: Header | None = None, body: bytes = b"") -> Command:
         since = self._silent_since.setdefault(address, trio.current_time())

@@ -1,0 +1,82 @@
+"""`trmq demo failover --mode controller|raft`: one group of three brokers, whose master is killed again and again."""
+
+from __future__ import annotations
+
+from statistics import median
+from typing import Any
+
+import attrs
+import trio
+
+from trmq.client import Client, Consumer, Producer
+from trmq.errors import TrmqError
+
+from .delivery_account import OK
+from .demo_run import AGAIN_S, START_MAX_S, TOPIC, DemoFailed, FailoverDemo
+
+KILLS = 5
+BETWEEN_S = 1.5
+WINDOW_KEYS = 100_000
+RETRY_S = 10.0
+
+
+@attrs.define
+class ElectionDemo(FailoverDemo):
+    """The brokers have a window against duplicates, and the producer retries in their group."""
+
+    mode: str = "raft"
+    mq: Client = attrs.field(init=False)
+
+    def introduction(self) -> str:
+        return f"three brokers that {'vote for their master' if self.mode == 'raft' else 'a controller watches'}, and a name server"
+
+    def producer_options(self) -> dict[str, Any]:
+        return {"retry_in_group": RETRY_S}
+
+    async def first_message(self, mq: Client, producer: Producer) -> None:
+        self.mq = mq
+        master = await self.master()
+        await mq.admin.create_topic(TOPIC, queues=2)
+        if await self.send(producer) != OK:
+            raise DemoFailed("the first message was not replicated; --keep keeps the logs")
+        self.say(f"{master} is elected, and the first message is replicated after {self.note('first_replicated', self.seconds)}")
+
+    async def act(self, producer: Producer, consumer: Consumer, nursery: trio.Nursery) -> None:
+        self.begin_traffic(producer, consumer, nursery)
+        pauses = []
+        for _ in range(KILLS):
+            await trio.sleep(BETWEEN_S)
+            pauses.append(await self.kill_master())
+        await self.settle()
+        middle, longest = self.note("no_master_median", median(pauses)), self.note("no_master_max", max(pauses))
+        self.say(f"time without a master: median {middle}, longest {longest}")
+
+    async def kill_master(self) -> float:
+        """Returns the longest time without an acknowledgement."""
+        old = await self.master()
+        pid, before = self.supervisor.members[old].pid, self.seconds
+        await self.supervisor.kill(old)
+        death = self.seconds + 0.02  # answers of the dead master may still be in the socket
+        await self.until(lambda: any(self.account.acks_of("a", death)), "no other broker took over")
+        pause, account = self.account.longest_pause(before - 0.1, self.seconds), self.account
+        self.say(
+            f"kill -9 {pid} ({old}): no master for {pause * 1000:.0f} ms; acknowledged {len(account.acks):,}, "
+            f"received {account.received_count:,}, duplicated {account.duplicated:,}"
+        )
+        await self.supervisor.restart(old)
+        return pause
+
+    async def master(self) -> str:
+        """Wait until the name server lists a master that both slaves follow. Returns its name."""
+        names, why = {member.node.address: member.node.name for member in self.supervisor.brokers}, "none is registered"
+        with trio.move_on_after(START_MAX_S):
+            while True:
+                try:
+                    for info in await self.mq.admin.cluster():
+                        runtime = await self.mq.admin.broker_runtime(info.address) if info.broker_id == 0 else {}
+                        if runtime.get("haInSync") == "3" and runtime.get("haWaitsFor", "").count(",") == 1:
+                            return names[info.address]
+                except TrmqError as error:
+                    why = str(error)
+                await trio.sleep(5 * AGAIN_S)
+        raise DemoFailed(f"no master had both slaves within {START_MAX_S:g} s: {why}")
