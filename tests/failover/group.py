@@ -95,14 +95,14 @@ async def until(condition: Callable[[], bool], within: float) -> None:
 
 
 @asynccontextmanager
-async def group(mode: str, size: int = 3, seed: int = 1, **config: Any) -> AsyncIterator[Group]:
+async def group(mode: str, size: int = 3, seed: int = 1, *, start: bool = True, **config: Any) -> AsyncIterator[Group]:
     async with trio.open_nursery() as nursery:
         lab = ClusterRig(World(seed), nursery)
         await lab.start_names()
         made = Group(lab, mode, size, config)
         if mode == "controller":
             made.controller = await start_controller(lab.world, nursery)
-        for name in made.names:
+        for name in made.names if start else ():
             await made.start(name)
         yield made
         nursery.cancel_scope.cancel()

@@ -127,3 +127,61 @@ async def test_an_operator_cannot_make_a_second_master(autojump_clock, mode):
     async with group(mode) as made:
         with pytest.raises(ConfigError, match="an election chooses the master"):
             await made[made.others(await made.master())[0]].change_role("SYNC_MASTER")
+
+
+async def test_a_transfer_takes_the_consumer_offsets_along(autojump_clock, mode, seed):
+    async with group(mode, seed=seed) as made, made.lab.connect() as mq:
+        old = await made.master()
+        assert await made.send(old, b"1") == [OK]
+        client = await made.client(old)
+        await client.heartbeat()
+        await client.pull()
+        await trio.sleep(0.5)
+        await client.commit("g", "T", 0, 1)
+        new = made.others(old)[0]
+        with trio.fail_after(0.3):
+            await mq.admin.elections.transfer(made.lab.address(old), made.lab.address(new))
+        assert made[new].offsets.query("g", "T", 0) == 1
+        told = await mq.admin.elections.epochs(made.lab.address(new))
+        assert told.epoch_list[-2].end_offset == told.epoch_list[-1].start_offset > 0
+
+
+async def test_a_retry_at_the_new_master_gets_the_first_answer(autojump_clock, mode, seed):
+    async with group(mode, seed=seed, duplicate_window_keys=100) as made:
+        old = await made.master()
+        first = await (await made.client(old)).send("T", b"1", {"UNIQ_KEY": "K"})
+        made.crash(old)
+        new = await made.master()
+        again = await (await made.client(new)).send("T", b"1", {"UNIQ_KEY": "K"})
+        assert (again.code, again.ext["msgId"]) == (OK, first.ext["msgId"])
+        assert await made.read(new) == [b"1"]
+
+
+async def test_a_manual_pair_moves_to_elections_and_back_by_its_configuration(autojump_clock, mode, seed):
+    async with group(mode, seed=seed, start=False) as made:
+
+        async def by_hand(master: str) -> None:
+            await made.lab.start_broker(master, broker_name="a", broker_role="SYNC_MASTER")
+            await made.lab.start_broker(made.others(master)[0], broker_name="a", broker_role="SLAVE", broker_id=1)
+
+        async def stop_all() -> None:
+            for name in list(made.lab.brokers):
+                made[name].stop()
+            await trio.sleep(4)
+            for name in list(made.lab.brokers):
+                made.crash(name)
+
+        await by_hand("0")
+        assert await made.send("0", b"1") == [OK]
+        await stop_all()
+        for name in made.names:
+            await made.start(name)
+        master = await made.master()
+        assert await made.send(master, b"2") == [OK]
+        await made.settled()
+        assert await made.read("2") == [b"1", b"2"]
+        await stop_all()
+        await by_hand("2")
+        assert await made.send("2", b"3") == [OK]
+        assert await made.read("2") == [b"1", b"2", b"3"]
+        assert not made["2"].host.disk.exists("epochFileCheckpoint")

@@ -31,8 +31,8 @@ class CommitRule(ABC):
         """The log offset at which this epoch begins. The master sets it when the epoch is durable."""
         self.over = False
         """The master has lost its mandate. It may have voted for another broker, so its own copy no longer counts."""
-        self.on_change: Callable[[], None] = lambda: None
-        """The elector calls this when other replicas count. The master's role sets it."""
+        self.on_change: Callable[[], None] | None = None
+        """Set while the master serves its slaves. The elector calls it when other replicas count."""
         self._own_end = own_end
 
     def advance(self) -> int:

@@ -133,8 +133,8 @@ class SyncStateSet(CommitRule):
         end = min(self._own_end(), self.replicas.held(self._quorum))
         if end > self.committed:
             self.committed = end
-            if self._quorum.size >= self._copies:
-                self.copied = end
+        if end > self.copied and self._quorum.size >= self._copies:
+            self.copied = end
         if self._awaited and any(self.replicas.identified.get(slave, -1) >= goal for slave, goal in self._awaited.items()):
             self._awaited = {}
             self._wake()

@@ -126,7 +126,7 @@ class ControllerLink:
 
     async def _look(self) -> None:
         failover, asked_at = self._failover, trio.current_time()
-        if isinstance(rule := failover.mandate.rule, SyncStateSet):
+        if isinstance(rule := failover.mandate.rule, SyncStateSet) and rule.on_change is not None:
             rule.note_progress()  # a slave that is not a member yet can be given up without the controller
             rule.on_change()
         told, members = await self._replica_info()
@@ -210,9 +210,10 @@ class ControllerLink:
             failover.assign(Mandate(epoch, self._broker.public_address, rule))
         failover.problem = ""
         rule.confirmed(members.sync_state_set, members.sync_state_set_epoch, asked_at)
-        if failover.serving.rule is rule and (proposal := rule.propose()) is not None:
+        if rule.on_change is not None and (proposal := rule.propose()) is not None:  # a master that stops must leave its slaves in the set
             await self._alter(epoch, rule, proposal)
-        rule.on_change()
+        if rule.on_change is not None:
+            rule.on_change()
         if rule.stuck:
             failover.resign(rule)
 

@@ -50,7 +50,7 @@ class ElectedMaster(MasterRole):
                 task_status.started()
                 await trio.sleep_forever()
         finally:
-            self._rule.on_change = lambda: None
+            self._rule.on_change = None
 
     def _flushed(self, _end: int) -> None:
         self._broker.replication.recount()

@@ -1,0 +1,100 @@
+"""A group under a controller: the SyncStateSet, ids, and a controller that is away."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from failover.group import OK, Group, group, until
+from trmq.broker.service import Broker
+from trmq.config import BrokerConfig
+from trmq.errors import ConfigError
+from trmq.wire.codes import ResponseCode
+
+
+def waits_for(made: Group, master: str) -> int:
+    return made[master].replication.policy.size() - 1
+
+
+async def test_sends_go_on_without_a_silent_slave_and_wait_for_it_again_when_it_is_back(autojump_clock, seed):
+    async with group("controller", seed=seed) as made:
+        master = await made.master()
+        await until(lambda: waits_for(made, master) == 2, 2)
+        slave = made[made.others(master)[0]]
+        slave.host.pause()
+        assert await made.send(master, b"1") == [OK]
+        assert waits_for(made, master) == 1
+        slave.host.resume()
+        await until(lambda: waits_for(made, master) == 2, 2)
+
+
+@pytest.mark.parametrize(("least", "code"), [(1, ResponseCode.SLAVE_NOT_AVAILABLE), (2, ResponseCode.SYSTEM_ERROR)])
+async def test_a_master_that_is_alone_in_its_set_never_says_send_ok(autojump_clock, seed, least, code):
+    async with group("controller", 2, seed, min_in_sync_replicas=least) as made:
+        master = await made.master()
+        made.cut(master, f"broker-{made.others(master)[0]}")
+        await made.send(master, b"the slave lacks this")
+        await until(lambda: waits_for(made, master) == 0, 3)
+        assert await made.send(master, b"alone") == [code]
+        assert (b"alone" in made.log(master)) == (least == 1)
+
+
+async def test_a_slave_outside_the_set_is_not_elected(autojump_clock, seed):
+    async with group("controller", 2, seed) as made:
+        master = await made.master()
+        (slave,) = made.others(master)
+        made.cut(master, f"broker-{slave}")
+        await made.send(master, b"1", b"2")
+        made.crash(master)
+        made.world.net.heal()
+        await trio.sleep(5)
+        assert made[slave].is_slave
+        await made.start(master)
+        await made.settled()
+        assert await made.read(slave) == [b"1", b"2"]
+
+
+async def test_without_the_controller_sends_go_on_until_a_slave_fails(autojump_clock, seed):
+    async with group("controller", seed=seed) as made:
+        master = await made.master()
+        await until(lambda: waits_for(made, master) == 2, 2)
+        await trio.sleep(0.1)
+        made.world.host("n0").crash()
+        await trio.sleep(3)
+        assert await made.send(master, b"1") == [OK]
+        made.crash(made.others(master)[0])
+        await trio.sleep(0.1)
+        assert await made.send(master, b"2") == [ResponseCode.SERVICE_NOT_AVAILABLE]
+
+
+async def test_a_learner_copies_but_is_neither_waited_for_nor_elected(autojump_clock, seed):
+    async with group("controller", 1, seed) as made:
+        await made.start("1", async_learner=True)
+        await made.send("0", b"1")
+        await made.settled()
+        assert waits_for(made, "0") == 0
+        made.crash("0")
+        await trio.sleep(3)
+        assert made["1"].is_slave
+        assert await made.read("1") == [b"1"]
+
+
+async def test_a_copy_of_the_masters_store_does_not_start(autojump_clock, seed):
+    async with group("controller", 2, seed) as made:
+        master = await made.master()
+        copy = made.world.host("broker-copy")
+        copy.disk = made[master].host.disk.clone().crash("kill")
+        config: BrokerConfig = made[master].configured.config
+        with pytest.raises(ConfigError, match="this store is a copy"), trio.fail_after(5):
+            await Broker(copy, config).run()
+        assert await made.send(master, b"1") == [OK]
+
+
+async def test_the_controller_elects_the_slave_that_an_operator_names(autojump_clock, seed):
+    async with group("controller", seed=seed) as made, made.lab.connect() as mq:
+        master = await made.master()
+        await until(lambda: waits_for(made, master) == 2, 2)
+        await trio.sleep(0.1)
+        slave = made.others(master)[1]
+        await mq.admin.elections.elect(made.lab.address(slave))
+        assert await made.master(but=master) == slave

@@ -1,0 +1,71 @@
+"""A group that votes for its master."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from client.lab import SMALL
+from failover.group import OK, group, until
+from trmq.broker.service import Broker
+from trmq.config import BrokerConfig
+from trmq.errors import ConfigError
+from trmq.sim.world import World
+from trmq.wire.codes import ResponseCode
+
+
+async def test_without_a_majority_nothing_is_stored(autojump_clock, seed):
+    async with group("vote", seed=seed) as made:
+        master = await made.master()
+        first, second = made.others(master)
+        made.crash(first)
+        assert await made.send(master, b"1") == [OK]
+        made.crash(second)
+        await trio.sleep(0.1)
+        assert await made.send(master, b"refused") == [ResponseCode.SYSTEM_ERROR]
+        await until(lambda: made[master].is_slave, 3)
+        assert b"refused" not in made.log(master)
+        assert await made.read(master) == [b"1"]
+
+
+async def test_a_wiped_voter_does_not_help_a_lagging_one_to_win(autojump_clock, seed):
+    async with group("vote", seed=seed) as made:
+        master = await made.master()
+        holder, lagging = made.others(master)
+        made.crash(lagging)
+        assert await made.send(master, b"1") == [OK]
+        made.crash(master)
+        made.crash(holder, "disk")
+        for name in (holder, lagging):
+            await made.start(name)
+        await trio.sleep(4)
+        assert made[holder].is_slave
+        assert made[lagging].is_slave
+        await made.start(master)
+        await made.settled()
+        assert await made.read(lagging) == [b"1"]
+
+
+async def test_the_preferred_voter_takes_over_when_it_has_the_log(autojump_clock, seed):
+    async with group("vote", seed=seed, preferred_leader_id="n1") as made:
+        await until(lambda: not made["1"].is_slave, 5)
+        made.crash("1")
+        assert await made.send(await made.master(), b"1") == [OK]
+        await made.start("1")
+        await until(lambda: not made["1"].is_slave, 7)
+        await made.settled()
+        assert await made.read("1") == [b"1"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "named"),
+    [
+        ({"dleger_self_id": "n7"}, "dLegerSelfId=n7 is not in dLegerPeers"),
+        ({"dleger_peers": "x-a:1", "dleger_self_id": "x"}, "such as n0"),
+        ({"preferred_leader_id": "n9"}, "preferredLeaderId names 'n9'"),
+    ],
+)
+async def test_wrong_keys_are_named(autojump_clock, keys, named):
+    voter = {"enable_dleger_commit_log": True, "dleger_peers": "n0-a:1;n1-b:1;n2-c:1", "dleger_self_id": "n0"}
+    with pytest.raises(ConfigError, match=named):
+        await Broker(World(1).host("a"), BrokerConfig(**(SMALL | voter | keys))).run()
