@@ -10,6 +10,8 @@ from trmq.raft import node
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers import controller as headers
 
+pytestmark = pytest.mark.slow
+
 INFO = RequestCode.CONTROLLER_GET_REPLICA_INFO, headers.GetReplicaInfo("g")
 
 

@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 
 from . import jvm
-from .cluster import Cluster
+from .cluster import Cluster, Group
 
 _names = count(1)
 NOISE = " |-"
@@ -30,7 +30,7 @@ NOISE = " |-"
 class Mqadmin:
     """`mqadmin("topicList", "-c")` returns what the command printed; a Java exception in it fails the test."""
 
-    def __init__(self, cluster: Cluster, folder: Path) -> None:
+    def __init__(self, cluster: Group, folder: Path) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         self.process = subprocess.Popen(
             [

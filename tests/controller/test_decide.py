@@ -1,0 +1,176 @@
+"""The controller's rules, without Raft and without a network."""
+
+from __future__ import annotations
+
+import pytest
+
+from trmq.controller import decide
+from trmq.controller.decide import Decision, Rules
+from trmq.controller.liveness import Liveness
+from trmq.controller.state import BrokerGroup, Event, State
+from trmq.wire.bodies.controller import SyncStateSet
+from trmq.wire.codes import ResponseCode as Code
+from trmq.wire.headers import controller as headers
+from trmq.wire.headers.route import BrokerHeartbeat
+
+
+class Desk:
+    """The group `g` with the live brokers 1, 2 and 3. Broker 1 is master in epoch 1, and the set is {1, 2} in epoch 2."""
+
+    def __init__(self, *, unclean: bool = False) -> None:
+        self.rules, self.now = Rules(State(), Liveness(), unclean), 0.0
+        for id in (1, 2, 3):
+            assert self.apply_id(id, f"b{id}:1;0") == 0
+            self.beat(id)
+        assert self.elect(1) == self.alter([1, 2], set_epoch=1) == 0
+
+    @property
+    def group(self) -> BrokerGroup:
+        return self.rules.state.groups["g"]
+
+    def commit(self, decision: Decision) -> int:
+        if decision.event is not None:
+            assert decision.code == 0
+            self.rules.state.apply(decision.event.encode())
+            self.rules.liveness.keep("g", decision.event.group)
+        return decision.code
+
+    def beat(self, id: int, epoch: int = 0, offset: int = 0, priority: int | None = None, address: str = "") -> None:
+        beat = BrokerHeartbeat("c", address or f"b{id}:1", "g", id, epoch, offset, 0, 2000, priority)
+        self.rules.liveness.heartbeat(self.group, beat, id, self.now)
+
+    def kill(self, *ids: int) -> None:
+        for id in ids:
+            self.rules.liveness.closed("g", id)
+
+    def repair(self) -> int | None:
+        """Hold the election that is due, and return the master."""
+        if (group := self.rules.elector(self.group, self.now).repaired()) is not None:
+            self.commit(Decision(event=Event("g", group)))
+        return self.group.master
+
+    def apply_id(self, id: int, check_code: str, name: str = "g", cluster: str = "c") -> int:
+        return self.commit(self.rules.apply_id(headers.ApplyBrokerId(cluster, name, id, check_code), self.now))
+
+    def register(self, id: int, address: str) -> int:
+        return self.commit(self.rules.register(headers.RegisterToController("c", "g", id, address), self.now))
+
+    def elect(self, id: int, *, designate: bool = False) -> int:
+        return self.commit(self.rules.elect(headers.ElectMaster("c", "g", id, designate), self.now))
+
+    def alter(self, ids: list[int], master: int = 1, epoch: int = 1, set_epoch: int = 2) -> int:
+        return self.commit(self.rules.alter(headers.AlterSyncStateSet("g", master, epoch), SyncStateSet(ids, set_epoch), self.now))
+
+    def clean(self, ids: str | None, *, living: bool = False) -> int:
+        return self.commit(self.rules.clean(headers.CleanBrokerData("g", "c", ids, living), self.now))
+
+
+def test_an_id_belongs_to_its_check_code_and_is_not_offered_again_after_its_removal():
+    desk = Desk()
+    assert desk.apply_id(3, "b3:1;0") == 0
+    assert desk.apply_id(3, "b3:1;1") == desk.apply_id(0, "x:1;0") == desk.apply_id(2, "x:1;0", "new") == Code.CONTROLLER_BROKER_ID_INVALID
+    assert desk.clean("3", living=True) == 0
+    assert desk.rules.next_id(headers.GetNextBrokerId("c", "g"), 0).header.next_broker_id == 4
+    assert desk.register(3, "b3:1") == desk.elect(3) == Code.CONTROLLER_BROKER_NEED_TO_BE_REGISTERED
+
+
+def test_the_state_has_limits_and_a_name_belongs_to_one_cluster(monkeypatch):
+    desk = Desk()
+    assert desk.apply_id(4, "x" * 256) == desk.apply_id(4, "b4:1;0", cluster="other") == Code.CONTROLLER_INVALID_REQUEST
+    monkeypatch.setattr(decide, "MEMBERS_MAX", 3)
+    monkeypatch.setattr(decide, "BROKERS_MAX", 4)
+    assert desk.apply_id(4, "b4:1;0") == Code.CONTROLLER_INVALID_REQUEST
+    assert [desk.apply_id(1, "x:1;0", name) for name in "hi"] == [0, Code.CONTROLLER_INVALID_REQUEST]
+
+
+def test_a_copy_is_refused_while_the_original_lives_and_its_heartbeats_do_not_count():
+    desk = Desk()
+    assert desk.register(2, "copy:1") == Code.CONTROLLER_BROKER_ID_INVALID
+    desk.kill(1, 2)
+    desk.beat(2, address="copy:1")
+    assert desk.repair() is None
+    assert desk.register(2, "moved:1") == 0
+    desk.beat(2, address="moved:1")
+    assert (desk.repair(), desk.group.master_address) == (2, "moved:1")
+
+
+@pytest.mark.parametrize(
+    ("request_", "code"),
+    [
+        ({"ids": [2], "master": 2}, Code.CONTROLLER_INVALID_MASTER),
+        ({"ids": [1], "epoch": 0}, Code.CONTROLLER_FENCED_MASTER_EPOCH),
+        ({"ids": [1], "epoch": 2}, Code.CONTROLLER_FENCED_MASTER_EPOCH),
+        ({"ids": [1], "set_epoch": 1}, Code.CONTROLLER_FENCED_SYNC_STATE_SET_EPOCH),
+        ({"ids": [1, 2]}, Code.CONTROLLER_ALTER_SYNC_STATE_SET_FAILED),
+        ({"ids": [2]}, Code.CONTROLLER_ALTER_SYNC_STATE_SET_FAILED),
+        ({"ids": [1, 9]}, Code.CONTROLLER_INVALID_REPLICAS),
+        ({"ids": [1, 2, 3]}, Code.CONTROLLER_BROKER_NOT_ALIVE),
+    ],
+)
+def test_a_bad_change_of_the_set_is_refused(request_, code):
+    desk = Desk()
+    desk.kill(3)
+    assert (desk.alter(**request_), desk.group.in_sync, desk.group.set_epoch) == (code, (1, 2), 2)
+
+
+@pytest.mark.parametrize(
+    ("second", "third"), [((1, 900), (2, 100)), ((1, 0), (1, 1 << 31)), ((1, 5, 9), (1, 5, 1)), ((1, 5), (1, 5, 1)), ((1, 4, 1), (1, 5, 9))]
+)
+def test_the_newest_epoch_wins_then_the_longest_log_then_the_lowest_priority(second, third):
+    desk = Desk()
+    desk.alter([1, 2, 3])
+    desk.beat(2, 2, 1 << 50)  # before a truncation
+    desk.beat(2, *second)
+    desk.beat(3, *third)
+    desk.kill(1)
+    assert (desk.repair(), desk.group.in_sync, desk.group.set_epoch) == (3, (3,), 4)
+
+
+@pytest.mark.parametrize("unclean", [False, True])
+def test_a_broker_outside_the_set_wins_only_an_unclean_election(unclean):
+    desk = Desk(unclean=unclean)
+    desk.kill(1, 2)
+    assert desk.elect(3) == (0 if unclean else Code.CONTROLLER_ELECT_MASTER_FAILED)
+    assert desk.repair() == desk.repair() == (3 if unclean else None)
+    assert desk.group.master_epoch == 2
+
+
+def test_a_new_leader_makes_no_unclean_choice_before_it_has_waited_for_the_set():
+    desk = Desk(unclean=True)
+    desk.now = 100
+    desk.rules.liveness.begin(100)
+    desk.beat(1)
+    desk.beat(3)
+    desk.kill(1)
+    assert (desk.elect(3), desk.repair()) == (Code.CONTROLLER_ELECT_MASTER_FAILED, 1)
+    assert desk.rules.elector(desk.group, 100).next_check() == 102
+    desk.beat(2)
+    assert desk.repair() == 2
+
+
+def test_only_a_designated_live_member_of_the_set_replaces_a_live_master():
+    desk = Desk()
+    assert desk.elect(2) == desk.elect(1, designate=True) == Code.CONTROLLER_MASTER_STILL_EXIST
+    assert desk.elect(3, designate=True) == Code.CONTROLLER_ELECT_MASTER_FAILED
+    desk.kill(2)
+    assert desk.elect(2, designate=True) == Code.CONTROLLER_ELECT_MASTER_FAILED
+    desk.beat(2)
+    assert (desk.elect(2, designate=True), desk.group.master, desk.group.master_epoch) == (0, 2, 2)
+    assert desk.alter([1]) == Code.CONTROLLER_INVALID_MASTER
+
+
+def test_a_new_epoch_is_above_those_in_the_brokers_logs():
+    desk = Desk()
+    desk.beat(3, epoch=40)
+    desk.kill(1)
+    assert (desk.repair(), desk.group.master_epoch) == (2, 41)
+
+
+def test_after_the_removal_of_the_whole_set_only_the_operator_elects():
+    desk = Desk()
+    assert desk.clean("1;2") == desk.clean(None) == desk.clean("x", living=True) == Code.CONTROLLER_INVALID_CLEAN_BROKER_METADATA
+    desk.kill(1, 2)
+    assert desk.clean("1;2") == 0
+    assert (desk.repair(), desk.elect(3)) == (None, Code.CONTROLLER_ELECT_MASTER_FAILED)
+    assert (desk.elect(3, designate=True), desk.group.master) == (0, 3)
+    assert (desk.clean(None, living=True), desk.rules.state.groups) == (0, {})

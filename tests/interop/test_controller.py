@@ -1,0 +1,69 @@
+"""Apache's brokers and `mqadmin` under trmq's controller. The same steps under Apache's controller show that the test asks nothing else."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+from .cluster import Broker, commit_log_end
+from .controlled import Controlled
+from .jvm import Driver
+from .pair import wait_for
+from .stores import Log, check_equal, offset_of
+from .test_mqadmin import Mqadmin
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("controller", "count"), [("trmq", 3), ("apache", 1)])
+def test_apaches_brokers_fail_over_and_mqadmin_moves_the_master_back(controller: str, count: int, tmp_path: Path, java_home: Path) -> None:
+    group = Controlled(tmp_path, controller, count)
+    one, two = group.add("one", "apache"), group.add("two", "apache")
+    acked: list[dict] = []
+
+    def send_to(master: Broker) -> None:
+        def stored() -> bool:
+            answers = java(do="send", topic="t", poll=200, messages=[{"body": "x"}] * 10)
+            acked.extend(answer for answer in answers if answer["status"] == "SEND_OK")
+            return answers[-1]["status"] == "SEND_OK" and int(answers[-1]["offset_id"][8:16], 16) == master.port
+
+        wait_for(stored, f"{master.folder.name} takes messages")
+
+    with ExitStack() as stack:
+        stack.callback(group.stop)
+        group.start()
+        java = stack.enter_context(closing(Driver(group.name_server, tmp_path / "driver")))
+        mqadmin = stack.enter_context(closing(Mqadmin(group, tmp_path / "mqadmin")))
+        send_to(one)
+        group.wait_in_sync(one, two)
+        send_to(one)
+
+        one.kill()
+        group.wait_in_sync(two)
+        send_to(two)
+        if count > 1:
+            group.leader().kill()
+        one.start_and_wait()
+        group.wait_in_sync(two, one)
+
+        leader, target = group.leader(), ("-c", "DefaultCluster", "-bn", "broker-a")
+        address = f"127.0.0.1:{leader.port}"
+        assert f"#ControllerLeaderAddress\t{address}" in mqadmin("getControllerMetaData", "-a", address)
+        assert "#MasterBrokerId\t2\n" in (text := mqadmin("getSyncStateSet", "-a", address, "-b", "broker-a"))
+        assert "#MasterEpoch\t2\n" in text
+        assert text.count("alive=true") == 2
+        assert f"#BrokerMasterAddr\t127.0.0.1:{one.port}\n#MasterEpoch\t3" in mqadmin("electMaster", "-a", address, *target, "-b", "1")
+        send_to(one)
+        group.wait_in_sync(one, two)
+        wait_for(lambda: commit_log_end(one.port) == commit_log_end(two.port), "the slave has caught up")
+
+        assert "still alive" in mqadmin("cleanBrokerMetadata", "-a", address, *target, "-b", "2", fails=True)
+        two.kill()
+        group.wait_in_sync(one)
+        assert "success" in mqadmin("cleanBrokerMetadata", "-a", address, *target, "-b", "2")
+        assert group.view().ids == {one.port: 1}
+
+    check_equal(one.store, two.store)
+    records = Log(one.store).by_offset()
+    assert [records[offset_of(answer["offset_id"])].unique_key for answer in acked] == [answer["id"] for answer in acked]
