@@ -9,7 +9,7 @@ from client.lab import SMALL
 from failover.group import OK, group, until
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig
-from trmq.errors import ConfigError
+from trmq.errors import ConfigError, StoreMismatch
 from trmq.sim.world import World
 from trmq.wire.codes import ResponseCode
 
@@ -69,3 +69,10 @@ async def test_wrong_keys_are_named(autojump_clock, keys, named):
     voter = {"enable_dleger_commit_log": True, "dleger_peers": "n0-a:1;n1-b:1;n2-c:1", "dleger_self_id": "n0"}
     with pytest.raises(ConfigError, match=named):
         await Broker(World(1).host("a"), BrokerConfig(**(SMALL | voter | keys))).run()
+
+
+async def test_a_store_of_apaches_dledger_is_refused(autojump_clock):
+    host = World(1).host("a")
+    host.disk.open("dledger-n0/data/00000000000000000000").close()
+    with pytest.raises(StoreMismatch, match="dledger-n0 in the store is a log of Apache's DLedger"):
+        await Broker(host, BrokerConfig(**SMALL)).run()

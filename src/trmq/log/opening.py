@@ -23,6 +23,12 @@ async def open_store(host: Host, config: StoreConfig) -> StoreService:
         for folder in (config.commit_log_path, *FOLDERS):
             if disk.exists(folder) and not disk.is_folder(folder):
                 raise StoreMismatch(f"{folder} in the store is a file where a folder must be: move it away or set another storePathRootDir")
+        for name in disk.names(""):
+            if name.startswith("dledger-") and disk.is_folder(name):
+                raise StoreMismatch(
+                    f"{name} in the store is a log of Apache's DLedger, which trmq cannot read: start trmq on an empty store under another "
+                    "brokerName, make the old group read-only, and let consumers drain it"
+                )
         await disown_if_foreign(disk)
         recovered = await recover(Recovery(disk, config, host.wall_ms), TRIO_SCHEDULING)
         return StoreService(host, await begin_use(recovered, host.process_id, TRIO_SCHEDULING), recovered.report)
