@@ -54,3 +54,21 @@ async def test_an_unreadable_queue_does_not_stop_the_broker(autojump_clock: Mock
         await trio.sleep(1)
         assert slave.store.max_phy == at
         assert slave.offsets.query("g", "T", 0) == 1
+
+
+async def test_an_unreadable_tail_does_not_stop_the_broker(autojump_clock: MockClock) -> None:
+    async with pair(broker_role="ASYNC_MASTER") as two:
+        client, old, new = await two.client(), two.lab.brokers["a"], two.lab.brokers["a1"]
+        await put(client, b"both")
+        await trio.sleep(1)
+        two.lab.world.net.cut(old.host.name, new.host.name)
+        for _ in range(3):  # the comparison of the logs does not read the last record's body
+            await put(client, bytes(100_000))
+        await new.change_role("ASYNC_MASTER")
+        await old.change_role("SLAVE", 2)
+        end = old.store.max_phy
+        two.lab.world.host("broker-a").disk.spoil(f"commitlog/{0:020d}", end - 90_000)
+        two.lab.world.net.heal()
+        await trio.sleep(RETRY_S / 2)
+        assert old.store.max_phy == end
+        assert "trmq store resync --master-too" in old.replication.report()["haProblem"]

@@ -188,7 +188,7 @@ class Joining:
         truncation = await self.rules.truncation(self.master, low, high, master.holds)
         until, why = self._broker.rounds.truncation_failure
         if trio.current_time() < until:
-            raise CannotFollow(f"{truncation}, and the diverged tail cannot be saved: {why}; make room for it")
+            raise CannotFollow(f"{truncation}, and the diverged tail cannot be saved: {why}")
         raise truncation
 
 

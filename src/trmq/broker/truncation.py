@@ -13,7 +13,7 @@ from functools import partial
 
 import trio
 
-from trmq.errors import DiskFull, OffsetOutOfRange
+from trmq.errors import DiskFull, OffsetOutOfRange, Unreadable
 from trmq.log.commit_log import CommitLog
 from trmq.log.dispatch import UNQUEUED
 from trmq.log.durability import ReopenNeeded
@@ -33,19 +33,21 @@ logger = logging.getLogger("trmq.replica")
 RECORDS_PER_SLICE = 200
 FOR_EVER = 1 << 63
 RETRY_S = 60.0
+IF_UNREADABLE = "if that lasts, stop this broker and run `trmq store resync --master-too` on its store"
 
 
 async def truncate_log(broker: BrokerState, cut: TruncationNeeded) -> None:
-    """Save a diverged tail to a file, lower the tables, then truncate. On a full disk the broker keeps its log and tries again later.
+    """Save a diverged tail to a file, lower the tables, then truncate.
 
-    Raises `ReopenNeeded` if recovery has to finish the work.
+    On a full or unreadable disk the broker keeps its log and tries again later. Raises `ReopenNeeded` if recovery has to finish the work.
     """
     saved = partial(logger.warning, "%s: the messages that only this broker held as the master are kept in %s", cut)
     try:
         await remove_tail(broker.store.log, cut.at, saved, partial(_truncate, broker), aside=cut.aside)
-    except (DiskFull, OffsetOutOfRange, ReopenNeeded) as error:
+    except (DiskFull, OffsetOutOfRange, Unreadable, ReopenNeeded) as error:
         if broker.store.max_phy > cut.at:
-            broker.rounds.truncation_failure = trio.current_time() + RETRY_S, str(error)
+            remedy = IF_UNREADABLE if isinstance(error, Unreadable) else "make room for it"
+            broker.rounds.truncation_failure = trio.current_time() + RETRY_S, f"{error}; {remedy}"
             logger.error("the log was not cut at %d: %s", cut.at, error)
         if isinstance(error, ReopenNeeded):
             raise
