@@ -188,3 +188,18 @@ def test_a_record_too_short_for_the_hosts_that_it_names_is_refused() -> None:
     record[39] |= BORN_HOST_V6
     with pytest.raises(PeerRefused, match="do not add up"):
         SlaveEnd(0, 1 << 30).feed(encode_header(0, len(record)) + record)
+
+
+async def test_a_master_that_leaves_waits_for_a_write_that_ends_during_the_hand_over(autojump_clock: MockClock) -> None:
+    async with pair(broker_role="ASYNC_MASTER") as two, trio.open_nursery() as nursery:
+        client, master, slave = await two.client(), two.lab.brokers["a"], two.lab.brokers["a1"]
+        await put(client)
+        await trio.sleep(1)
+        two.lab.world.net.delay = lambda source, target, _: 0.02 if {source, target} == {"broker-a", "broker-a1"} else 0.0
+        holds = [0.1]  # the write ends after the slave has asked for the last table
+        two.lab.world.host("broker-a").disk.hold = lambda: holds.pop() if holds else 0.0
+        nursery.start_soon(put, client, bytes(300_000))
+        await trio.sleep(0.01)
+        await master.change_role("SLAVE", 2)
+        await trio.sleep(1)
+        assert slave.store.max_phy == master.store.max_phy > 300_000

@@ -103,15 +103,17 @@ class MasterRole:
             return
         broker.handlers = handlers(while_leaving)
         await broker.delay.worker.stopped()
+        deadline = trio.current_time() + HAND_OVER_S
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._log_copied)
+            nursery.start_soon(self._log_copied, deadline)
             for conn in slaves:
                 for path in (offsets.PATH, delay.PATH):
                     nursery.start_soon(self._replication.table_copied, conn, path, HAND_OVER_S)
+        await self._log_copied(deadline)  # a send that was under way may have been stored and answered meanwhile
 
-    async def _log_copied(self) -> None:
+    async def _log_copied(self, deadline: float) -> None:
         """Wait for the slaves' acks. Slaves that did not JOIN, such as Apache's, report nothing else."""
-        with trio.move_on_after(HAND_OVER_S):
+        with trio.move_on_at(deadline):
             await self.master.log_copied()
 
     async def run(self) -> None:

@@ -191,10 +191,10 @@ class Master:
             cleaner.needed_by_new_slaves = None
 
     async def log_copied(self) -> None:
-        """Return when as many slaves as are connected now hold the log as it is now."""
+        """Return when as many slaves as are connected now hold the whole log, which may still grow."""
         sessions = self.sessions
-        quorum, end = Quorum(1 + sessions.replicas.connected), sessions.log.max_phy
-        while sessions.replicas.held(quorum) < end:
+        quorum = Quorum(1 + sessions.replicas.connected)
+        while sessions.replicas.held(quorum) < sessions.log.max_phy:
             await self._acked.wait()
 
     def _ack(self) -> None:
