@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from typing import Literal
 
 import pytest
@@ -10,6 +11,7 @@ from trio.testing import MockClock
 
 from broker.harness import bodies
 from broker.pair import NO_SLAVE, OK, pair, put
+from trmq.broker.truncation import RETRY_S
 from trmq.log import limits
 from trmq.log.scan import look_torn
 from trmq.log.segment import blank
@@ -65,3 +67,22 @@ def test_properties_that_end_in_a_zero_look_torn_as_well(properties: bytes, doub
     for text in (b"k\x01v\x02", properties, b""):
         records += encode_record(b"T", 0, 0, len(records), b"body", text, 0, 0, 1, bytes(8), 1, bytes(8))
     assert look_torn(0, memoryview(records + blank(20) + bytes(12))) == doubted
+
+
+@pytest.mark.parametrize("full", [False, True])
+async def test_a_slave_copies_again_what_its_disk_damaged_before_dispatch(autojump_clock: MockClock, full: bool) -> None:
+    async with pair(broker_role="ASYNC_MASTER", slave={"flush_disk_type": "SYNC_FLUSH"}) as two:
+        client, disk, slave = await two.client(), two.lab.world.host("broker-a1").disk, two.lab.brokers["a1"]
+        await put(client, b"first")
+        await trio.sleep(1)
+        disk.latency, at = 0.1, slave.store.max_phy  # dispatch waits for the flush
+        disk.fail("write", errno.ENOSPC, path="trmq/tail.new", times=full)
+        await put(client, b"second")
+        await trio.sleep(0.01)
+        disk.flip(LOG, at + 5)
+        await put(client, b"third")
+        await trio.sleep(RETRY_S / 2)
+        assert slave.replication.link_is_up != full, "a failed truncation is repeated only after a pause"
+        await trio.sleep(RETRY_S)
+        assert bodies(await (await two.client("a1")).pull()) == [b"first", b"second", b"third"]
+        assert [b"third" in disk.peek(path) for path in disk.paths() if path.startswith("trmq/tail-")] == [True]

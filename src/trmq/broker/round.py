@@ -97,6 +97,8 @@ class Rounds:
             await broker.metadata.write_or_wait()
         if truncation is not None and (broker.is_slave or not truncation.aside):  # a new master keeps a tail that only it has
             await truncate_log(broker, truncation)
+        if truncation is not None and broker.store.follows and not broker.is_slave:  # records without indexes are left
+            requests.repair()
         if (change or truncation or not first) and not requests.closes_store:
             await refit_tables(broker)
         return change

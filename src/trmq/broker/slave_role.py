@@ -90,14 +90,15 @@ class SlaveRole:
         """No other broker depends on a slave."""
 
     async def release(self) -> None:
-        """Index all copied records. If that fails, the store is repaired before the next round."""
+        """Index all copied records. If that fails, the store is repaired before the next round, unless the rest is truncated."""
         broker = self._broker
         self.follower.release()
         usable = await broker.store_service.drain()
         with suppress(DiskFull):
             await self.slave.prove()  # the end of the round may have cancelled this, and the next role does not know of it
         broker.offsets.log_end = self._progress.log_end()
-        if not usable:
+        truncation = broker.rounds.truncation
+        if not usable and (truncation is None or truncation.at > broker.store.confirm):
             broker.rounds.repair()
 
     async def finish(self) -> None:
@@ -114,6 +115,10 @@ class SlaveRole:
             error = first_cause(group)
             if not isinstance(error, TruncationNeeded):
                 raise error from None
+            retry_at, why = self._broker.rounds.truncation_failure
+            if trio.current_time() < retry_at:
+                self.slave.problem = f"{error}, but the last attempt failed: {why}"
+                await trio.sleep_until(retry_at)
             self._broker.rounds.truncate(error)
 
     async def _follow(self, nursery: trio.Nursery) -> None:

@@ -37,13 +37,14 @@ IF_UNREADABLE = "if that lasts, stop this broker and run `trmq store resync --ma
 
 
 async def truncate_log(broker: BrokerState, cut: TruncationNeeded) -> None:
-    """Save a diverged tail to a file, lower the tables, then truncate.
+    """Save the tail to a file, lower the tables, then truncate. A damaged tail may hold the last copy of a message, too.
 
     On a full or unreadable disk the broker keeps its log and tries again later. Raises `ReopenNeeded` if recovery has to finish the work.
     """
-    saved = partial(logger.warning, "%s: the messages that only this broker held as the master are kept in %s", cut)
+    what = "the messages that only this broker held as the master" if cut.aside else "the truncated bytes"
+    saved = partial(logger.warning, "%s: %s are kept in %s", cut, what)
     try:
-        await remove_tail(broker.store.log, cut.at, saved, partial(_truncate, broker), aside=cut.aside)
+        await remove_tail(broker.store.log, cut.at, saved, partial(_truncate, broker), aside=True)
     except (DiskFull, OffsetOutOfRange, Unreadable, ReopenNeeded) as error:
         if broker.store.max_phy > cut.at:
             remedy = IF_UNREADABLE if isinstance(error, Unreadable) else "make room for it"

@@ -37,7 +37,7 @@ class CannotFollow(ReplicaError):
 
 
 class TruncationNeeded(ReplicaError):
-    """The log must end at `at` before the slave can follow its master. With `aside` the tail is saved to a file first."""
+    """The log must end at `at` before the slave can follow its master. With `aside` the tail has diverged, else it is damaged."""
 
     def __init__(self, at: int, reason: str, *, aside: bool) -> None:
         super().__init__(reason)
@@ -46,8 +46,8 @@ class TruncationNeeded(ReplicaError):
 
     @property
     def reopens_store(self) -> bool:
-        """The store is damaged, not diverged. So it is closed and recovered before the truncation."""
-        return not self.aside
+        """Only an index is damaged, and recovery builds it again. Recovery would refuse a damaged log, so that is truncated instead."""
+        return self.at == EVERYTHING
 
 
 def repair_for(error: CorruptRecord | CorruptIndex, confirm: int) -> TruncationNeeded:
