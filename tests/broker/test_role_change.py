@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from contextlib import suppress
 from itertools import count
 from typing import Any
@@ -344,3 +345,21 @@ async def test_a_crash_in_any_disk_call_of_a_demotion_with_truncation(autojump_c
         if not crashed:
             break
     assert number > 40
+
+
+async def test_a_refused_write_of_a_former_master_hides_no_copied_record(autojump_clock: MockClock) -> None:
+    """The entries of a held write that failed must not be dispatched after the slave's first held write."""
+    async with pair() as two:
+        (old, new), disk, client = members(two), two.lab.world.host("broker-a").disk, await two.client()
+        await put(client, b"first")
+        await trio.sleep(10)
+        disk.hold = lambda: 0.1
+        disk.random.randrange = lambda *_: 0  # type: ignore[method-assign]  # no part of a held write is done at once
+        disk.fail("write", errno.ENOSPC, path="commitlog/*")
+        assert (await put(client, b"refused")).code != OK
+        await switch(old, new)
+        await trio.sleep(3)
+        assert (await (await two.client("a1")).send("U", b"acked")).code == OK
+        await switch(new, old)
+        assert bodies(await (await two.client()).pull("U")) == [b"acked"]
+        assert await stored(two, "a") == [b"first"]

@@ -287,6 +287,7 @@ class Store(StoreReader):
         try:
             end = self.log.commit()
         except DiskFull:
+            self._held = [], []  # a follower's held write ends here too, and must find no entries
             for queue, committed_next in before:
                 queue.committed_next = committed_next
                 self._touched[queue] = None
