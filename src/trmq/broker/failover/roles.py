@@ -39,11 +39,13 @@ class ElectedRoles:
         self._elector: Elector = GroupVote(broker, failover) if voting else ControllerLink(broker, failover, nursery)
         self._running = False
 
-    async def take_role(self) -> None:
-        """Call this between two rounds."""
+    async def take_role(self, *, damaged: bool) -> None:
+        """Call this between two rounds. A broker that is about to truncate a `damaged` log lacks what it was elected for."""
         broker, failover = self._broker, self._failover
         if not failover.own_id:
             failover.own_id = await unless(broker.rounds.stopping, self._elector.own_id) or 0
+        if damaged and failover.mandate.rule is not None:
+            failover.resign(failover.mandate.rule)
         mandate = failover.mandate
         if mandate.rule is not None:
             try:
