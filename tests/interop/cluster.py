@@ -184,6 +184,7 @@ class Broker(ServerProcess):
         self.kind, self.settings, self.store = kind, settings, store or folder / "store"
         self.conf = folder.with_suffix(".conf")
         self.port = 0
+        self.start_seconds = 60.0
         super().__init__(command(kind, "broker", self.conf, folder, java), folder, environment(kind, folder))
 
     def choose_ports(self) -> None:
@@ -206,7 +207,7 @@ class Broker(ServerProcess):
     def start_and_wait(self) -> None:
         """Start; return when its name servers have a route to it and it answers."""
         self.start()
-        self.wait_until(self.answers, f"{self.kind} broker")
+        self.wait_until(self.answers, f"{self.kind} broker", self.start_seconds)
 
     def answers(self) -> bool:
         for address in str(self.settings["namesrvAddr"]).split(";"):

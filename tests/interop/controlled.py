@@ -19,7 +19,13 @@ from .pair import wait_for
 
 METADATA, SYNC_STATE_DATA = 1005, 1006
 CONTROLLER_MODE: dict[str, Any] = {"enableControllerMode": "true", "allAckInSyncStateSet": "true"}
-APACHE_BROKER: dict[str, Any] = {"brokerId": -1, "brokerRole": "SLAVE", "syncBrokerMetadataPeriod": 1000, "checkSyncStateSetPeriod": 1000}
+APACHE_BROKER: dict[str, Any] = {
+    "brokerId": -1,
+    "brokerRole": "SLAVE",
+    "syncBrokerMetadataPeriod": 1000,
+    "checkSyncStateSetPeriod": 1000,
+    "timerWheelEnable": "false",
+}
 
 
 class ControllerProcess(ServerProcess):
@@ -72,7 +78,9 @@ class Controlled(Group):
         self.controllers = [ControllerProcess(controller, folder / f"controller-{id}", id, controller_settings or {}) for id in ids]
 
     def add(self, name: str, kind: str = "", store: Path | None = None, **settings: Any) -> Broker:
-        return super().add(name, kind, store, **((APACHE_BROKER if (kind or self.kind) == "apache" else {}) | settings))
+        broker = super().add(name, kind, store, **((APACHE_BROKER if (kind or self.kind) == "apache" else {}) | settings))
+        broker.start_seconds = 180  # Apache's first attempt to reach the controller often fails, and it waits 5 s for the next
+        return broker
 
     @property
     def controller_address(self) -> str:

@@ -2,17 +2,51 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack, closing
+import re
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
 
-from .cluster import Broker, commit_log_end
+from .cluster import Broker, call, commit_log_end
 from .controlled import Controlled
 from .jvm import Driver
 from .pair import wait_for
 from .stores import Log, check_equal, offset_of
 from .test_mqadmin import Mqadmin
+
+APPLY_BROKER_ID = 1013
+
+
+def warm_up(mqadmin: Mqadmin, address: str) -> None:
+    """On a busy machine, the JVM's first connection takes longer than mqadmin waits."""
+    for _ in range(5):
+        with suppress(AssertionError):
+            mqadmin("getControllerMetaData", "-a", address)
+            return
+
+
+def test_mqadmin_reads_elects_and_cleans_through_a_follower(tmp_path: Path, java_home: Path) -> None:
+    group = Controlled(tmp_path, "trmq", 2, controller_settings={"controllerElectionTimeoutMs": 10_000})
+    with ExitStack() as stack:
+        stack.callback(group.stop)
+        group.start()
+        leader = group.leader()
+        (address,) = [f"127.0.0.1:{node.port}" for node in group.controllers if node is not leader]
+        for id in "12":
+            fields = {"clusterName": "c", "brokerName": "g", "appliedBrokerId": id, "registerCheckCode": f"127.0.0.1:{id};0"}
+            assert call(leader.port, APPLY_BROKER_ID, fields)[0] == 0
+        mqadmin = stack.enter_context(closing(Mqadmin(group, tmp_path / "mqadmin")))
+        warm_up(mqadmin, address)
+        text = mqadmin("getControllerMetaData", "-a", address)
+        assert f"#ControllerLeaderAddress\t127.0.0.1:{leader.port}" in text
+        assert text.count("#Peer:") == 2
+        text = mqadmin("electMaster", "-a", address, "-c", "c", "-bn", "g", "-b", "2")
+        assert "#BrokerMasterAddr\t127.0.0.1:2\n#MasterEpoch\t1" in text
+        text = mqadmin("getSyncStateSet", "-a", address, "-b", "g")
+        assert re.search(r"\nInSyncReplica:.*brokerId=2.*\s+NotInSyncReplica:.*brokerId=1", text), text
+        assert "success" in mqadmin("cleanBrokerMetadata", "-a", address, "-c", "c", "-bn", "g", "-b", "1", "-l")
+        assert group.view("g").ids == {2: 2}
 
 
 @pytest.mark.long
@@ -49,6 +83,7 @@ def test_apaches_brokers_fail_over_and_mqadmin_moves_the_master_back(controller:
 
         leader, target = group.leader(), ("-c", "DefaultCluster", "-bn", "broker-a")
         address = f"127.0.0.1:{leader.port}"
+        warm_up(mqadmin, address)
         assert f"#ControllerLeaderAddress\t{address}" in mqadmin("getControllerMetaData", "-a", address)
         assert "#MasterBrokerId\t2\n" in (text := mqadmin("getSyncStateSet", "-a", address, "-b", "broker-a"))
         assert "#MasterEpoch\t2\n" in text

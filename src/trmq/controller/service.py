@@ -184,5 +184,5 @@ class Controller:
         except NotLeader:
             remark = f"controller {self.group.me} is not the leader: ask any controller for the leader's address"
             return encode_response(command, ResponseCode.CONTROLLER_NOT_LEADER, remark=remark)
-        body = b"" if decision.body is None else encode_body(decision.body)
+        body = b"" if decision.body is None else encode_body(decision.body, quoted_keys=True)  # mqadmin 5.4 fails on bare keys
         return encode_response(command, decision.code, decision.header, remark=decision.remark, body=body)
