@@ -34,7 +34,7 @@ async def cut(lab: BrokerRig, at: int, fatal: int, how: Crash) -> bool:
     await lab.broker.change_role("SLAVE", 1)
     await trio.sleep(0.1)
     lab.disk.on_call = strike
-    lab.broker.rounds.truncate(TruncationNeeded(at, "its master has another log", aside=True))
+    lab.broker.rounds.truncate(TruncationNeeded(at, "its master has another log", diverged=True))
     with trio.move_on_after(0.5):
         await over.wait()
     lab.disk.on_call = None

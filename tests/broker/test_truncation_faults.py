@@ -50,7 +50,7 @@ async def test_an_unreadable_queue_does_not_stop_the_broker(autojump_clock: Mock
         slave = await diverged_slave(two)
         two.lab.world.host("broker-a1").disk.spoil(f"consumequeue/T/0/{0:020d}", 20, 20)
         at = slave.store.max_phy // 2
-        slave.rounds.truncate(TruncationNeeded(at, "its master has another log", aside=True))
+        slave.rounds.truncate(TruncationNeeded(at, "its master has another log", diverged=True))
         await trio.sleep(1)
         assert slave.store.max_phy == at
         assert slave.offsets.query("g", "T", 0) == 1

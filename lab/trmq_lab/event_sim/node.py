@@ -177,11 +177,14 @@ class BrokerNode(Machine):
             self._end(silent=False)
         return True
 
-    def _release_store(self, *, close: bool) -> None:
+    def _release_store(self, *, close: bool, truncation: TruncationNeeded | None = None) -> None:
         try:
             self.role.closing()
-            if self.store is not None and (close or not self.store.drain()):
-                self.store.close()
+            store = self.store
+            if store is not None and (
+                close or not (store.drain() or (truncation and truncation.removes_undispatched(store.store.confirm)))
+            ):
+                store.close()
                 self.store = None
         except DiskFailed:
             self.failed()
@@ -207,8 +210,8 @@ class BrokerNode(Machine):
 
     def truncate(self, needed: TruncationNeeded) -> None:
         """End a slave's round, truncate its log, and begin the next round."""
-        Invariant.OWN_TAIL.check(self.name, holds=not needed.aside or self.observer.own_tail)
-        self._release_store(close=needed.reopens_store)
+        Invariant.OWN_TAIL.check(self.name, holds=not needed.diverged or self.observer.own_tail)
+        self._release_store(close=needed.reopens_store, truncation=needed)
         if self.up and (store := self._truncated_store(needed)) is not None:
             self._end(silent=False)
             self.group.reset_observers(self)
@@ -220,7 +223,8 @@ class BrokerNode(Machine):
         store = self.store = self.store or self._open_store()
         try:
             if store is not None:
-                at_once(remove_tail(store.log, needed.at, partial(self._tail_saved, needed.at), store.truncate, aside=needed.aside))
+                saved = partial(self._tail_saved, needed.at) if needed.diverged else lambda path: None
+                at_once(remove_tail(store.log, needed.at, saved, store.truncate))
         except DiskFull:
             pass  # the next round finds the same tail
         except DiskFailed:

@@ -79,7 +79,7 @@ def truncation_for(end: int, master: str, master_end: int, common: int | None, *
             f"{ends}, and {shared}: the master lacks a part of this slave's log, so make this slave the master (brokerRole, "
             f"brokerId=0) to keep it, or {RESYNC} to give it up"
         )
-    return TruncationNeeded(common, f"{ends}; both are the same up to {common}", aside=True)
+    return TruncationNeeded(common, f"{ends}; both are the same up to {common}", diverged=True)
 
 
 class SlaveJoin:

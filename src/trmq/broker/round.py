@@ -101,8 +101,8 @@ class Rounds:
             apply_change(broker, change)
             await broker.metadata.write_or_wait()
         if self._elected is not None:
-            await self._elected.take_role(damaged=truncation is not None and not truncation.aside)
-        if truncation is not None and (broker.is_slave or not truncation.aside):  # a new master keeps a tail that only it has
+            await self._elected.take_role(damaged=truncation is not None and not truncation.diverged)
+        if truncation is not None and (broker.is_slave or not truncation.diverged):  # a new master keeps a tail that only it has
             await truncate_log(broker, truncation)
         if truncation is not None and broker.store.follows and not broker.is_slave:  # records without indexes are left
             requests.repair()

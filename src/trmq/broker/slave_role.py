@@ -105,7 +105,7 @@ class SlaveRole:
             await self.slave.prove()  # the end of the round may have cancelled this, and the next role does not know of it
         broker.offsets.log_end = self._progress.log_end()
         truncation = broker.rounds.truncation
-        if not usable and (truncation is None or truncation.at > broker.store.confirm):
+        if not usable and not (truncation and truncation.removes_undispatched(broker.store.confirm)):
             broker.rounds.repair()
 
     async def finish(self) -> None:

@@ -41,10 +41,10 @@ async def truncate_log(broker: BrokerState, cut: TruncationNeeded) -> None:
 
     On a full or unreadable disk the broker keeps its log and tries again later. Raises `ReopenNeeded` if recovery has to finish the work.
     """
-    what = "the messages that only this broker held as the master" if cut.aside else "the truncated bytes"
+    what = "the messages that only this broker held as the master" if cut.diverged else "the truncated bytes"
     saved = partial(logger.warning, "%s: %s are kept in %s", cut, what)
     try:
-        await remove_tail(broker.store.log, cut.at, saved, partial(_truncate, broker), aside=True)
+        await remove_tail(broker.store.log, cut.at, saved, partial(_truncate, broker))
     except (DiskFull, OffsetOutOfRange, Unreadable, ReopenNeeded) as error:
         if broker.store.max_phy > cut.at:
             remedy = IF_UNREADABLE if isinstance(error, Unreadable) else "make room for it"

@@ -28,13 +28,10 @@ def tail_path(start: int, end: int, number: int = 1) -> str:
     return f"trmq/tail-{start}-{end}{'' if number == 1 else f'-{number}'}.log"
 
 
-async def remove_tail(
-    log: CommitLog, at: int, saved: Callable[[str], None], truncate: Callable[[int], Awaitable[None]], *, aside: bool
-) -> None:
-    """Run the driver's `truncate` if the log reaches beyond `at`. With `aside`, save the tail first and give its path to `saved`."""
+async def remove_tail(log: CommitLog, at: int, saved: Callable[[str], None], truncate: Callable[[int], Awaitable[None]]) -> None:
+    """Run the driver's `truncate` if the log reaches beyond `at`. Save the tail first and give its path to `saved`."""
     if at < log.max_phy:
-        if aside:
-            saved(await save_tail(log.disk, log, at))
+        saved(await save_tail(log.disk, log, at))
         await truncate(at)
 
 

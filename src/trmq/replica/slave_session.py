@@ -37,24 +37,28 @@ class CannotFollow(ReplicaError):
 
 
 class TruncationNeeded(ReplicaError):
-    """The log must end at `at` before the slave can follow its master. With `aside` the tail has diverged, else it is damaged."""
+    """The log must end at `at` before the slave can follow its master. The tail has `diverged`, or else it is damaged."""
 
-    def __init__(self, at: int, reason: str, *, aside: bool) -> None:
+    def __init__(self, at: int, reason: str, *, diverged: bool) -> None:
         super().__init__(reason)
         self.at = at
-        self.aside = aside
+        self.diverged = diverged
 
     @property
     def reopens_store(self) -> bool:
         """Only an index is damaged, and recovery builds it again. Recovery would refuse a damaged log, so that is truncated instead."""
         return self.at == EVERYTHING
 
+    def removes_undispatched(self, confirm: int) -> bool:
+        """Whether it removes all records that dispatch could not index. Then the store needs no repair."""
+        return self.at <= confirm
+
 
 def repair_for(error: CorruptRecord | CorruptIndex, confirm: int) -> TruncationNeeded:
     """The repair for damage that dispatch found. A damaged or unreadable index costs no record: recovery builds it again."""
     if isinstance(error, CorruptIndex | Unreadable):
-        return TruncationNeeded(EVERYTHING, str(error), aside=False)
-    return TruncationNeeded(confirm, f"{error}; the log is truncated at {confirm} and copied again from there", aside=False)
+        return TruncationNeeded(EVERYTHING, str(error), diverged=False)
+    return TruncationNeeded(confirm, f"{error}; the log is truncated at {confirm} and copied again from there", diverged=False)
 
 
 @attrs.frozen

@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from trmq.errors import RemoteProtocolError
 from trmq.host import Buffer
-from trmq.message import BORN_HOST_V6, STORE_HOST_V6
+from trmq.message import BORN_HOST_V6, HOSTS_V6, STORE_HOST_V6
 from trmq.record import BLANK_SIZE_MIN, FIXED_SIZE, MAGIC_BLANK, MAGIC_V1, MAGIC_V2
 
 REPORT = struct.Struct(">q")
@@ -51,7 +51,6 @@ DAMAGED = (
 _crc32 = zlib.crc32
 _PREFIX = struct.Struct(">II")
 MAGICS = (MAGIC_V1, MAGIC_V2)
-HOSTS_V6 = BORN_HOST_V6 | STORE_HOST_V6
 
 
 class PeerRefused(RemoteProtocolError):
