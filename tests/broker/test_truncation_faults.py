@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 
+import pytest
 import trio
 from trio.testing import MockClock
 
@@ -72,3 +73,20 @@ async def test_an_unreadable_tail_does_not_stop_the_broker(autojump_clock: MockC
         await trio.sleep(RETRY_S / 2)
         assert old.store.max_phy == end
         assert "trmq store resync --master-too" in old.replication.report()["haProblem"]
+
+
+@pytest.mark.parametrize("at", [79, 88], ids=["header", "body"])
+async def test_a_damaged_record_of_the_new_master_is_no_divergence(autojump_clock: MockClock, at: int) -> None:
+    async with pair() as two:
+        client, old, new = await two.client(), two.lab.brokers["a"], two.lab.brokers["a1"]
+        await put(client)
+        start = old.store.max_phy
+        await put(client)
+        await old.change_role("SLAVE", 2)
+        sound = bytes(old.store.record(start) or b"")
+        new.store.log.segments[0].file.write_at(start + at, b"?")
+        await new.change_role("SYNC_MASTER")
+        await trio.sleep(5)
+        assert bytes(old.store.record(start) or b"") == sound
+        assert not [name for name in old.host.disk.names("trmq") if name.startswith("tail-")]
+        assert "it is damaged" in old.replication.report()["haProblem"]

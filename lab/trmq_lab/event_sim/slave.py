@@ -105,6 +105,8 @@ class SlaveRole(Role):
     def diverged(self, master: MasterRole, answer: JoinResponse) -> None:
         async def same(start: int, record: bytes) -> bool:
             try:
+                if master.store.store.is_damaged(start):
+                    raise CannotFollow("the master's record is damaged")
                 return master.store.store.record(start) == memoryview(record)
             except DiskFailed:
                 master.node.failed()

@@ -64,7 +64,7 @@ class ApacheMaster:
 
     async def record(self, offset: int) -> bytes | None:
         """The record at a log offset, None if there is none. Raises `CannotFollow` if the master refuses, for example when busy."""
-        answer = await self._ask(RequestCode.VIEW_MESSAGE_BY_ID, {"offset": str(offset)})
+        answer = await self._ask(RequestCode.VIEW_MESSAGE_BY_ID, {"offset": str(offset), "checked": "true"})
         if answer.code not in (ResponseCode.SUCCESS, ResponseCode.SYSTEM_ERROR):  # "not found" has no code of its own
             raise CannotFollow(f"the master at {self._address} does not show its record at {offset}: {answer.remark} (code {answer.code})")
         return bytes(answer.body) if answer.code == ResponseCode.SUCCESS and answer.body else None

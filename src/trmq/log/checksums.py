@@ -212,6 +212,17 @@ def checks_until(disk: Disk, segment: Segment | None, phy: int) -> KeptChecksums
     return KeptChecksums(position + _GROUP.size + 4 * len(checks), phy, [])
 
 
+def check_at(disk: Disk, segment: Segment, phy: int) -> int | None:
+    """The saved checksum of the record at `phy`, None if there is none."""
+    groups = takewhile(lambda group: group[1] <= phy, read_groups(disk, segment.base, _position_before(disk, segment, phy)))
+    for _, at, checks in list(groups)[-1:]:
+        for check in checks:
+            if at >= phy:
+                return check if at == phy else None
+            at += int.from_bytes(segment.file.read_at(at - segment.base, 4), "big")
+    return None
+
+
 def _position_before(disk: Disk, segment: Segment, phy: int) -> int:
     """The position of a group that starts shortly before `phy`, or 0. It bisects the file, which may hold millions of groups."""
     path = f"{FOLDER}/{segment_name(segment.base)}"

@@ -17,6 +17,7 @@ from itertools import compress
 
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import NotInMemory
+from trmq.log.checksums import check_at, record_check
 from trmq.log.commit_log import CommitLog
 from trmq.log.config import StoreConfig
 from trmq.log.dispatch import TAGS_KEY_PREFIX
@@ -166,6 +167,17 @@ class StoreReader:
         if size is None and found > self.config.record_bytes_max:  # bytes in a body may look like the head of a huge record
             return None
         return self.log.read(phy_offset, found)
+
+    def is_damaged(self, phy: int) -> bool:
+        """Whether a record begins at this log offset, and contradicts its own lengths or its checksums."""
+        view, segment = self.stored(phy), self.log.segment_at(phy)
+        if view is None or segment is None:
+            return False
+        try:
+            decode_record(view)
+        except CorruptRecord:
+            return True
+        return check_at(self.log.disk, segment, phy) not in (None, record_check(view))
 
     def time_at(self, phy: int) -> int | None:
         """Store time (ms since the epoch) of the record at log offset `phy`, None if there is none."""

@@ -33,6 +33,9 @@ UNITS_MAX = 10_000
 def view_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     """The record at a physical offset, as it is stored."""
     header = command.header(ViewMessage)
+    if header.checked and broker.store.is_damaged(header.offset):
+        remark = "it is damaged: stop this broker and run `trmq store check` on its store, or make an undamaged broker the master"
+        raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
     view = broker.store.record(header.offset)
     if view is None:
         raise RemoteProtocolError(f"can not find message by the offset, {header.offset}", ResponseCode.SYSTEM_ERROR)

@@ -179,10 +179,12 @@ class QueryMessageResponse(Header):
 
 
 class ViewMessage(Header):
-    """33 VIEW_MESSAGE_BY_ID: the record at a physical offset."""
+    """33 VIEW_MESSAGE_BY_ID: the record at a physical offset. With `checked`, a trmq broker refuses to show a damaged record: a slave would
+    take it for a sign that the logs have diverged."""
 
     offset: Int64
     topic: str | None = None
+    checked: bool | None = None
 
 
 class ResetConsumerClientOffset(Header):
