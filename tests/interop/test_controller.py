@@ -88,7 +88,8 @@ def test_apaches_brokers_fail_over_and_mqadmin_moves_the_master_back(controller:
         assert "#MasterBrokerId\t2\n" in (text := mqadmin("getSyncStateSet", "-a", address, "-b", "broker-a"))
         assert "#MasterEpoch\t2\n" in text
         assert text.count("alive=true") == 2
-        assert f"#BrokerMasterAddr\t127.0.0.1:{one.port}\n#MasterEpoch\t3" in mqadmin("electMaster", "-a", address, *target, "-b", "1")
+        mqadmin("electMaster", "-a", address, *target, "-b", "1", fails=controller == "apache")  # it cannot read Apache's own answer
+        assert group.view()[:2] == (one.port, 3)
         send_to(one)
         group.wait_in_sync(one, two)
         wait_for(lambda: commit_log_end(one.port) == commit_log_end(two.port), "the slave has caught up")
