@@ -18,6 +18,8 @@ class ControllerConfig(ServerConfig):
     controller_bind_address: str = f.text("", "address that the controller listens on; empty: its own in controllerDLegerPeers")
     controller_store_path: str = f.path("", "folder of the controller's log; empty: ~/.trmq/controller, or the name server's folder")
     controller_election_timeout_ms: int = f.whole(1000, "ms of silence after which the controllers replace their leader", 100, 60_000)
-    enable_elect_unclean_master: bool = f.flag(False, "elect a broker outside the SyncStateSet if none in it is alive; this loses messages")
+    enable_elect_unclean_master: bool = f.flag(
+        False, "elect a broker outside the SyncStateSet if none in it is alive; it may lack messages"
+    )
     notify_broker_role_changed: bool = f.flag(True, "tell the brokers about a new master at once; else they learn it when they next ask")
     buffer_bytes_max: int = buffer_bytes(256 << 20)
