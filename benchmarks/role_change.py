@@ -1,6 +1,6 @@
 """How long a role change takes on a real disk, with many active queues.
 
-    python benchmarks/role_change.py [--queues 5000] [--queues-per-topic 8] [--tail 100] [--runs 5] [--folder DIR]
+    python benchmarks/role_change.py [--queues 5000] [--queues-per-topic 8] [--tail 100] [--runs 5] [--window KEYS] [--folder DIR]
 
 The measured broker runs in this process. The other member of its group runs in a second one, with the name server. Before each change every
 queue gets a message and a consumer offset. A change is timed from the call until the broker listens in its new role. A truncation is timed
@@ -128,6 +128,7 @@ async def measure(folder: Path, other: str, names: str, options: argparse.Namesp
         listen_port=0,
         ha_listen_port=0,
         mapped_file_size_commit_log=SEGMENT_BYTES,
+        duplicate_window_keys=options.window,
     )
     broker = Broker(RealHost(folder), config)
     async with trmq.connect(names) as mq, trio.open_nursery() as nursery:
@@ -146,7 +147,7 @@ async def measure(folder: Path, other: str, names: str, options: argparse.Namesp
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    for name, default in {"queues": 5000, "queues-per-topic": 8, "tail": 100, "runs": 5}.items():
+    for name, default in {"queues": 5000, "queues-per-topic": 8, "tail": 100, "runs": 5, "window": 0}.items():
         parser.add_argument(f"--{name}", type=int, default=default)
     parser.add_argument("--folder", help="on the disk to measure")
     options = parser.parse_args()
