@@ -224,9 +224,7 @@ class Cluster(Faults):
             other.same = 0
         self.roles[node] = config.broker_id
         self.served_at = trio.current_time()
-        self.note(_start_event(node, config, log))
-        if config.duplicate_window_keys:
-            self.note(BrokerRemembers(node, config.duplicate_window_keys, config.duplicate_window_ms / 1000, self.served_at))
+        _note_start(self, node, config, log)
         return log
 
     def _role_changed(self, host: SimHost, config: BrokerConfig) -> None:
@@ -359,6 +357,12 @@ def _copies_needed(config: BrokerConfig) -> int:
         return 1
     wanted = getattr(config, "in_sync_replicas", "2")
     return 0 if wanted == "all" else int(wanted or 2)
+
+
+def _note_start(cluster: Cluster, node: str, config: BrokerConfig, log: DiskLog) -> None:
+    cluster.note(_start_event(node, config, log))
+    if config.duplicate_window_keys:
+        cluster.note(BrokerRemembers(node, config.duplicate_window_keys, config.duplicate_window_ms / 1000, trio.current_time()))
 
 
 def _start_event(node: str, config: BrokerConfig, log: DiskLog) -> Event:

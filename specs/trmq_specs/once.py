@@ -190,5 +190,5 @@ def finds_the_new_master(history: History) -> Witnesses:
             case BrokerRegistered(broker_id=0, group=group):
                 is_new, masters[group] = masters.get(group, event.address) != event.address, event.address
                 for id in [id for id, at in waiting.items() if at == group and is_new and not health.troubled]:
-                    steps = [*history.all(SendReceived), *history.all(SendFinished)]
+                    steps: list[SendReceived | SendFinished] = [*history.all(SendReceived), *history.all(SendFinished)]
                     yield (id, event), any(step.id == id and event.at <= step.at <= event.at + NOTICE_S for step in steps)
