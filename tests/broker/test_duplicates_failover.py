@@ -11,6 +11,7 @@ from broker.pair import LATE, NO_SLAVE, OK, pair
 from broker.test_duplicates import ON, put, put_batch
 from broker.test_role_change import members, switch
 from trmq.broker import recent_keys
+from trmq.record import HEAD_V4, MAGIC_V1
 
 
 async def test_a_retry_is_not_ok_before_a_slave_has_the_first_copy(autojump_clock: MockClock) -> None:
@@ -68,3 +69,15 @@ async def test_a_truncated_message_leaves_the_window(autojump_clock: MockClock) 
         assert (await put(client, "kept", b"kept"), (await put(client, "o1", b"new"))[1:]) == (kept, other[1:])
         await put(client, "c1", b"cut")
         assert bodies(await client.pull()) == [b"kept", b"new", b"cut"]
+
+
+async def test_a_body_that_looks_like_a_record_does_not_stop_a_slave(autojump_clock: MockClock) -> None:
+    """The last piece begins inside the body. Its record has the right offset, but a topic that is too long for its version."""
+    async with pair(slave=ON, **ON) as two:
+        client, padding = await two.client(), bytes(recent_keys.PIECE_BYTES)
+        tail = bytes([200]) + b"t" * 200 + (10).to_bytes(2) + b"REAL_TOPIC"
+        phy = two.lab.brokers["a"].store.max_phy + HEAD_V4.size + len(padding)
+        head = HEAD_V4.pack(HEAD_V4.size + len(tail), MAGIC_V1, 0, 0, 0, 0, phy, 0, 0, bytes(8), 0, bytes(8), 0, 0, 0)
+        await put(client, "k", padding + head + tail)
+        await trio.sleep(1)
+        assert (await put(client, "later"))[0] == OK

@@ -15,7 +15,7 @@ from functools import partial
 
 import trio
 
-from trmq.errors import Unreadable
+from trmq.errors import CorruptRecord, Unreadable
 from trmq.key_window import KeyWindow
 from trmq.log import Store
 from trmq.log.cold_reads import loaded
@@ -129,5 +129,8 @@ def _key_of(record: Scanned, view: memoryview, base: int) -> tuple[str, str]:
     properties = decode_properties(text)
     if record.topic == SCHEDULE_TOPIC:
         return properties.get(REAL_TOPIC, ""), properties.get(UNIQ_KEY, "")
-    delivered = decode_record(view, record.phy - base, check_crc=False).prepared_offset
+    try:
+        delivered = decode_record(view, record.phy - base, check_crc=False).prepared_offset
+    except CorruptRecord:  # a part of a body that only looks like a record
+        return "", ""
     return record.topic, "" if delivered else properties.get(UNIQ_KEY, "")
