@@ -81,3 +81,24 @@ async def test_a_body_that_looks_like_a_record_does_not_stop_a_slave(autojump_cl
         await put(client, "k", padding + head + tail)
         await trio.sleep(1)
         assert (await put(client, "later"))[0] == OK
+
+
+@pytest.mark.parametrize("restart", [False, True])
+async def test_a_retry_is_stored_if_a_new_slave_skipped_its_first_copy(autojump_clock: MockClock, restart: bool) -> None:
+    config = ON | {"mapped_file_size_commit_log": 8192}
+    async with pair(slaves=0, **config) as two:
+        client = await two.client()
+        assert (await put(client, "k", b"wanted"))[0] == NO_SLAVE
+        for key in "abc":
+            await put(client, key, bytes(5000), topic="U")
+        await two.slave(sync_from_last_file=True, **config)
+        await trio.sleep(3)
+        if restart:
+            two.lab.crash("a")
+            await two.master(**config)
+            await trio.sleep(3)
+            client = await two.client()
+        answer = await put(client, "k", b"wanted")
+        assert answer[:3] == (OK, "0", "1")
+        assert await put(client, "k", b"wanted") == answer
+        assert bodies(await (await two.client("a1")).pull(offset=1)) == [b"wanted"]

@@ -132,6 +132,8 @@ def answer_join(sessions: MasterSessions, join: Join, ip: str, refused: Callable
     if verdict in ("longer", "diverged"):
         refused(name, f"its log ends at {join.max_offset}, this one at {log.max_phy}, and it is not a copy ({verdict})")
     token = sessions.admit(identity_of(join), ip) if verdict == "follow" else 0
+    if token:
+        sessions.slave_begins_at(join.min_offset)
     return JoinResponse(verdict, token, log.min_phy, log.max_phy)
 
 

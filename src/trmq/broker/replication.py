@@ -73,6 +73,10 @@ class Replication:
             too_few = refusal.startswith("IN_SYNC_REPLICAS_NOT_ENOUGH")
             raise RemoteProtocolError(refusal, ResponseCode.SYSTEM_ERROR if too_few else ResponseCode.SERVICE_NOT_AVAILABLE)
 
+    def can_vouch_for(self, phy: int) -> bool:
+        """Whether an answer that waits for the log's end covers the record at `phy`. A new slave may have skipped that record."""
+        return not self.policy.sync or self.master is None or phy >= self.master.sessions.copied_from
+
     # --- notices of changed tables
 
     async def slaves_know(self) -> None:

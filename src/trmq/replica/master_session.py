@@ -156,6 +156,8 @@ class MasterSessions:
     """Chooses the protocol. It gets the largest frame for an Apache slave."""
     dismissed: str = attrs.field(init=False, default="")
     """Why this master serves no slave any more, or ""."""
+    copied_from: int = attrs.field(init=False, default=0)
+    """A slave's log begins at this offset. So its reports say nothing about earlier records."""
     _sessions: dict[MasterSession, None] = attrs.field(init=False, factory=dict)
     _tokens: Tokens[SlaveIdentity] = attrs.field(init=False, factory=Tokens)
     _accepted: int = attrs.field(init=False, default=0)
@@ -185,6 +187,7 @@ class MasterSessions:
                 self._identify(session)
             if before < 0 <= end.acked:
                 session.begin()
+                self.slave_begins_at(session.skipped)
                 self.on_members()
             if end.acked != before:
                 self.replicas.report(session.broker_id, session.peer[0], session.number, end.acked)
@@ -192,6 +195,9 @@ class MasterSessions:
             self.on_lag()
         session.heard(self.clock(), moved=end.acked != before)  # after the answers have left
         return before < 0 <= end.acked
+
+    def slave_begins_at(self, offset: int) -> None:
+        self.copied_from = max(self.copied_from, min(offset, self.log.max_phy))
 
     def close(self, session: MasterSession) -> None:
         """The connection has ended: its reports no longer count."""

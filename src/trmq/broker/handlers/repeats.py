@@ -112,9 +112,9 @@ def _candidate(duplicates: Duplicates, hashed: int) -> int:
 
 
 def _read(broker: BrokerState, topic: str, phy: int) -> StoredMessage | None:
-    """The record at `phy`. None if there is none, if it is damaged, or if `topic` was deleted since."""
+    """The record at `phy`. None if there is none, if it is damaged, if a slave skipped it, or if `topic` was deleted since."""
     log = broker.store.log
-    if phy == ABSENT or broker.deleted.covers(topic, phy):
+    if phy == ABSENT or broker.deleted.covers(topic, phy) or not broker.replication.can_vouch_for(phy):
         return None
     if log.max_phy <= phy < log.next_phy:
         raise Held(partial(_commit, broker))
