@@ -191,3 +191,18 @@ async def test_a_start_reads_no_more_than_the_window(autojump_clock: MockClock, 
     async with running(world, **limit) as lab:
         assert lab.broker.duplicates is not None
         assert len(lab.broker.duplicates.window) == known
+
+
+async def test_a_start_reads_no_more_than_the_window_of_a_log_without_keys(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world, starts, keys = World(1), list[int](), recent_keys._keys
+    async with running(world) as lab:
+        client = await lab.client()
+        for _ in range(10):
+            await client.send("T", encode_batch([(7, bytes(500), b"")]), code=320, batch=True)
+            await trio.sleep(10)
+    monkeypatch.setattr(recent_keys, "PIECE_BYTES", 700)
+    monkeypatch.setattr(recent_keys, "_keys", lambda data, base: keys(data, starts.append(base) or base))  # type: ignore[func-returns-value]
+    async with running(world, duplicate_window_ms=5_000, **ON) as lab:
+        assert min(starts) > lab.broker.store.max_phy // 2

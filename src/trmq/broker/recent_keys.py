@@ -33,6 +33,8 @@ MAGIC_AT, MAGIC_START = 4, MAGIC_V1.to_bytes(4)[:3]
 REAL_MARK = REAL_TOPIC.encode()
 key_hash = hash
 """Of (topic, UNIQ_KEY). Each process has a secret seed, so no peer can fill one chain of the window."""
+Piece = list[tuple[int | None, int, int]]
+"""The hash (None without a key), log offset and store time of records, in the order of the log."""
 
 
 def has_window(topic: str) -> bool:
@@ -49,9 +51,9 @@ class RecentKeys:
         self._later_ms = self._age_ms = self._longest_ms = 0
         self.full = False
 
-    def take(self, piece: list[tuple[int, int, int]]) -> Steps[None]:
-        """Take the (hash, log offset, store time) of the records before those so far, in the order of the log."""
-        for hashed, phy, store_ms in reversed(piece):
+    def take(self, piece: Piece) -> Steps[None]:
+        """Take the records before those so far. One without a key counts for the age, or a log of such records would be read whole."""
+        for count, (hashed, phy, store_ms) in enumerate(reversed(piece), 1):
             if (pause := self._later_ms - store_ms) > 0:
                 self._age_ms += min(pause, self._longest_ms)
                 self._longest_ms = max(pause, self._longest_ms)
@@ -59,9 +61,10 @@ class RecentKeys:
             if len(self._hashes) == self._window.size or self._age_ms > self._window.seconds * 1000:
                 self.full = True
                 return
-            self._hashes.append(hashed)
-            self._offsets.append(phy)
-            if not len(self._hashes) % (4 * RECORDS_A_STEP):
+            if hashed is not None:
+                self._hashes.append(hashed)
+                self._offsets.append(phy)
+            if not count % (4 * RECORDS_A_STEP):
                 yield
 
     def enter(self) -> Steps[None]:
@@ -94,17 +97,16 @@ async def read_keys(store: Store, window: KeyWindow, start: int, end: int) -> No
     await finished(found.enter())
 
 
-def _keys(data: bytes, base: int) -> Steps[tuple[int | None, list[tuple[int, int, int]]]]:
+def _keys(data: bytes, base: int) -> Steps[tuple[int | None, Piece]]:
     """The log offset of the first record in `data`, and the entries for `RecentKeys.take`. `data` begins at log offset `base`."""
-    view, first, piece = memoryview(data), None, []
+    view, first, piece = memoryview(data), None, Piece()
     for count, record in enumerate(_records(data, base), 1):
         if not count % RECORDS_A_STEP:
             yield
         if record is not None:
             first = record.phy if first is None else first
             topic, unique = _key_of(record, view, base)
-            if unique and has_window(topic):
-                piece.append((key_hash((topic, unique)), record.phy, record.store_ms))
+            piece.append((key_hash((topic, unique)) if unique and has_window(topic) else None, record.phy, record.store_ms))
     return first, piece
 
 
