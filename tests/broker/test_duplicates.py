@@ -10,8 +10,10 @@ import trio
 from trio.testing import MockClock
 
 from broker.harness import Client, bodies, running, send_header
-from trmq.broker import recent_keys
+from trmq.broker import duplicates, recent_keys
 from trmq.broker.handlers import send
+from trmq.key_window import KeyWindow
+from trmq.log import Store
 from trmq.sim.world import World
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -206,3 +208,24 @@ async def test_a_start_reads_no_more_than_the_window_of_a_log_without_keys(
     monkeypatch.setattr(recent_keys, "_keys", lambda data, base: keys(data, starts.append(base) or base))  # type: ignore[func-returns-value]
     async with running(world, duplicate_window_ms=5_000, **ON) as lab:
         assert min(starts) > lab.broker.store.max_phy // 2
+
+
+async def test_reading_the_window_waits_for_a_file_descriptor(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    world, config = World(1), ON | {"mapped_file_size_commit_log": 8192}
+    async with running(world, **config) as lab:
+        client = await lab.client()
+        first = [await put(client, key, bytes(5000)) for key in "abcdef"]
+
+    async def read_at_the_limit(store: Store, window: KeyWindow, start: int, end: int) -> None:
+        disk = world.host("broker").disk
+        disk.handles = 0
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(recent_keys.read_keys, store, window, start, end)
+            await trio.sleep(2)
+            disk.handles = None
+
+    monkeypatch.setattr(duplicates, "read_keys", read_at_the_limit)
+    async with running(world, **config) as lab:
+        client = await lab.client("again")
+        assert [await put(client, key, bytes(5000)) for key in "abcdef"] == first
+        assert lab.disk.struck["too-many-files"]

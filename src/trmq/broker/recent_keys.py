@@ -15,10 +15,11 @@ from functools import partial
 
 import trio
 
-from trmq.errors import CorruptRecord, Unreadable
+from trmq.errors import CorruptRecord, TooManyFiles, Unreadable
 from trmq.key_window import KeyWindow
 from trmq.log import Store
 from trmq.log.cold_reads import loaded
+from trmq.log.flush_schedule import SPACE_RETRY_S
 from trmq.log.scan import Scanned, parse_record
 from trmq.message import REAL_TOPIC, SCHEDULE_TOPIC, UNIQ_KEY, decode_properties, split_unique
 from trmq.record import BLANK_SIZE_MIN, MAGIC_V1, decode_record
@@ -88,6 +89,9 @@ async def read_keys(store: Store, window: KeyWindow, start: int, end: int) -> No
             view = await loaded(store.disk, partial(log.read, low, end - low))
         except Unreadable:
             view = None
+        except TooManyFiles:
+            await trio.sleep(SPACE_RETRY_S)  # no event reports a free descriptor
+            continue
         first, piece = await finished(_keys(bytes(view or b""), low))
         if first is None and view is not None and low > lowest and size <= store.config.record_bytes_max:
             size *= 2  # the piece lies within one record, or within the blank at a segment's end
