@@ -102,3 +102,19 @@ async def test_a_retry_is_stored_if_a_new_slave_skipped_its_first_copy(autojump_
         assert answer[:3] == (OK, "0", "1")
         assert await put(client, "k", b"wanted") == answer
         assert bodies(await (await two.client("a1")).pull(offset=1)) == [b"wanted"]
+
+
+async def test_a_new_slave_does_not_answer_a_waiting_retry_whose_first_copy_it_skips(autojump_clock: MockClock) -> None:
+    config = ON | {"mapped_file_size_commit_log": 8192}
+    async with pair(slave=config, **config) as two, trio.open_nursery() as nursery:
+        client, slow = await two.client(), two.lab.world.host("broker-a1")
+        await put(client, "earlier")
+        slow.pause()
+        first = await put(client, "k")
+        for key in "abc":
+            await put(client, key, bytes(5000), WAIT="false")
+        nursery.start_soon(lambda: two.slave(2, sync_from_last_file=True, **config))
+        again = await put(client, "k")
+        slow.resume()
+    assert first[0] == LATE
+    assert again == first

@@ -27,6 +27,8 @@ class AckService:
         self._flushed = flushed
         self._sooner = Signal()
         self._decided = Broadcast()
+        self.repeats_end = 0
+        """The end that the latest retry waits for. Its first copy may be anywhere before that."""
         self.pending = PendingAcks(config, replicas, trio.lowlevel.current_clock().current_time, request_flush, self._sooner.set, count)
 
     async def run(self) -> None:
@@ -40,6 +42,7 @@ class AckService:
 
     async def answered(self, end: int) -> None:
         """Return when no record up to `end` waits any more."""
+        end = max(end, self.repeats_end)
         while self.pending.waits_up_to(end):
             self.pending.on_decided = self._wake_waiters
             await self._decided.wait()

@@ -157,4 +157,5 @@ def _id(stored: StoredMessage) -> str:
 def _answer(broker: BrokerState, command: Command, first: StoredMessage, ids: str, unique: str, *, waits: bool) -> SendAnswer:
     queue_id = int(first.properties.get(REAL_QID, 0)) if first.topic == SCHEDULE_TOPIC else first.queue_id
     answer = None if command.is_oneway else send_ok(command, 0, ids, queue_id, first.queue_offset, unique)
-    return SendAnswer(command, answer, broker.store.log.next_phy, waits, ids, queue_id, first.queue_offset, unique)
+    end = broker.acks.repeats_end = broker.store.log.next_phy
+    return SendAnswer(command, answer, end, waits, ids, queue_id, first.queue_offset, unique)
