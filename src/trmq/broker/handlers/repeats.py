@@ -112,9 +112,9 @@ def _candidate(duplicates: Duplicates, hashed: int) -> int:
 
 
 def _read(broker: BrokerState, topic: str, phy: int) -> StoredMessage | None:
-    """The record at `phy`. None if there is none, if it is damaged, or if `topic` was deleted since."""
+    """The record at `phy`. None if there is none, if it is damaged, if a slave skipped it, or if `topic` was deleted since."""
     log = broker.store.log
-    if phy == ABSENT or broker.deleted.covers(topic, phy):
+    if phy == ABSENT or broker.deleted.covers(topic, phy) or not broker.replication.can_vouch_for(phy):
         return None
     if log.max_phy <= phy < log.next_phy:
         raise Held(partial(_commit, broker))
@@ -157,4 +157,5 @@ def _id(stored: StoredMessage) -> str:
 def _answer(broker: BrokerState, command: Command, first: StoredMessage, ids: str, unique: str, *, waits: bool) -> SendAnswer:
     queue_id = int(first.properties.get(REAL_QID, 0)) if first.topic == SCHEDULE_TOPIC else first.queue_id
     answer = None if command.is_oneway else send_ok(command, 0, ids, queue_id, first.queue_offset, unique)
-    return SendAnswer(command, answer, broker.store.log.next_phy, waits, ids, queue_id, first.queue_offset, unique)
+    end = broker.acks.repeats_end = broker.store.log.next_phy
+    return SendAnswer(command, answer, end, waits, ids, queue_id, first.queue_offset, unique)
