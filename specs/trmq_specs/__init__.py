@@ -12,6 +12,7 @@ from . import (
     delivery,
     dispatch,
     duplicates,
+    elections,
     flush,
     ha_transfer,
     key_index,
@@ -48,6 +49,8 @@ CLUSTER_PAGES = (
     bad_input,
 )
 """The pages about brokers, name servers and clients together."""
-PAGES = (*STORE_PAGES, *CLUSTER_PAGES)
+PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections)
 STORE = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in STORE_PAGES})
-CLUSTER = tuple(id for id in REGISTRY if id not in STORE)
+ELECTIONS = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == elections.__name__)
+"""These clauses have their own events and their own search."""
+CLUSTER = tuple(id for id in REGISTRY if id not in STORE + ELECTIONS)

@@ -29,6 +29,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 MODES = ("single", "masters", "async-pair", "sync-pair")
 """Deployments: one master; several without slaves; a master with a slave, replicated asynchronously or synchronously."""
+ELECTED = ("controller", "vote")
+"""Deployments in which an election chooses the master. Only the page `elections` is judged there."""
 PAIRS = ("async-pair", "sync-pair")
 SYNC_PAIR = ("sync-pair",)
 KINDS = ("must", "eventually", "may")
@@ -80,7 +82,7 @@ def clause(
     """Register the decorated check under `id`."""
     assert kind in KINDS, f"{id}: kind {kind!r}"
     assert visible in ("client", "inside"), f"{id}: visible {visible!r}"
-    assert set() < set(modes) <= set(MODES), f"{id}: modes {modes}"
+    assert set() < set(modes) <= {*MODES, *ELECTED}, f"{id}: modes {modes}"
 
     def register(check: Check) -> Check:
         assert id not in REGISTRY, f"clause {id} exists twice"

@@ -33,6 +33,17 @@ from .consumers import (
     SendBackReceived,
     TopicDrained,
 )
+from .elections import (
+    ElectionEvent,
+    EpochsSeen,
+    GroupFormed,
+    GroupWhole,
+    MasterBegan,
+    QueueListed,
+    RecordRead,
+    SendAcknowledged,
+    SyncStateSetChanged,
+)
 from .nodes import (
     BadInputReceived,
     BrokerStarted,
@@ -143,13 +154,16 @@ __all__ = [
     "DelayRequested",
     "Disconnected",
     "DiskRecord",
+    "EpochsSeen",
     "ErrorAnswered",
     "Event",
     "FaultBegan",
     "FaultsHealed",
     "FinalRead",
     "FlushReported",
+    "GroupFormed",
     "GroupRebalanced",
+    "GroupWhole",
     "History",
     "KeyQueried",
     "LogCorrupted",
@@ -158,6 +172,7 @@ __all__ = [
     "LogRecord",
     "LogSent",
     "LogSnapshot",
+    "MasterBegan",
     "MessageDelivered",
     "MessageHandled",
     "MessageViewed",
@@ -173,6 +188,7 @@ __all__ = [
     "PutAnswered",
     "PutRefused",
     "QueueEntry",
+    "QueueListed",
     "QueueName",
     "QueueRead",
     "QueueState",
@@ -182,11 +198,13 @@ __all__ = [
     "QueuesUnlocked",
     "RecordCorrupted",
     "RecordDelivered",
+    "RecordRead",
     "ReplicasIdle",
     "RetentionRan",
     "RoleChangeRequested",
     "RouteSeen",
     "SendAbandoned",
+    "SendAcknowledged",
     "SendAnswered",
     "SendAttempted",
     "SendBackAnswered",
@@ -206,6 +224,7 @@ __all__ = [
     "StoreUnlocked",
     "StreamReplayed",
     "SyncFailed",
+    "SyncStateSetChanged",
     "TableChanged",
     "TableSeen",
     "TailTruncated",
@@ -216,7 +235,7 @@ __all__ = [
 ]
 
 ClusterEvent = NodeEvent | ReplicationEvent | SendEvent | RouteEvent | ConsumerEvent
-Event = StoreEvent | ClusterEvent
+Event = StoreEvent | ClusterEvent | ElectionEvent
 E = TypeVar("E")
 
 

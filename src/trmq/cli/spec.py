@@ -22,7 +22,7 @@ def list_spec(
     *,
     page: str | None = None,
     kind: Literal["must", "eventually", "may"] | None = None,
-    mode: Literal["single", "masters", "async-pair", "sync-pair"] | None = None,
+    mode: Literal["single", "masters", "async-pair", "sync-pair", "controller", "vote"] | None = None,
     output: Format = Output.table,
 ) -> int:
     """List the clauses. A clause holds always (must), holds within a time (eventually), or describes a possible outcome (may).

@@ -1,0 +1,175 @@
+"""The clients of a run. Bare connections ask any broker, whatever its role. trmq's producer and consumer use the name server."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from itertools import count
+
+import trio
+
+import trmq
+from trmq.errors import TrmqError
+from trmq.record import decode_records
+from trmq.remoting import RemotingClient
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command
+from trmq.wire.headers import Header
+from trmq.wire.headers.pull import PullMessage
+from trmq.wire.headers.send import SendMessageV2
+from trmq_lab.clients import TOPIC
+from trmq_lab.cluster import NAMES, SEGMENT
+from trmq_lab.elections.servers import GROUP, Servers
+from trmq_lab.network_tap import PORT
+from trmq_specs.history import MessageHandled, QueueListed, RecordRead, SendAcknowledged, TopicDrained
+
+SUCCESS = (ResponseCode.SUCCESS, ResponseCode.FLUSH_DISK_TIMEOUT, ResponseCode.FLUSH_SLAVE_TIMEOUT, ResponseCode.SLAVE_NOT_AVAILABLE)
+"""The codes that Apache's clients do not retry."""
+CONSUMERS = "g"
+ASK_S = 4.0
+"""Longer than slaveTimeout, so that late answers arrive."""
+SUSPEND, WITH_SUBSCRIPTION = 2, 4
+SEND = SendMessageV2(
+    producer_group="p",
+    topic=TOPIC,
+    default_topic="TBW102",
+    default_topic_queue_nums=1,
+    queue_id=0,
+    sys_flag=0,
+    born_timestamp=0,
+    flag=0,
+    properties="",
+)
+
+
+def id_of(body: bytes) -> str:
+    return bytes(body).rstrip(b".").decode()
+
+
+class Clients:
+    """All run on the host "client", which no fault strikes."""
+
+    def __init__(self, servers: Servers) -> None:
+        self.sending = True
+        self.acknowledged: set[str] = set()
+        self._handled: set[str] = set()
+        self._servers, self._events = servers, servers.events
+        self._host = servers.world.host("client", "10.0.9.1")
+        self._remoting = RemotingClient(self._host, servers.nursery, connect_timeout=1.0)
+        self._rng = servers.world.rng("clients")
+        self._numbers = count(1)
+
+    async def ask(self, node: str, code: int, fields: Header | Mapping[str, str], body: bytes = b"", port: int = PORT) -> Command | None:
+        """None if no answer came."""
+        with suppress(TrmqError):
+            return await self._remoting.request((self._servers.ips[node], port), code, fields, body, timeout=ASK_S)
+        return None
+
+    async def create_topic(self) -> None:
+        fields = {"topic": TOPIC, "defaultTopic": "TBW102", "readQueueNums": "1", "writeQueueNums": "1", "perm": "6"}
+        await self.ask(self._servers.masters()[0], RequestCode.UPDATE_AND_CREATE_TOPIC, fields | {"topicFilterType": "SINGLE_TAG"})
+
+    # --- sends
+
+    def new_body(self, padding: int = 0) -> bytes:
+        return f"<m{next(self._numbers)}>".encode() + b"." * padding
+
+    async def send(self, node: str, body: bytes = b"") -> bool:
+        """Returns whether a success code came."""
+        body, began = body or self.new_body(), trio.current_time()
+        answer = await self.ask(node, RequestCode.SEND_MESSAGE_V2, SEND, body)
+        if answer is None or answer.code not in SUCCESS:
+            return False
+        self._note_success(id_of(body), node, int(answer.ext["queueOffset"]), answer.ext["msgId"], began)
+        return True
+
+    def _note_success(self, id: str, node: str, queue_offset: int, message_id: str, began: float) -> None:
+        servers, offset = self._servers, int(message_id[-16:], 16)
+        holders = frozenset(name for name in servers.brokers if id.encode() in servers.kept(name, offset, SEGMENT // 16))
+        self.acknowledged.add(id)
+        self._events.append(SendAcknowledged(id, node, queue_offset, offset, holders, began, trio.current_time()))
+
+    def send_soon(self) -> None:
+        """Start a send to each broker that takes itself for the master, so that a fault finds records on their way."""
+        for node in self._servers.masters():
+            self._servers.nursery.start_soon(self.send, node, self.new_body(self._rng.choice((0, 0, 700, 1500))))
+
+    async def keep_sending(self) -> None:
+        """Mostly to the masters. A message without a success code is sent again."""
+        servers, rng, body = self._servers, self._rng, b""
+        while self.sending:
+            body = body or self.new_body(rng.choice((0, 0, 0, 300)))
+            if await self.send(rng.choice((rng.random() < 0.9 and servers.masters()) or servers.brokers), body):
+                body = b""
+            await trio.sleep(rng.choice((0.0, 0.05, 0.3, 0.6)))
+
+    # --- pulls
+
+    async def read(self, node: str, offset: int = 0, *, wait: bool = False) -> list[RecordRead] | None:
+        """One pull. None if the broker does not serve it."""
+        flags, began = WITH_SUBSCRIPTION | SUSPEND * wait, trio.current_time()
+        fields = PullMessage(
+            consumer_group="readers",
+            topic=TOPIC,
+            queue_id=0,
+            queue_offset=offset,
+            max_msg_nums=32,
+            sys_flag=flags,
+            commit_offset=0,
+            suspend_timeout_millis=3000,
+            sub_version=0,
+            subscription="*",
+            expression_type="TAG",
+        )
+        answer = await self.ask(node, RequestCode.PULL_MESSAGE, fields)
+        if answer is None or answer.code not in (ResponseCode.SUCCESS, ResponseCode.PULL_NOT_FOUND):
+            return None
+        now = trio.current_time()
+        found = [RecordRead(id_of(one.body), node, one.queue_offset, one.phy_offset, began, now) for one in decode_records(answer.body)]
+        self._events += found
+        return found
+
+    async def keep_reading(self, node: str) -> None:
+        offset = 0
+        while True:
+            found = await self.read(node, offset, wait=True)
+            offset += len(found or ())
+            await trio.sleep(self._rng.choice((0.0, 0.2, 0.6)) if found else 0.3)
+
+    async def list_queue(self, node: str) -> None:
+        records: list[tuple[str, int]] = []
+        while found := await self.read(node, len(records)):
+            records += [(one.id, one.log_offset) for one in found]
+        if found is not None:
+            self._events.append(QueueListed(node, tuple(records), trio.current_time()))
+
+    # --- applications
+
+    async def run_applications(self) -> None:
+        async with (
+            trmq.connect(f"{NAMES}:9876", host=self._host) as client,
+            client.producer(group="p") as producer,
+            client.consumer(TOPIC, group=CONSUMERS, from_where=trmq.FromWhere.FIRST) as consumer,
+            trio.open_nursery() as nursery,
+        ):
+            nursery.start_soon(self._produce, producer)
+            async for message in consumer:
+                async with message:
+                    self._handled.add(id := id_of(message.body))
+                    self._events.append(
+                        MessageHandled("client", CONSUMERS, id, (TOPIC, 0), GROUP, message.offset, True, trio.current_time())
+                    )
+
+    async def _produce(self, producer: trmq.Producer) -> None:
+        while self.sending:
+            body, began = self.new_body(), trio.current_time()
+            with suppress(TrmqError):
+                result = await producer.send(TOPIC, body)
+                self._note_success(id_of(body), "", result.offset, result.offset_message_id, began)
+            await trio.sleep(self._rng.choice((0.05, 0.6)))
+
+    async def drained(self, within: float) -> None:
+        with trio.move_on_after(within):
+            while not self.acknowledged <= self._handled:
+                await trio.sleep(0.5)
+        self._events.append(TopicDrained(CONSUMERS, TOPIC, trio.current_time()))

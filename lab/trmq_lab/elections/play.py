@@ -1,0 +1,105 @@
+"""One run: start the group, tell a story, heal all faults, and read everything."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import attrs
+import trio
+
+from trmq.sim.determinism import run_seeded
+from trmq_lab.elections.clients import Clients
+from trmq_lab.elections.faults import Faults
+from trmq_lab.elections.plan import Plan
+from trmq_lab.elections.servers import Servers
+from trmq_specs.elections import HEALS_S
+from trmq_specs.history import History
+
+END_S = 2000.0
+SETTLES_S = 10.0
+DRAINS_S = 90.0
+"""A client may refresh its routes only every 30 s, and rebalance every 20 s."""
+
+
+@attrs.frozen
+class Run:
+    servers: Servers
+    clients: Clients
+    faults: Faults
+
+
+@attrs.frozen
+class Played:
+    """`failures`: the errors with which servers ended."""
+
+    history: History
+    failures: list[str]
+    sometimes: Counter[str]
+
+
+Story = Callable[[Run], Awaitable[None]]
+
+
+async def random_faults(run: Run) -> None:
+    nursery = run.servers.nursery
+    nursery.start_soon(run.clients.keep_sending)
+    for node in run.servers.brokers:
+        nursery.start_soon(run.clients.keep_reading, node)
+    await run.faults.run()
+
+
+def play(plan: Plan, story: Story = random_faults, **config: Any) -> Played:
+    """`config` has further keys for the brokers."""
+
+    async def main() -> Played:
+        async with trio.open_nursery() as nursery:
+            servers = Servers(plan, nursery, **config)
+            clients = Clients(servers)
+            run = Run(servers, clients, Faults(servers, clients))
+            if await servers.whole(HEALS_S):
+                await clients.create_topic()
+                if plan.applications:
+                    nursery.start_soon(clients.run_applications)
+                await story(run)
+                await _finish(run)
+            history = History(tuple(servers.events), origin=str(plan))
+            for host in servers.world.hosts.values():
+                if host.name != "client":
+                    host.crash()
+            nursery.cancel_scope.cancel()
+        return Played(history, servers.failures, +servers.sometimes)
+
+    return run_seeded(main, plan.seed, END_S)
+
+
+async def _finish(run: Run) -> None:
+    servers, clients = run.servers, run.clients
+    run.faults.heal()
+    with trio.move_on_after(HEALS_S):
+        while not (await servers.whole(HEALS_S) and await clients.send(servers.masters()[0])):
+            await trio.sleep(0.5)
+    clients.sending = False
+    await _settle(servers)
+    if servers.plan.applications:
+        await clients.drained(DRAINS_S)
+        await _settle(servers)
+    servers.look()
+    for node in servers.brokers:
+        await clients.list_queue(node)
+
+
+async def _settle(servers: Servers) -> None:
+    """Wait until one master serves, no log grows, and every broker shows its whole log."""
+
+    def ends() -> set[int]:
+        stores = [broker.store for broker in servers.serving.values()]
+        return {end for store in stores for end in (store.max_phy, store.confirm)}
+
+    with trio.move_on_after(SETTLES_S):
+        while True:
+            before = ends(), servers.masters()
+            await trio.sleep(0.7)
+            if before == (ends(), servers.masters()) and len(before[0]) == len(before[1]) == 1:
+                return

@@ -1,0 +1,396 @@
+"""# Elections: a new master without an operator
+
+A group may switch its master automatically (ref:articles#deployment-modes). Either a controller chooses the master
+(`enableControllerMode`), or the brokers vote (`enableDLegerCommitLog`). Each election begins an *epoch*: the part of the log that one
+master writes. A record is *committed* when every broker that can be elected next has it. A send gets a success code only for a committed
+record, and consumers read only committed records.
+
+The group is *whole* when no fault is in force and all brokers have caught up with one master. Between two such moments it *survives* these
+faults:
+
+| Fault | Controller | Vote |
+| --- | --- | --- |
+| stop, kill, pause, cut, reset, clock jump, full disk, transfer | any number | any number |
+| power cut under SYNC_FLUSH | any number | any number |
+| power cut under ASYNC_FLUSH | one, and no other fault | one, and no other fault |
+| lost disk | one, and no other fault | one, with any faults of the first two rows |
+
+The first row applies to the controller's nodes and the name servers too, and so do power cuts. Under a vote with ASYNC_FLUSH, the machine
+must take 5 s to restart after a power cut. The others have then elected a master.
+
+**Not promised**:
+
+- A record that was acknowledged or read before faults that the group does not survive (P-EL-R2).
+- Anything about records under `allAckInSyncStateSet=false` or `enableElectUncleanMaster=true`, or about a send with `WAIT=false`.
+- A master, if every member of the SyncStateSet has lost its disk. A new master is the only member until a slave has caught up.
+- A new master when the old one runs with a full disk.
+- That a send without a success code was not stored (P-EL-R1).
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import combinations
+
+from .clause import ELECTED, STOPS, Witnesses, clause, once_per_history, reachable
+from .history import (
+    EpochsSeen,
+    FaultBegan,
+    FaultsHealed,
+    GroupFormed,
+    GroupWhole,
+    History,
+    MasterBegan,
+    MessageHandled,
+    NodeStopped,
+    QueueListed,
+    RecordRead,
+    SendAcknowledged,
+    SyncStateSetChanged,
+    TopicDrained,
+)
+
+HEALS_S = 20.0
+CONTROLLER, VOTE = ("controller",), ("vote",)
+FAULTS = (*STOPS, "disk", "pause", "cut", "link", "disk-full", "clock")
+
+
+@dataclass
+class Survival:
+    """Model: the table of faults. Records are promised if they were sent or read after `promised_from`."""
+
+    group: GroupFormed
+    promised_from: float = -math.inf
+    faults: int = 0
+    forgot: list[NodeStopped] = field(default_factory=list)  # the faults that took data from a broker
+
+    def step(self, event: object) -> None:
+        match event:
+            case GroupWhole():
+                self.promised_from = event.at if self.promised_from == math.inf else self.promised_from
+                self.faults, self.forgot = 0, []
+            case FaultBegan() | NodeStopped():
+                self.faults += 1
+                if isinstance(event, NodeStopped) and self.takes_data(event):
+                    self.forgot.append(event)
+                if not self.survives():
+                    self.promised_from = math.inf
+
+    def takes_data(self, stop: NodeStopped) -> bool:
+        return stop.node in self.group.brokers and (stop.how == "disk" or (stop.how in ("os", "power") and not self.group.sync_flush))
+
+    def survives(self) -> bool:
+        if len(self.forgot) == 1:
+            return self.faults == 1 or (self.group.mode == "vote" and self.forgot[0].how == "disk")
+        return not self.forgot
+
+
+def with_survival(history: History) -> Iterator[tuple[object, Survival]]:
+    """Each event, with the model after it. Nothing if the history is not that of a group with elections."""
+    for group in history.all(GroupFormed):
+        model = Survival(group)
+        for event in history.events:
+            model.step(event)
+            yield event, model
+
+
+@once_per_history
+def promised_from(history: History) -> float:
+    return next((model.promised_from for _, model in reversed(list(with_survival(history)))), math.inf)
+
+
+def promised(history: History) -> list[SendAcknowledged]:
+    return [ack for ack in history.all(SendAcknowledged) if ack.began > promised_from(history)]
+
+
+def is_listed(record: SendAcknowledged | RecordRead, queue: QueueListed) -> bool:
+    return queue.records[record.queue_offset : record.queue_offset + 1] == ((record.id, record.log_offset),)
+
+
+def holds(log: bytes, ack: SendAcknowledged) -> bool:
+    """A record begins with its size."""
+    at = ack.log_offset
+    return ack.id.encode() in log[at : at + int.from_bytes(log[at : at + 4], "big")]
+
+
+def last_seen(history: History) -> dict[str, EpochsSeen]:
+    return {seen.node: seen for seen in history.all(EpochsSeen)}
+
+
+# --- epochs
+
+
+@clause(
+    "P-EL-1",
+    "At most one broker serves as the master of an epoch, and it does not serve that epoch again after a restart.",
+    source="ref:ha-semantics#P-CTL-1, #P-RAFT-1",
+    upstream="DLedger does not fsync its vote (ref:ha#H26), and a restarted master resumes its epoch",
+    modes=ELECTED,
+    mutants=("votes_are_not_saved", "a_master_resumes_its_epoch"),
+)
+def one_master_per_epoch(history: History) -> Witnesses:
+    masters: dict[int, tuple[str, int]] = {}
+    stops: Counter[str] = Counter()
+    for event in history.of(MasterBegan, NodeStopped):
+        if isinstance(event, NodeStopped):
+            stops[event.node] += 1
+        elif isinstance(event, MasterBegan):
+            process = event.node, stops[event.node]
+            yield event, masters.setdefault(event.epoch, process) == process
+
+
+@clause(
+    "P-EL-2",
+    "A master's epoch is durable before it serves. In the final logs, each promised record lies in an epoch of the master that answered.",
+    source="ref:ha-semantics#P-EP-1",
+    upstream="an epoch that starts where the last one starts is dropped (ref:ha#H15)",
+    modes=ELECTED,
+    mutants=("an_equal_start_is_dropped", "a_returning_master_opens_no_epoch", "epochs_are_not_synced"),
+)
+def records_carry_their_epoch(history: History) -> Witnesses:
+    masters = {began.epoch: began.node for began in history.all(MasterBegan)}
+    for began in history.all(MasterBegan):
+        yield began, began.saved == began.epoch
+    for seen in last_seen(history).values():
+        for ack in promised(history):
+            if ack.node and holds(seen.data, ack):
+                epoch = max((number for number, start in seen.epochs if start <= ack.log_offset), default=0)
+                yield (ack, seen), masters.get(epoch) == ack.node
+
+
+@clause(
+    "P-EL-3",
+    "If two logs have records of the same epoch, it has the same start in both, and their bytes are equal up to the earlier of its ends.",
+    source="ref:ha-semantics#P-EP-2, #P-RAFT-3",
+    upstream="two masters can write under one number (ref:ha#H15)",
+    modes=ELECTED,
+    mutants=("a_diverged_tail_stays",),
+)
+def equal_epochs_have_equal_bytes(history: History) -> Witnesses:
+    longest: dict[int, tuple[EpochsSeen, int, bytes]] = {}
+    for seen in history.all(EpochsSeen):
+        ends = [start for _, start in seen.epochs[1:]] + [len(seen.data)]
+        for (number, start), end in zip(seen.epochs, ends, strict=False):
+            if start < len(prefix := seen.data[:end]):
+                other, its_start, its_prefix = longest.setdefault(number, (seen, start, prefix))
+                yield (number, seen, other), start == its_start and prefix[: len(its_prefix)] == its_prefix[: len(prefix)]
+                if len(prefix) > len(its_prefix):
+                    longest[number] = seen, start, prefix
+
+
+# --- commit
+
+
+@clause(
+    "P-EL-4",
+    "A message that got a success code is in the final queue of every broker, at the queue offset and the log offset of its answer, if the"
+    " group survives the later faults.",
+    source="ref:ha-semantics#P-RAFT-4, #P-EP-3",
+    upstream="not with the defaults of the controller mode (ref:ha#H18), nor after power cuts under DLedger (ref:ha#H28)",
+    modes=ELECTED,
+    faults=FAULTS,
+    visible="client",
+    mutants=(
+        "a_timeout_is_a_success",
+        "votes_ignore_the_log",
+        "a_wiped_voter_votes_at_once",
+        "any_broker_may_be_elected",
+        "a_master_resumes_its_epoch",
+        "slaves_truncate_a_whole_epoch",
+    ),
+)
+def acknowledged_is_kept(history: History) -> Witnesses:
+    for queue in history.all(QueueListed):
+        for ack in promised(history):
+            yield (ack, queue), is_listed(ack, queue)
+
+
+@clause(
+    "P-EL-5",
+    "A record that a consumer read, at a master or a slave, is at the same offsets in the final queue, if the group survives the later"
+    " faults.",
+    source="ref:ha-semantics#P-RAFT-5, #P-RAFT-7, #P-SSS-3",
+    upstream="not with the defaults of the controller mode (ref:ha#H18), and DLedger commits old records by count (ref:ha#H30)",
+    modes=ELECTED,
+    faults=FAULTS,
+    visible="client",
+    mutants=(
+        "masters_show_uncommitted_records",
+        "slaves_show_uncommitted_records",
+        "recovered_records_count_as_committed",
+        "old_records_are_committed_by_count",
+    ),
+)
+def read_is_kept(history: History) -> Witnesses:
+    for queue in history.all(QueueListed):
+        for read in history.all(RecordRead):
+            if read.began > promised_from(history):
+                yield (read, queue), is_listed(read, queue)
+
+
+@clause(
+    "P-EL-6",
+    "Under a vote, a majority of the brokers has a record when its success code arrives. Under SYNC_FLUSH their copies are durable. A broker"
+    " that has just lost data counts as having it.",
+    source="ref:ha-semantics#P-RAFT-4",
+    upstream="DLedger answers before any fsync (ref:ha#H28)",
+    modes=VOTE,
+    mutants=("half_is_a_majority", "slaves_report_before_the_flush"),
+)
+def a_majority_has_it(history: History) -> Witnesses:
+    forgot: dict[str, float] = {}
+    for event, model in with_survival(history):
+        forgot |= {stop.node: stop.at for stop in model.forgot}
+        if isinstance(event, SendAcknowledged) and model.group.mode == "vote" and event.began > model.promised_from:
+            counted = event.holders | {node for node, at in forgot.items() if at >= event.began} | {stop.node for stop in model.forgot}
+            yield event, 2 * len(counted) > len(model.group.brokers)
+
+
+# --- the SyncStateSet
+
+
+@clause(
+    "P-EL-7",
+    "Every member of the controller's SyncStateSet has every acknowledged record, from the moment that it is added. Under SYNC_FLUSH its"
+    " copy is durable. Exception: the member has lost data since the group was whole.",
+    source="ref:ha-semantics#P-SSS-2",
+    upstream="the master stops waiting for a slave before the controller has removed it (ref:ha#H17)",
+    modes=CONTROLLER,
+    mutants=(
+        "the_set_shrinks_before_the_controller_agrees",
+        "an_unanswered_proposal_is_forgotten",
+        "a_slave_joins_before_it_has_caught_up",
+        "one_slave_is_enough",
+    ),
+)
+def members_have_everything(history: History) -> Witnesses:
+    members: tuple[str, ...] = ()
+    acks: list[SendAcknowledged] = []
+    for event, model in with_survival(history):
+        excused = {stop.node for stop in model.forgot}
+        if isinstance(event, SendAcknowledged):
+            acks.append(event)
+            if members and event.began > model.promised_from:
+                yield (event, members), event.holders | excused >= set(members)
+        elif isinstance(event, SyncStateSetChanged):
+            members = event.members
+            for member, log in zip(members, event.logs, strict=True):
+                lacks = next((ack for ack in acks if ack.began > model.promised_from and not holds(log, ack)), None)
+                yield (event, member, lacks), lacks is None or member in excused
+
+
+@clause(
+    "P-EL-8",
+    "The SyncStateSet contains its master, and each change gives it a higher epoch. A new master comes from the set, with a higher master"
+    " epoch.",
+    source="ref:ha-semantics#P-SSS-1, #P-CTL-1",
+    modes=CONTROLLER,
+    mutants=("two_sets_have_one_epoch", "any_broker_may_be_elected"),
+)
+def the_set_changes_in_order(history: History) -> Witnesses:
+    before: SyncStateSetChanged | None = None
+    for now in history.all(SyncStateSetChanged):
+        yield now, now.master in (None, *now.members)
+        if before is not None and before.members:
+            yield (before, now), now.set_epoch >= before.set_epoch + (now.members != before.members)
+            yield (before, now), now.master_epoch >= before.master_epoch + (now.master != before.master)
+            yield (before, now), now.master in (None, *before.members)
+        before = now
+
+
+# --- fencing
+
+
+@clause(
+    "P-EL-9",
+    "After a master has begun to serve, no master of an earlier epoch gives a success code to a send that begins later.",
+    source="ref:ha-semantics#P-FENCE-1, #P-FENCE-2",
+    upstream="a master that is cut off goes on acknowledging (ref:ha#H20)",
+    modes=ELECTED,
+    faults=("pause", "cut"),
+    mutants=("an_isolated_master_goes_on_alone", "voters_acknowledge_to_the_former_master"),
+)
+def the_deposed_acknowledge_nothing(history: History) -> Witnesses:
+    masters: list[MasterBegan] = []
+    for event in history.of(MasterBegan, SendAcknowledged):
+        if isinstance(event, MasterBegan):
+            masters.append(event)
+        elif isinstance(event, SendAcknowledged) and event.node:
+            own = max((master.epoch for master in masters if master.node == event.node), default=-1)
+            yield event, own >= max((master.epoch for master in masters if master.at < event.began), default=0)
+
+
+# --- liveness
+
+
+@clause(
+    "P-EL-10",
+    f"Within {HEALS_S:g} s after the last fault has ended, the group is whole and a send succeeds. When sends stop, all logs become equal,"
+    " and every broker serves its whole queue.",
+    source="ref:ha-semantics#P-CTL-5, #P-SSS-5, #P-RAFT-9",
+    kind="eventually",
+    modes=ELECTED,
+    faults=FAULTS,
+    mutants=("a_former_master_waits_for_the_operator", "an_epoch_begins_without_a_record", "slaves_never_join_the_set"),
+)
+def the_group_heals(history: History) -> Witnesses:
+    for group in history.all(GroupFormed):
+        healed = history.last_time(FaultsHealed)
+        yield "whole", any(healed <= whole.at <= healed + HEALS_S for whole in history.all(GroupWhole))
+        yield "a send", any(healed <= ack.began and ack.at <= healed + HEALS_S for ack in history.all(SendAcknowledged))
+        logs, queues = last_seen(history), {queue.node: queue.records for queue in history.all(QueueListed)}
+        for one, other in combinations(group.brokers, 2):
+            yield ("equal logs", one, other), one in logs and other in logs and logs[one].data == logs[other].data
+            yield ("equal queues", one, other), one in queues and queues[one] == queues.get(other)
+
+
+@clause(
+    "P-EL-11",
+    "A consumer group eventually gets every message that got a success code, if the group of brokers survives all faults.",
+    source="ref:articles#consuming",
+    kind="eventually",
+    modes=ELECTED,
+    faults=FAULTS,
+    visible="client",
+    mutants=("a_timeout_is_a_success",),
+)
+def the_consumers_get_everything(history: History) -> Witnesses:
+    if promised_from(history) == -math.inf:
+        handled = {(one.consumer_group, one.id) for one in history.all(MessageHandled)}
+        for drained in history.all(TopicDrained):
+            for ack in history.all(SendAcknowledged):
+                yield ack, (drained.consumer_group, ack.id) in handled
+
+
+# --- what may happen
+
+
+@reachable(
+    "P-EL-R1",
+    "A send whose answer is lost in a failover may be stored. If the client sends it again without the same UNIQ_KEY, it is stored twice.",
+    source="ref:ha#H10",
+    modes=ELECTED,
+    faults=FAULTS,
+    visible="client",
+)
+def stored_twice(history: History) -> Iterator[str]:
+    for queue in history.all(QueueListed):
+        yield from (id for id, count in Counter(id for id, _ in queue.records).items() if count > 1)
+
+
+@reachable(
+    "P-EL-R2",
+    "Under ASYNC_FLUSH, an acknowledged message may be lost if the power fails at several brokers.",
+    source="ref:ha#H28",
+    modes=ELECTED,
+    faults=("os-crash", "power"),
+    visible="client",
+)
+def lost_beyond_the_table(history: History) -> Iterator[SendAcknowledged]:
+    for queue in history.all(QueueListed):
+        yield from (
+            ack for ack in history.all(SendAcknowledged) if ack.began <= promised_from(history) < math.inf and not is_listed(ack, queue)
+        )
