@@ -1,6 +1,6 @@
 """Clauses, tests and seeded bugs agree: nothing is promised that no test judges, and no clause passes because it cannot fail.
 
-The clauses and seeded bugs run in `property/test_scenarios.py` and `chaos/test_scenarios.py`.
+The clauses and seeded bugs run in `property/test_scenarios.py`, `chaos/test_scenarios.py` and `failover/test_clauses.py`.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from types import ModuleType
 import pytest
 
 from chaos.every import MUTANTS as CLUSTER_MUTANTS
+from failover.mutants import MUTANTS as ELECTION_MUTANTS
 from property.upkeep_mutants import MUTANTS as STORE_MUTANTS
 from trmq_lab.atlas import FAULTS
 from trmq_lab.spec_manual import judged_by, manual, models
@@ -25,7 +26,7 @@ from trmq_specs.pages import name_of, prose
 TESTS = Path(__file__).parent
 SPECS = TESTS.parent / "specs"
 KEPT = TESTS / "chaos" / "kept"
-MUTANTS = STORE_MUTANTS | CLUSTER_MUTANTS
+MUTANTS = STORE_MUTANTS | CLUSTER_MUTANTS | ELECTION_MUTANTS
 MODEL_LINES = 40
 WITHOUT_ARTICLE = {"retention": "The articles do not cover retention"}
 """Page → the text that replaces its citation."""
@@ -52,7 +53,7 @@ def test_every_clause_names_its_source_and_seeded_bugs_that_exist(id: str) -> No
 
 
 def test_every_seeded_bug_is_listed_by_a_clause() -> None:
-    assert not set(STORE_MUTANTS) & set(CLUSTER_MUTANTS)
+    assert len(MUTANTS) == len(STORE_MUTANTS) + len(CLUSTER_MUTANTS) + len(ELECTION_MUTANTS)
     listed = {name for clause in REGISTRY.values() for name in clause.mutants}
     assert set(MUTANTS) == listed
 

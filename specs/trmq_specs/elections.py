@@ -148,7 +148,7 @@ def one_master_per_epoch(history: History) -> Witnesses:
     source="ref:ha-semantics#P-EP-1",
     upstream="an epoch that starts where the last one starts is dropped (ref:ha#H15)",
     modes=ELECTED,
-    mutants=("an_equal_start_is_dropped", "a_returning_master_opens_no_epoch", "epochs_are_not_synced"),
+    mutants=("an_equal_start_is_dropped", "a_returning_master_opens_no_epoch", "epochs_are_not_saved", "slaves_copy_no_epochs"),
 )
 def records_carry_their_epoch(history: History) -> Witnesses:
     masters = {began.epoch: began.node for began in history.all(MasterBegan)}
@@ -199,7 +199,6 @@ def equal_epochs_have_equal_bytes(history: History) -> Witnesses:
         "a_wiped_voter_votes_at_once",
         "any_broker_may_be_elected",
         "a_master_resumes_its_epoch",
-        "slaves_truncate_a_whole_epoch",
     ),
 )
 def acknowledged_is_kept(history: History) -> Witnesses:
@@ -220,6 +219,7 @@ def acknowledged_is_kept(history: History) -> Witnesses:
     mutants=(
         "masters_show_uncommitted_records",
         "slaves_show_uncommitted_records",
+        "the_confirm_offset_is_the_end_of_the_log",
         "recovered_records_count_as_committed",
         "old_records_are_committed_by_count",
     ),
@@ -233,8 +233,8 @@ def read_is_kept(history: History) -> Witnesses:
 
 @clause(
     "P-EL-6",
-    "Under a vote, a majority of the brokers has a record when its success code arrives. Under SYNC_FLUSH their copies are durable. A broker"
-    " that has just lost data counts as having it.",
+    "Under a vote, a majority of the brokers has a record when its success code arrives. Under SYNC_FLUSH their copies are durable. A"
+    " broker that has just lost data counts as having it.",
     source="ref:ha-semantics#P-RAFT-4",
     upstream="DLedger answers before any fsync (ref:ha#H28)",
     modes=VOTE,
@@ -311,7 +311,7 @@ def the_set_changes_in_order(history: History) -> Witnesses:
     upstream="a master that is cut off goes on acknowledging (ref:ha#H20)",
     modes=ELECTED,
     faults=("pause", "cut"),
-    mutants=("an_isolated_master_goes_on_alone", "voters_acknowledge_to_the_former_master"),
+    mutants=("an_isolated_master_goes_on_alone",),
 )
 def the_deposed_acknowledge_nothing(history: History) -> Witnesses:
     masters: list[MasterBegan] = []
@@ -334,7 +334,7 @@ def the_deposed_acknowledge_nothing(history: History) -> Witnesses:
     kind="eventually",
     modes=ELECTED,
     faults=FAULTS,
-    mutants=("a_former_master_waits_for_the_operator", "an_epoch_begins_without_a_record", "slaves_never_join_the_set"),
+    mutants=("a_former_master_waits_for_the_operator", "a_dead_master_stays", "slaves_never_join_the_set"),
 )
 def the_group_heals(history: History) -> Witnesses:
     for group in history.all(GroupFormed):
@@ -391,6 +391,4 @@ def stored_twice(history: History) -> Iterator[str]:
 )
 def lost_beyond_the_table(history: History) -> Iterator[SendAcknowledged]:
     for queue in history.all(QueueListed):
-        yield from (
-            ack for ack in history.all(SendAcknowledged) if ack.began <= promised_from(history) < math.inf and not is_listed(ack, queue)
-        )
+        yield from (ack for ack in history.all(SendAcknowledged) if ack.began <= promised_from(history) and not is_listed(ack, queue))

@@ -23,12 +23,14 @@ from typing import Any
 import pytest
 
 from chaos import event_sim_mutants, every
+from failover import mutants as election_mutants
+from failover import stories
 from property import upkeep, upkeep_mutants
 from property.mutants import Mutant
 from trmq.log import marks
 from trmq_lab import atlas, judging
 from trmq_lab.event_sim import play as event_sim
-from trmq_specs import CLUSTER, PAGES, STORE, pages
+from trmq_specs import CLUSTER, ELECTIONS, PAGES, STORE, pages
 from trmq_specs.clause import REGISTRY, Verdict
 
 DOCS = Path(__file__).parent.parent.parent / "docs"
@@ -38,17 +40,16 @@ SMALL_REACH = 6000
 FIRST = 1_000
 """The first seed at L2."""
 STORIES, CORES = "stories", "cores"
-CONTROLLER = "not yet: there is no controller"
-APACHE: dict[str, tuple[str, ...] | str] = {
+APACHE: dict[str, tuple[str, ...]] = {
     "#3015, #1155: a report beyond the log is believed": ("believes_any_report",),
     "#10666: a truncated tail is still valid on disk": ("cut_is_not_durable", "no_zero_after_cut"),
     "#7689: queue offsets are given out again after recovery to the confirm offset": ("queue_overhang",),
     "#4771: consumer offsets ahead of a truncated log": ("beyond_the_end_waits",),
-    "#5663: the sync-state set is known to the controller and not yet to the master": CONTROLLER,
-    "#7017: an isolated master goes on acknowledging": CONTROLLER,
-    "#9689: an epoch entry is missing when a master keeps its role": CONTROLLER,
-    "#6342: two sync-state sets with one epoch": CONTROLLER,
-    "unclean election": CONTROLLER,
+    "#5663: the sync-state set is known to the controller and not yet to the master": ("an_unanswered_proposal_is_forgotten",),
+    "#7017: an isolated master goes on acknowledging": ("an_isolated_master_goes_on_alone",),
+    "#9689: an epoch entry is missing when a master keeps its role": ("a_returning_master_opens_no_epoch",),
+    "#6342: two sync-state sets with one epoch": ("two_sets_have_one_epoch",),
+    "unclean election": ("any_broker_may_be_elected",),
 }
 """Bugs that lost messages of Apache RocketMQ's users, and the seeded bugs that are like them (the nearest that the code here allows)."""
 EXPLAINED: dict[str, str] = {}
@@ -63,7 +64,7 @@ Row = dict[str, Any]
 def registered() -> dict[Key, tuple[str, ...]]:
     """Every seeded bug, with the clauses (at L2: or rules) that must catch it."""
     found: dict[Key, tuple[str, ...]] = {}
-    for name in (*upkeep_mutants.MUTANTS, *every.MUTANTS):
+    for name in (*upkeep_mutants.MUTANTS, *every.MUTANTS, *election_mutants.MUTANTS):
         found[STORIES, name] = tuple(sorted(id for id, clause in REGISTRY.items() if name in clause.mutants))
     for name, mutant in event_sim_mutants.MUTANTS.items():
         found[CORES, name] = mutant.kills
@@ -152,7 +153,11 @@ def rows_of(wanted: Iterable[Key], commit: str) -> list[Row]:
     found, keys = [], set(wanted)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(marks, "REACH_BYTES", SMALL_REACH)
-        parts = ((upkeep_mutants.MUTANTS, upkeep.SCENARIOS, STORE), (every.MUTANTS, every.SCENARIOS, CLUSTER))
+        parts = (
+            (upkeep_mutants.MUTANTS, upkeep.SCENARIOS, STORE),
+            (every.MUTANTS, every.SCENARIOS, CLUSTER),
+            (election_mutants.MUTANTS, stories.SCENARIOS, ELECTIONS),
+        )
         for mutants, scenarios, ids in parts:
             green: dict[str, bool] = {}
             for mutant in mutants.values():
@@ -240,7 +245,7 @@ def page(found: Mapping[str, Any]) -> str:
         lines += ["", "## Survivors", "", *(f"* `{name}`: {why}" for name, why in EXPLAINED.items())]
     lines += ["", "## Bugs that Apache RocketMQ had", "", "| Bug | Seeded here as |", "| --- | --- |"]
     for bug, like in APACHE.items():
-        lines.append(f"| {bug} | {like if isinstance(like, str) else ', '.join(f'`{name}`' for name in like)} |")
+        lines.append(f"| {bug} | {', '.join(f'`{name}`' for name in like)} |")
     lines += [
         "",
         "## Elsewhere",

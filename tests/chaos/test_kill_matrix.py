@@ -35,7 +35,7 @@ def test_every_seeded_bug_is_dead_or_explained_and_every_clause_has_killed() -> 
 
 
 def test_bugs_of_apache_are_seeded_as_bugs_that_exist() -> None:
-    names = {name for like in APACHE.values() if not isinstance(like, str) for name in like}
+    names = {name for like in APACHE.values() for name in like}
     assert names <= {name for _, name in registered()}
 
 

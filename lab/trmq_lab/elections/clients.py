@@ -19,7 +19,7 @@ from trmq.wire.headers.pull import PullMessage
 from trmq.wire.headers.send import SendMessageV2
 from trmq_lab.clients import TOPIC
 from trmq_lab.cluster import NAMES, SEGMENT
-from trmq_lab.elections.servers import GROUP, Servers
+from trmq_lab.elections.servers import GROUP, Servers, until
 from trmq_lab.network_tap import PORT
 from trmq_specs.history import MessageHandled, QueueListed, RecordRead, SendAcknowledged, TopicDrained
 
@@ -156,9 +156,8 @@ class Clients:
             async for message in consumer:
                 async with message:
                     self._handled.add(id := id_of(message.body))
-                    self._events.append(
-                        MessageHandled("client", CONSUMERS, id, (TOPIC, 0), GROUP, message.offset, True, trio.current_time())
-                    )
+                    now = trio.current_time()
+                    self._events.append(MessageHandled("client", CONSUMERS, id, (TOPIC, 0), GROUP, message.offset, True, now))
 
     async def _produce(self, producer: trmq.Producer) -> None:
         while self.sending:
@@ -169,7 +168,5 @@ class Clients:
             await trio.sleep(self._rng.choice((0.05, 0.6)))
 
     async def drained(self, within: float) -> None:
-        with trio.move_on_after(within):
-            while not self.acknowledged <= self._handled:
-                await trio.sleep(0.5)
+        await until(lambda: self.acknowledged <= self._handled, within)
         self._events.append(TopicDrained(CONSUMERS, TOPIC, trio.current_time()))

@@ -127,9 +127,8 @@ class Faults:
             links = [(one, other) for one in side for other in servers.nodes if other not in side]
         else:
             choices = (servers.nodes, servers.brokers, servers.controllers or servers.nodes)
-            links = [
-                (node, other) for other in (rng.choice(choices) if kind == "isolate" else [rng.choice(servers.nodes)]) if other != node
-            ]
+            others = rng.choice(choices) if kind == "isolate" else [rng.choice(servers.nodes)]
+            links = [(node, other) for other in others if other != node]
         one_way, inward = rng.random() < 0.3, rng.random() < 0.5
         for link in links:
             self.cut(*(link[::-1] if inward else link), seconds=seconds, one_way=one_way)

@@ -6,6 +6,8 @@ import random
 
 import attrs
 
+from trmq_specs.elections import HEALS_S
+
 KINDS = ("kill", "power", "blackout", "disk", "stop", "pause", "isolate", "cut", "split", "reset", "jump", "transfer", "full")
 
 
@@ -27,6 +29,8 @@ class Plan:
     """trmq's producer and a consumer group run too."""
     preferred: bool = False
     """One broker is the preferred master."""
+    patience_s: float = HEALS_S
+    """How long the run waits for the group to heal."""
 
     @property
     def mode(self) -> str:

@@ -14,13 +14,11 @@ from trmq_lab.elections.clients import Clients
 from trmq_lab.elections.faults import Faults
 from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.servers import Servers
-from trmq_specs.elections import HEALS_S
 from trmq_specs.history import History
 
 END_S = 2000.0
-SETTLES_S = 10.0
-DRAINS_S = 90.0
-"""A client may refresh its routes only every 30 s, and rebalance every 20 s."""
+DRAIN_PATIENCE = 4
+"""Consumers get this many times the patience of the plan. A client may refresh its routes only every 30 s, and rebalance every 20 s."""
 
 
 @attrs.frozen
@@ -58,7 +56,7 @@ def play(plan: Plan, story: Story = random_faults, **config: Any) -> Played:
             servers = Servers(plan, nursery, **config)
             clients = Clients(servers)
             run = Run(servers, clients, Faults(servers, clients))
-            if await servers.whole(HEALS_S):
+            if await servers.whole(plan.patience_s):
                 await clients.create_topic()
                 if plan.applications:
                     nursery.start_soon(clients.run_applications)
@@ -75,15 +73,15 @@ def play(plan: Plan, story: Story = random_faults, **config: Any) -> Played:
 
 
 async def _finish(run: Run) -> None:
-    servers, clients = run.servers, run.clients
+    servers, clients, patience_s = run.servers, run.clients, run.servers.plan.patience_s
     run.faults.heal()
-    with trio.move_on_after(HEALS_S):
-        while not (await servers.whole(HEALS_S) and await clients.send(servers.masters()[0])):
-            await trio.sleep(0.5)
+    with trio.move_on_after(patience_s):
+        while await servers.whole(patience_s) and not await clients.send(servers.masters()[0]):
+            pass
     clients.sending = False
     await _settle(servers)
     if servers.plan.applications:
-        await clients.drained(DRAINS_S)
+        await clients.drained(DRAIN_PATIENCE * patience_s)
         await _settle(servers)
     servers.look()
     for node in servers.brokers:
@@ -97,9 +95,9 @@ async def _settle(servers: Servers) -> None:
         stores = [broker.store for broker in servers.serving.values()]
         return {end for store in stores for end in (store.max_phy, store.confirm)}
 
-    with trio.move_on_after(SETTLES_S):
+    with trio.move_on_after(servers.plan.patience_s / 2):
         while True:
             before = ends(), servers.masters()
-            await trio.sleep(0.7)
+            await trio.sleep(0.65)
             if before == (ends(), servers.masters()) and len(before[0]) == len(before[1]) == 1:
                 return

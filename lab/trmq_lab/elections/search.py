@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import json
 import logging
 import time
@@ -106,6 +107,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if given.show:
         show(given.first)
     logging.disable(logging.CRITICAL)
+    gc.freeze()  # the modules are most of the objects
     tally, began = ElectionTally(), time.monotonic()
     for found in search_all(range(given.first, given.first + given.seeds), given.jobs):
         tally.add(found)

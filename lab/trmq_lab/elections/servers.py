@@ -30,8 +30,19 @@ Stop = Literal["kill", "os", "power", "disk"]
 GROUP = "a"
 VOTE_PORT, CONTROLLER_PORT = 40911, 9878
 LOOK_S = 0.05
+KEYS = {"broker_name": GROUP, "slave_read_enable": True, "clean_file_forcibly_enable": False, "auto_create_topic_enable": False}
+"""A full disk must delete no record, and a send must not hide that a master has lost the topic."""
 WRITES = {"trmq/vote": "a vote", EPOCHS: "a change of epochs", "trmq/tail-": "a truncation"}
 """The beginning of a path -> the moment that a write to it shows."""
+
+
+async def until(condition: Callable[[], object], within: float) -> bool:
+    """Returns whether the condition became true in time."""
+    for _ in range(int(within / LOOK_S)):
+        if condition():
+            break
+        await trio.sleep(LOOK_S)
+    return bool(condition())
 
 
 class WatchedBroker(Broker):
@@ -112,7 +123,7 @@ class Servers:
         return ";".join(f"n{name[1:]}-{self.ips[name]}:{port}" for name in names)
 
     def _keys(self, name: str) -> dict[str, Any]:
-        plan, keys = self.plan, SMALL | {"broker_name": GROUP, "slave_read_enable": True, "clean_file_forcibly_enable": False}
+        plan, keys = self.plan, SMALL | KEYS
         keys["flush_disk_type"] = "SYNC_FLUSH" if plan.sync_flush else "ASYNC_FLUSH"
         if plan.controllers:
             keys |= {"enable_controller_mode": True, "broker_election_priority": int(name[1:]) if plan.preferred else 1}

@@ -1,0 +1,70 @@
+"""The clauses about elections hold in the stories and in some random runs, and each seeded bug is caught by the clauses that list it."""
+
+from __future__ import annotations
+
+import pytest
+
+from chaos import kept
+from failover.mutants import MUTANTS
+from failover.stories import SCENARIOS
+from trmq_lab.elections import search
+from trmq_lab.elections.plan import Plan
+from trmq_lab.elections.play import play
+from trmq_specs import ELECTIONS
+from trmq_specs.clause import REGISTRY, Verdict, checks
+
+pytestmark = pytest.mark.slow
+
+SEED = "pinned"
+MAY = {"P-EL-R1": "an_answer_is_lost/vote", "P-EL-R2": "the_power_fails_everywhere/controller"}
+"""Clause -> the story that reaches it."""
+ONE_FOR_EACH_CLAUSE = {REGISTRY[id].mutants[0] for id in ELECTIONS if id not in MAY}
+"""These seeded bugs run at every commit. The others run in the long profile and for the kill matrix."""
+
+
+@checks(*ELECTIONS)
+def test_every_clause_holds_in_the_stories_and_has_something_to_say() -> None:
+    verdict = Verdict()
+    for name, histories in SCENARIOS.items():
+        (history,) = histories(SEED, False)
+        assert verdict.judge(history, ELECTIONS).violations[:1] == [], name
+        for id in [id for id, story in MAY.items() if story == name]:
+            assert list(REGISTRY[id].check(history)), f"{id} is not reachable any more"
+            assert list(REGISTRY[id].check(kept.load(id)))
+    assert set(verdict.witnesses) == set(ELECTIONS)
+
+
+@pytest.mark.parametrize("name", [pytest.param(name, marks=() if name in ONE_FOR_EACH_CLAUSE else pytest.mark.long) for name in MUTANTS])
+def test_a_seeded_bug_is_caught_by_every_clause_that_lists_it(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The test above is the baseline."""
+    mutant, verdict = MUTANTS[name], Verdict()
+    mutant.seed(monkeypatch)
+    histories = SCENARIOS[mutant.scenarios[0]](SEED, True)
+    assert any(set(verdict.judge(history, mutant.kills).broken()) == set(mutant.kills) for history in histories)
+
+
+@checks(*ELECTIONS)
+def test_random_faults_break_no_clause(profile: str, seed: int) -> None:
+    """The long profile uses fresh seeds and requires every coverage goal."""
+    tally = search.ElectionTally()
+    for found in search.search_all(range(seed, seed + 2 * search.ENOUGH_SEEDS), 2) if profile == "long" else search.search_all((0, 10), 1):
+        tally.add(found)
+    assert tally.violations == []
+    assert tally.witnesses["P-EL-4"]
+    assert profile != "long" or not [goal for goal in search.GOALS if not tally.sometimes[goal]]
+
+
+def test_a_seed_is_one_run() -> None:
+    plan = Plan(1, brokers=2, controllers=1, kinds=("kill", "isolate"), faults=2)
+    assert play(plan).history == play(plan).history
+
+
+def test_a_search_says_what_broke_and_what_never_came_about(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    broken = {"clause": "P-EL-4", "witness": "m", "plan": "elections seed 7"}
+    monkeypatch.setattr(search, "search", lambda seed: search.ElectionTally(1, violations=[broken] if seed == 1007 else []))
+    monkeypatch.setattr("gc.freeze", lambda: None)
+    monkeypatch.setattr("logging.disable", lambda level: None)
+    assert search.main(["--jobs", "1", "--first", "1007", "--seeds", "1"]) == search.VIOLATED
+    assert "elections seed 7: P-EL-4 broken by m" in capsys.readouterr().out
+    assert search.main(["--jobs", "1", "--seeds", "1"]) == 0
+    assert search.main(["--jobs", "1"]) == search.NEVER
