@@ -13,7 +13,7 @@ import pytest
 
 from source_tree import ROOT, Source, circle, import_edges, import_graph, read
 
-VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles"}
+VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles", "key_window"}
 """Modules at the top that every room may use."""
 WAITING = {"watermark", "signals", "nursery", "durable_file"}
 """Modules at the top that only the shell may use."""
@@ -23,7 +23,8 @@ ARROWS: dict[str, set[str]] = {
     "message": {"errors"},
     "record": {"errors", "message"},
     "broker_roles": set(),
-    "config": {"errors", "message", "broker_roles"},
+    "key_window": set(),
+    "config": {"errors", "message", "broker_roles", "key_window"},
     "watermark": {"errors"},
     "signals": set(),
     "message_filter": set(),
@@ -76,6 +77,8 @@ SHELL_MODULES = {
     "replica/slave.py",
     "route/broker_requests.py",
     "route/config_requests.py",
+    "route/master_notices.py",
+    "route/controller_client.py",
     "route/notifier.py",
     "route/service.py",
     "route/watch.py",
@@ -176,6 +179,13 @@ def the_event_simulator_uses_public_names_and_no_trio(sources: list[Source]) -> 
                 yield f"{source.path}:{node.lineno} uses {ast.unparse(node)}"
 
 
+def the_event_simulator_drives_modules_without_trio(sources: list[Source]) -> Iterator[str]:
+    """Some of them lie in shell rooms, or are coroutines. `host.py` is exempt: its protocols name Trio's stream types."""
+    for source, target in import_edges(under(sources, "src", "lab/trmq_lab/event_sim")):
+        if source.path.startswith("lab") and target.room != "host":
+            yield from imports_of(target, {"trio", "trmq.signals", "trmq.watermark", "trmq.nursery"})
+
+
 def files_are_short(sources: list[Source]) -> Iterator[str]:
     for source in sources:
         if (lines := source.text.count("\n")) > LINES_MAX:
@@ -234,6 +244,7 @@ RULES: dict[Rule, dict[str, dict[str, str]]] = {
         "imports trmq.log.a._X": {SIM: "from trmq.log.a import _X"},
         "uses a._f": {SIM: "from trmq.log import a\na._f()"},
     },
+    the_event_simulator_drives_modules_without_trio: {"a.py imports trio": {SIM: "import trmq.log.a", A: "import trio", B: "import trio"}},
     files_are_short: {"501 lines": {"tests/a.py": "\n" * 501, B: "\n" * 500}},
     classes_are_short_or_say_why: {"X has 251": {A: "class X:\n" + " x\n" * 250, B: f"class Y:\n '{LONG_CLASS}'\n" + " x\n" * 250}},
     functions_are_short: {"f has 76": {A: "def f():\n" + " x\n" * 75}},

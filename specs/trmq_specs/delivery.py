@@ -35,6 +35,7 @@ from .history import (
     BrokerStarted,
     ConsumerJoined,
     ConsumerLeft,
+    CopyDropped,
     CopyStored,
     Event,
     FaultBegan,
@@ -82,7 +83,7 @@ class Progress:
         match event:
             case ConsumerJoined(consumer=consumer, consumer_group=of):
                 self.member_of[consumer] = of
-            case MessageHandled(consumer_group=of, good=True):
+            case MessageHandled(consumer_group=of, good=True) | CopyDropped(consumer_group=of):
                 self.done((of, event.group, event.queue), event.queue_offset)
             case MessageHandled(consumer_group=of, consumer=consumer, id=id):
                 self.failed.setdefault((of, consumer, id), []).append(((of, event.group, event.queue), event.queue_offset))
@@ -280,15 +281,14 @@ def masters(history: History) -> Iterator[tuple[Event, set[str]]]:
 )
 def the_last_commit_counts(history: History) -> Witnesses:
     for event, kept in asked(history):
-        told = kept.told[event.node].get((event.consumer_group, event.queue))
-        if told:  # requests of one read are observed together, but answered one by one
-            before = [offset for at, offset in told if at < event.at][-1:]
-            before = before or [
-                -1,
-                *kept.left.get(event.node, {}).get((event.consumer_group, event.queue), ()),
-            ]  # the first since the start
-            now = [offset for at, offset in told if at == event.at]
-            yield event, event.offset in (now + before if now else before)
+        key = (event.consumer_group, event.queue)
+        told, left = kept.told[event.node].get(key, ()), kept.left.get(event.node, {}).get(key)
+        before = [offset for at, offset in told if at < event.at][-1:]
+        now = [offset for at, offset in told if at == event.at]  # requests of one read are observed together, but answered one by one
+        if before:
+            yield event, event.offset in now + before
+        elif now and left != set():  # the query may have come before the first known commit
+            yield event, event.offset in (*now, -1, *(left or ()))
 
 
 @clause(

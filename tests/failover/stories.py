@@ -26,7 +26,7 @@ def story(*modes: str, config: dict[str, Any] | None = None, **plan: Any) -> Cal
                 for seed in range(5 if patient else 1):
                     planned = Plan(seed, controllers=int(mode == "controller"), patience_s=PATIENCE_S, **plan)
                     played = play(planned, told, **config or {})
-                    assert patient or not played.failures
+                    assert patient or not played.failures, played.failures
                     yield played.history
 
             SCENARIOS[f"{told.__name__}/{mode}"] = histories

@@ -131,6 +131,7 @@ from .store import (
     SyncFailed,
     TimeSearched,
 )
+from .windows import BrokerRemembers, ConsumerRemembers, CopyDropped, ProducerStays, WindowEvent
 
 __all__ = [
     "LATE",
@@ -142,6 +143,7 @@ __all__ = [
     "BadInputReceived",
     "BrokerLinkLost",
     "BrokerRegistered",
+    "BrokerRemembers",
     "BrokerStarted",
     "BrokerUnregistered",
     "ClusterEvent",
@@ -150,6 +152,8 @@ __all__ = [
     "ConfigSaving",
     "ConsumerJoined",
     "ConsumerLeft",
+    "ConsumerRemembers",
+    "CopyDropped",
     "CopyStored",
     "DelayRequested",
     "Disconnected",
@@ -183,6 +187,7 @@ __all__ = [
     "NodeStopped",
     "OffsetAnswered",
     "OffsetCommitted",
+    "ProducerStays",
     "PullAnswered",
     "PutAccepted",
     "PutAnswered",
@@ -234,7 +239,7 @@ __all__ = [
     "TopicDrained",
 ]
 
-ClusterEvent = NodeEvent | ReplicationEvent | SendEvent | RouteEvent | ConsumerEvent
+ClusterEvent = NodeEvent | ReplicationEvent | SendEvent | RouteEvent | ConsumerEvent | WindowEvent
 Event = StoreEvent | ClusterEvent | ElectionEvent
 E = TypeVar("E")
 

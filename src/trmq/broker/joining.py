@@ -191,7 +191,7 @@ class Joining:
     def _truncate(self, truncation: TruncationNeeded) -> NoReturn:
         until, why = self._broker.rounds.truncation_failure
         if trio.current_time() < until:
-            raise CannotFollow(f"{truncation}, and the diverged tail cannot be saved: {why}; make room for it")
+            raise CannotFollow(f"{truncation}, and the diverged tail cannot be saved: {why}")
         raise truncation
 
 

@@ -22,6 +22,7 @@ import trio
 from trmq.errors import DiskFull
 from trmq.remoting import RemotingClient
 
+from .duplicates import window_tasks
 from .failover.roles import ElectedRoles
 from .loading import refit_tables
 from .master_role import MasterRole
@@ -100,9 +101,11 @@ class Rounds:
             apply_change(broker, change)
             await broker.metadata.write_or_wait()
         if self._elected is not None:
-            await self._elected.take_role()
+            await self._elected.take_role(damaged=truncation is not None and not truncation.aside)
         if truncation is not None and (broker.is_slave or not truncation.aside):  # a new master keeps a tail that only it has
             await truncate_log(broker, truncation)
+        if truncation is not None and broker.store.follows and not broker.is_slave:  # records without indexes are left
+            requests.repair()
         if (change or truncation or not first) and not requests.closes_store:
             await refit_tables(broker)
         return change
@@ -113,7 +116,8 @@ class Rounds:
         role = self._role = self._new_role()
         await role.prepare()
         services = broker.acks, broker.commits, broker.holds, broker.notices, broker.departures
-        async with _running(*(service.run for service in services), broker.departures.watch) as broker.nursery:
+        window = await window_tasks(broker.duplicates, master=not broker.is_slave)
+        async with _running(*(service.run for service in services), broker.departures.watch, *window) as broker.nursery:
             await self._serve(role, change)
             while len(broker.commits) and not broker.rounds.closes_store:
                 with suppress(DiskFull):

@@ -15,6 +15,7 @@ import attrs
 
 from trmq.broker_roles import ROLES
 from trmq.errors import ConfigError
+from trmq.key_window import KEYS_MAX
 from trmq.message import DELAY_LEVELS_MS, READ, TRACE_TOPIC, WRITE
 
 from . import fields as f
@@ -100,6 +101,9 @@ class BrokerConfig(ServerConfig):
     dleger_peers: str = f.text("", "all voters and their ports for votes: n0-host:port;n1-host:port;n2-host:port", key="dLegerPeers")
     dleger_self_id: str = f.text("", "this broker's id in dLegerPeers", key="dLegerSelfId")
     preferred_leader_id: str = f.text("", "the voter that becomes the master whenever it has the whole log; empty: none")
+    # --- duplicates (trmq's own)
+    duplicate_window_keys: int = f.whole(0, "a retry of one of this many latest messages is not stored again; 0: off", 0, KEYS_MAX)
+    duplicate_window_ms: int = f.whole(120_000, "ms for which a message stays in that window", 1_000, 3_600_000)
     # --- retention
     file_reserved_time: int = f.whole(72, "hours a file is kept")
     delete_when: str = f.hours("04", "hours of the day at which old files are deleted, separated by ';'")

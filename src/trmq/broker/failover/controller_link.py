@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import logging
 import math
+from functools import partial
 
 import trio
 
@@ -20,6 +21,7 @@ from trmq.broker.cluster_lookup import is_master
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, ConnectionLost, DiskFull, RemoteProtocolError, RemoteRefused, RequestTimeout
 from trmq.replica.sync_state_set import SyncStateSet
+from trmq.route.controller_client import ControllerClient
 from trmq.signals import Broadcast
 from trmq.wire.bodies import controller as bodies
 from trmq.wire.bodies import decode_body, encode_body
@@ -28,7 +30,6 @@ from trmq.wire.headers.controller import AlterSyncStateSet, ElectMaster, GetRepl
 from trmq.wire.headers.route import BrokerHeartbeat
 
 from .broker_id import PATH, claim_id, saved_id
-from .controller_client import ControllerClient
 from .mandate import Failover, Mandate
 
 logger = logging.getLogger("trmq.replica")
@@ -61,6 +62,7 @@ class ControllerLink:
         """Whether heartbeats are sent. The controller elects only a broker that sends them."""
         self._beat_now = Broadcast()
         self._stepped_down_at = -math.inf
+        failover.transfer = partial(self._controller.designate, *self._group)
 
     async def own_id(self) -> int:
         """A new store waits for the controller. Raises `StoreMismatch`."""
@@ -124,7 +126,7 @@ class ControllerLink:
 
     async def _look(self) -> None:
         failover, asked_at = self._failover, trio.current_time()
-        if isinstance(rule := failover.mandate.rule, SyncStateSet):
+        if isinstance(rule := failover.mandate.rule, SyncStateSet) and rule.on_change is not None:
             rule.note_progress()  # a slave that is not a member yet can be given up without the controller
             rule.on_change()
         told, members = await self._replica_info()
@@ -208,9 +210,10 @@ class ControllerLink:
             failover.assign(Mandate(epoch, self._broker.public_address, rule))
         failover.problem = ""
         rule.confirmed(members.sync_state_set, members.sync_state_set_epoch, asked_at)
-        if failover.serving.rule is rule and (proposal := rule.propose()) is not None:
+        if rule.on_change is not None and (proposal := rule.propose()) is not None:  # a master that stops must leave its slaves in the set
             await self._alter(epoch, rule, proposal)
-        rule.on_change()
+        if rule.on_change is not None:
+            rule.on_change()
         if rule.stuck:
             failover.resign(rule)
 

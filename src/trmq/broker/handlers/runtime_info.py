@@ -28,6 +28,8 @@ def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Ans
     table |= broker.replication.report() | _about_loop()
     if broker.failover is not None:
         table |= broker.failover.report()
+    if broker.duplicates is not None:
+        table |= broker.duplicates.report()
     if not broker.is_slave:
         table["haReign"] = str(broker.topics.version.state_version)
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(KVTable(dict(sorted(table.items())))))
