@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import suppress
 from itertools import count
 
@@ -15,6 +14,7 @@ from trmq.remoting import RemotingClient
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers import Header
+from trmq.wire.headers.admin import CreateTopic
 from trmq.wire.headers.pull import PullMessage
 from trmq.wire.headers.send import SendMessageV2
 from trmq_lab.clients import TOPIC
@@ -59,15 +59,17 @@ class Clients:
         self._rng = servers.world.rng("clients")
         self._numbers = count(1)
 
-    async def ask(self, node: str, code: int, fields: Header | Mapping[str, str], body: bytes = b"", port: int = PORT) -> Command | None:
+    async def ask(self, node: str, code: int, fields: Header, body: bytes = b"", port: int = PORT) -> Command | None:
         """None if no answer came."""
         with suppress(TrmqError):
             return await self._remoting.request((self._servers.ips[node], port), code, fields, body, timeout=ASK_S)
         return None
 
     async def create_topic(self) -> None:
-        fields = {"topic": TOPIC, "defaultTopic": "TBW102", "readQueueNums": "1", "writeQueueNums": "1", "perm": "6"}
-        await self.ask(self._servers.masters()[0], RequestCode.UPDATE_AND_CREATE_TOPIC, fields | {"topicFilterType": "SINGLE_TAG"})
+        fields = CreateTopic(TOPIC, "TBW102", 1, 1, 6, "SINGLE_TAG", False)
+        answer = await self.ask(self._servers.masters()[0], RequestCode.UPDATE_AND_CREATE_TOPIC, fields)
+        assert answer is not None
+        assert answer.code == ResponseCode.SUCCESS, answer.remark
 
     # --- sends
 
@@ -138,6 +140,7 @@ class Clients:
 
     async def list_queue(self, node: str) -> None:
         records: list[tuple[str, int]] = []
+        await self.read(node)  # a connection from before a power cut fails at its first use
         while found := await self.read(node, len(records)):
             records += [(one.id, one.log_offset) for one in found]
         if found is not None:
@@ -145,13 +148,15 @@ class Clients:
 
     # --- applications
 
-    async def run_applications(self) -> None:
+    async def run_applications(self, *, task_status: trio.TaskStatus[None]) -> None:
+        await trio.sleep(0.2)  # the name server learns of the topic
         async with (
             trmq.connect(f"{NAMES}:9876", host=self._host) as client,
             client.producer(group="p") as producer,
             client.consumer(TOPIC, group=CONSUMERS, from_where=trmq.FromWhere.FIRST) as consumer,
             trio.open_nursery() as nursery,
         ):
+            task_status.started()
             nursery.start_soon(self._produce, producer)
             async for message in consumer:
                 async with message:

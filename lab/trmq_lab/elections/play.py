@@ -59,7 +59,7 @@ def play(plan: Plan, story: Story = random_faults, **config: Any) -> Played:
             if await servers.whole(plan.patience_s):
                 await clients.create_topic()
                 if plan.applications:
-                    nursery.start_soon(clients.run_applications)
+                    await nursery.start(clients.run_applications)
                 await story(run)
                 await _finish(run)
             history = History(tuple(servers.events), origin=str(plan))

@@ -32,7 +32,7 @@ VOTE_PORT, CONTROLLER_PORT = 40911, 9878
 LOOK_S = 0.05
 KEYS = {"broker_name": GROUP, "slave_read_enable": True, "clean_file_forcibly_enable": False, "auto_create_topic_enable": False}
 """A full disk must delete no record, and a send must not hide that a master has lost the topic."""
-WRITES = {"trmq/vote": "a vote", EPOCHS: "a change of epochs", "trmq/tail-": "a truncation"}
+WRITES = {"trmq/vote": "a vote", EPOCHS: "a change of epochs", "trmq/tail": "a truncation"}
 """The beginning of a path -> the moment that a write to it shows."""
 
 
@@ -226,7 +226,7 @@ class Servers:
             return None
         if self.controllers and {state.own_id for state in states} != set(self.group.in_sync):
             return None
-        master, epochs = self.serving[masters[0]], {epoch for state in states for epoch in (state.mandate.epoch, state.epochs.last_number)}
+        master, epochs = self.serving[masters[0]], {state.mandate.epoch for state in states}
         linked = sum(broker.replication.link_is_up for broker in self.serving.values()) == len(states) - 1
         return (epochs.pop(), master.store.max_phy) if linked and len(epochs) == 1 else None
 
