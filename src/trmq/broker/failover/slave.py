@@ -29,6 +29,7 @@ from trmq.replica.slave_session import CannotFollow, MasterAddress
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.controller import EpochEntryCache
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command
 from trmq.wire.headers.replica import JoinResponse
 
 from .mandate import Failover, Mandate
@@ -58,12 +59,20 @@ class ElectedJoining(Joining):
             if self.apache:
                 master = await self._elected_apache_master()
             else:
-                master = await self._joined_master(answer.header(JoinResponse).ha_address if not answer.code else "", answer)
+                master = await self._elected_master(answer)
         except (ConnectionLost, RequestTimeout, ConfigError) as error:
             self._failover.wake.set()
             raise CannotFollow(f"the master at {self.master} cannot be reached: {error}") from None
         self._compared = conn
         return attrs.evolve(master, epoch=mandate.epoch)
+
+    async def _elected_master(self, answer: Command) -> MasterAddress:
+        """Equal bytes do not show equal epochs if the log ends with a blank: each master writes the same one."""
+        master = await self._joined_master("" if answer.code else answer.header(JoinResponse).ha_address, answer)
+        told, log = answer.header(JoinResponse), self._broker.store.log
+        if log.max_phy and not log.max_phy % log.segment_size and await self._common_end() not in (None, log.max_phy):
+            await self._differs(told.max_offset, told.min_offset)
+        return master
 
     async def _elected_apache_master(self) -> MasterAddress:
         apache, log = ApacheMaster(self.client, self.master), self._broker.store.log

@@ -1,0 +1,42 @@
+"""Failovers at rare moments, on the rig of the random search."""
+
+from __future__ import annotations
+
+import attrs
+import trio
+
+from failover.stories import PATIENCE_S, new_master, roles
+from trmq.replica.epoch_transfer import FRAME
+from trmq_lab.cluster import SEGMENT
+from trmq_lab.elections.plan import Plan
+from trmq_lab.elections.play import Run, Story, play
+from trmq_lab.elections.search import judge
+
+VOTE = Plan(1, patience_s=PATIENCE_S)
+CONTROLLER = attrs.evolve(VOTE, controllers=1)
+
+
+def holds(plan: Plan, story: Story) -> None:
+    assert judge(play(plan, story)).violations == []
+
+
+def test_a_slave_follows_a_master_that_wrote_the_same_blank_in_another_epoch() -> None:
+    """The blank at the end of a segment has the same bytes, whoever writes it."""
+
+    async def story(run: Run) -> None:
+        servers, clients, (old, near, far) = run.servers, run.clients, roles(run)
+        for _ in range(2):
+            await clients.send(old, clients.new_body(1500))
+        store = servers.serving[near].store
+        run.faults.cut(old, far)
+        servers.world.net.drop_after(old, near, FRAME.size + SEGMENT - store.max_phy)
+        servers.nursery.start_soon(clients.send, old, clients.new_body(1500))
+        await trio.sleep(0.01)
+        assert store.max_phy == SEGMENT
+        run.faults.cut(near)
+        servers.world.net.reset(near, "c0")
+        await trio.sleep(0.005)
+        servers.crash(old)
+        assert await clients.send(await new_master(run, old, near), clients.new_body(1500))
+
+    holds(CONTROLLER, story)
