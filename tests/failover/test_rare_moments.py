@@ -5,12 +5,13 @@ from __future__ import annotations
 import attrs
 import trio
 
-from failover.stories import PATIENCE_S, new_master, roles
+from failover.stories import PATIENCE_S, new_master, part, roles
 from trmq.replica.epoch_transfer import FRAME
 from trmq_lab.cluster import SEGMENT
 from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.play import Run, Story, play
 from trmq_lab.elections.search import judge
+from trmq_lab.elections.servers import until
 
 VOTE = Plan(1, patience_s=PATIENCE_S)
 CONTROLLER = attrs.evolve(VOTE, controllers=1)
@@ -40,3 +41,25 @@ def test_a_slave_follows_a_master_that_wrote_the_same_blank_in_another_epoch() -
         assert await clients.send(await new_master(run, old, near), clients.new_body(1500))
 
     holds(CONTROLLER, story)
+
+
+def test_a_truncation_that_met_a_full_disk_is_repeated_soon() -> None:
+    async def story(run: Run) -> None:
+        servers, old = run.servers, roles(run)[0]
+        run.faults.cut(old)
+        servers.nursery.start_soon(run.clients.send, old)
+        await trio.sleep(0.05)
+        part(run, old)
+        await run.clients.send(await new_master(run, old))
+        broker, disk = servers.serving[old], servers.world.hosts[old].disk
+
+        def fill(moment: str, _node: str) -> None:
+            if moment == "a truncation":
+                disk.inodes = 0
+
+        servers.on_moment = fill
+        servers.world.net.heal()
+        assert await until(lambda: broker.rounds.truncation_failure[0], PATIENCE_S)
+        servers.on_moment, disk.inodes = lambda moment, node: None, None
+
+    holds(VOTE, story)

@@ -33,6 +33,8 @@ logger = logging.getLogger("trmq.replica")
 RECORDS_PER_SLICE = 200
 FOR_EVER = 1 << 63
 RETRY_S = 60.0
+ELECTED_RETRY_S = 2.0
+"""Under elections a diverged slave serves no consumers whom an attempt could disturb, and its group lacks a replica meanwhile."""
 IF_UNREADABLE = "if that lasts, stop this broker and run `trmq store resync --master-too` on its store"
 
 
@@ -48,7 +50,8 @@ async def truncate_log(broker: BrokerState, cut: TruncationNeeded) -> None:
     except (DiskFull, OffsetOutOfRange, Unreadable, ReopenNeeded) as error:
         if broker.store.max_phy > cut.at:
             remedy = IF_UNREADABLE if isinstance(error, Unreadable) else "make room for it"
-            broker.rounds.truncation_failure = trio.current_time() + RETRY_S, f"{error}; {remedy}"
+            pause_s = ELECTED_RETRY_S if broker.config.elects and cut.diverged else RETRY_S
+            broker.rounds.truncation_failure = trio.current_time() + pause_s, f"{error}; {remedy}"
             logger.error("the log was not cut at %d: %s", cut.at, error)
         if isinstance(error, ReopenNeeded):
             raise
