@@ -6,6 +6,8 @@ import attrs
 import trio
 
 from failover.stories import PATIENCE_S, new_master, part, roles
+from trmq.raft.messages import HeartbeatAnswer
+from trmq.raft.peers import Peers
 from trmq.replica.epoch_transfer import FRAME
 from trmq_lab.cluster import SEGMENT
 from trmq_lab.elections.plan import Plan
@@ -63,3 +65,24 @@ def test_a_truncation_that_met_a_full_disk_is_repeated_soon() -> None:
         servers.on_moment, disk.inodes = lambda moment, node: None, None
 
     holds(VOTE, story)
+
+
+def test_a_voter_with_a_full_disk_does_not_collect_answers(monkeypatch) -> None:
+    bursts, send = [0], Peers.send
+
+    def count(self, messages) -> None:
+        messages = list(messages)
+        bursts.append(sum(isinstance(message, HeartbeatAnswer) for message in messages))
+        send(self, messages)
+
+    async def story(run: Run) -> None:
+        old, full, other, *_ = roles(run)
+        run.servers.world.hosts[full].disk.inodes = 0
+        await run.faults.transfer(other)
+        await new_master(run, old)
+        await trio.sleep(3.5)
+        run.servers.world.hosts[full].disk.inodes = None
+
+    monkeypatch.setattr(Peers, "send", count)
+    holds(VOTE, story)
+    assert max(bursts) <= 12  # the heartbeats of one second

@@ -143,12 +143,14 @@ class GroupVote:
         return message
 
     async def _save(self, vote: Vote) -> None:
+        """While the disk is full, the answers to new messages are dropped. Raft repeats what is lost."""
         while True:
             try:
                 return await self._file.save(vote)
             except DiskFull as error:
                 self._failover.problem = f"this voter cannot save its vote: {error}"
                 await trio.sleep(FULL_DISK_S)
+                vote = self._election.ready().vote or vote
 
     async def _transfer(self, broker_id: int) -> None:
         """Raises `ConfigError`."""
