@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import attrs
 import trio
+from msgspec.structs import replace
 
 from failover.stories import PATIENCE_S, new_master, part, roles
 from trmq.raft.messages import HeartbeatAnswer
 from trmq.raft.peers import Peers
 from trmq.replica.epoch_transfer import FRAME
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.pull import GetMaxOffset, QueryMessage, SearchOffset
+from trmq_lab.clients import TOPIC
 from trmq_lab.cluster import SEGMENT
+from trmq_lab.elections.clients import SEND
 from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.play import Run, Story, play
 from trmq_lab.elections.search import judge
@@ -86,3 +91,22 @@ def test_a_voter_with_a_full_disk_does_not_collect_answers(monkeypatch) -> None:
     monkeypatch.setattr(Peers, "send", count)
     holds(VOTE, story)
     assert max(bursts) <= 12  # the heartbeats of one second
+
+
+def test_a_former_master_shows_its_uncommitted_record_to_no_query() -> None:
+    """A producer might take the record for stored. A new consumer group would begin after it, and skip the next message."""
+
+    async def story(run: Run) -> None:
+        servers, ask, old = run.servers, run.clients.ask, roles(run)[0]
+        run.faults.cut(old)
+        await ask(old, RequestCode.SEND_MESSAGE_V2, replace(SEND, properties="KEYS\x01k\x02"), b"lost")
+        await trio.sleep(0.1)
+        assert servers.serving[old].store.queue(TOPIC, 0).max_offset == 1
+        questions = {
+            RequestCode.QUERY_MESSAGE: QueryMessage(topic=TOPIC, key="k", max_num=1, begin_timestamp=0, end_timestamp=1 << 62),
+            RequestCode.GET_MAX_OFFSET: GetMaxOffset(topic=TOPIC, queue_id=0),
+            RequestCode.SEARCH_OFFSET_BY_TIMESTAMP: SearchOffset(topic=TOPIC, queue_id=0, timestamp=1 << 62),
+        }
+        assert [(await ask(old, *question)).code for question in questions.items()] == [ResponseCode.SYSTEM_BUSY] * 3
+
+    holds(VOTE, story)

@@ -18,7 +18,7 @@ import trio
 
 from trmq.config import BrokerConfig, Loaded, read_updates, updated, updates
 from trmq.config.load import attributes
-from trmq.errors import ConfigError, DiskFull, MessageIllegal
+from trmq.errors import ConfigError, DiskFull, MessageIllegal, RemoteProtocolError
 from trmq.host import Address, Host
 from trmq.log import Put, Store, StoreService, index_keys
 from trmq.log.config_file import load_json_text
@@ -198,6 +198,11 @@ class BrokerState:
             self.acks.pending.frames = partial(committed_frames, rule)
 
     # --- for handlers and services
+
+    def check_committed(self) -> None:
+        """Raises `RemoteProtocolError` while the queues and the key index may show records that a failover can remove."""
+        if self.failover is not None and self.failover.unsure:
+            raise RemoteProtocolError("this broker does not know yet whether its newest messages are committed", ResponseCode.SYSTEM_BUSY)
 
     def reconfigure(self, config: BrokerConfig) -> None:
         """Apply `config`. It may differ only in keys that can change at run time."""

@@ -301,6 +301,7 @@ def get_max_offset(broker: BrokerState, conn: Connection, command: Command) -> A
         ext = {"topic": command.ext["Topic"], "queueId": command.ext.get("QueueId", "")}
         command = Command(command.code, command.opaque, command.flag, fields=ext, serialize=command.serialize)
     header = command.header(GetMaxOffset)
+    broker.check_committed()
     return _told(broker, conn, command, header.topic, header.queue_id, None)
 
 
@@ -314,6 +315,7 @@ def get_min_offset(broker: BrokerState, conn: Connection, command: Command) -> A
 @waits_for_the_disk
 def search_offset(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     header = command.header(SearchOffset)
+    broker.check_committed()
     found = broker.store.offset_by_time(header.topic, header.queue_id, header.timestamp, header.boundary)
     return _told(broker, conn, command, header.topic, header.queue_id, found)
 

@@ -161,8 +161,7 @@ def check(broker: BrokerState, header: PullMessage) -> Subscription:
         raise RemoteProtocolError(
             f"the slave broker[{broker.config.broker_ip1}] does not serve pulls: slaveReadEnable=false", ResponseCode.SYSTEM_BUSY
         )
-    if broker.failover is not None and broker.failover.unsure:
-        raise RemoteProtocolError("this broker does not know yet whether its newest messages are committed", ResponseCode.SYSTEM_BUSY)
+    broker.check_committed()
     if not broker.readable:
         raise RemoteProtocolError(f"the broker[{broker.config.broker_ip1}] pulling message is forbidden", ResponseCode.NO_PERMISSION)
     group_config = broker.groups.find(group)

@@ -44,6 +44,7 @@ def query_message(broker: BrokerState, conn: Connection, command: Command) -> An
 
     A query that needs more than one step drops its results, waits for a free slot, and restarts. Its results may fill a frame."""
     header = command.header(QueryMessage)
+    broker.check_committed()
     count = broker.config.default_query_max_num if header.unique_key_query else header.max_num
     key = header.key
     if header.index_type == "T" and not key.startswith("T#"):
