@@ -110,3 +110,17 @@ def test_a_former_master_shows_its_uncommitted_record_to_no_query() -> None:
         assert [(await ask(old, *question)).code for question in questions.items()] == [ResponseCode.SYSTEM_BUSY] * 3
 
     holds(VOTE, story)
+
+
+def test_a_slave_that_the_controller_cannot_hear_keeps_no_other_slave_out_of_the_set() -> None:
+    async def story(run: Run) -> None:
+        servers, net, (master, unheard, good) = run.servers, run.servers.world.net, roles(run)
+        part(run, unheard, "c0")
+        part(run, master, good)
+        net.reset(master, unheard)
+        await trio.sleep(1)
+        assert len(servers.group.in_sync) == 1
+        net.heal(master, good)
+        assert await until(lambda: len(servers.group.in_sync) == 2, PATIENCE_S)
+
+    holds(CONTROLLER, story)

@@ -49,6 +49,7 @@ class SyncStateSet(CommitRule):
         self._awaited: dict[int, int] = {}
         """Slave outside the set -> the report that may let it join."""
         self._shrink_refused = False
+        self._additions_refused = 0
         self._quorum = Quorum(1)
 
     @property
@@ -63,6 +64,7 @@ class SyncStateSet(CommitRule):
         if epoch > self.epoch:
             self.members, self.epoch = frozenset(members) | self._alone, epoch
             self._unsettled, self._shrink_refused, self.stuck = frozenset(), False, False
+            self._additions_refused = 0
             self._joining -= self.members
             self._count()
 
@@ -70,6 +72,7 @@ class SyncStateSet(CommitRule):
         """The controller has certainly not accepted the last proposal."""
         self._unsettled = self._before_proposal
         self._shrink_refused = proposal < self.members
+        self._additions_refused += proposal > self.members
         self._count()
 
     # --- proposals
@@ -92,6 +95,8 @@ class SyncStateSet(CommitRule):
         if self._unsettled & lagging:  # any accepted change makes the earlier proposal stale
             self.stuck = self.members == self._alone
             return None if self.stuck else self._alone
+        if ready and self._additions_refused:  # one of them may be unheard, so they take turns
+            return self.members | {sorted(ready)[self._additions_refused % len(ready)]}
         return self.members | ready if ready else None
 
     def note_progress(self) -> set[int]:
