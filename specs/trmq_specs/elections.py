@@ -22,8 +22,9 @@ must take 5 s to restart after a power cut. The others have then elected a maste
 
 - A record that was acknowledged or read before faults that the group does not survive (P-EL-R2).
 - Anything about records under `allAckInSyncStateSet=false` or `enableElectUncleanMaster=true`, or about a send with `WAIT=false`.
-- A master, if every member of the SyncStateSet has lost its disk. A new master is the only member until a slave has caught up.
-- A new master when the old one runs with a full disk.
+- A master while every member of the SyncStateSet is down, or after all have lost their disks. A new master is the only member until a
+  slave has caught up. This holds even if it died just before the controller elected it.
+- A new master while the old one runs with a full disk.
 - That a send without a success code was not stored (P-EL-R1).
 """
 
