@@ -33,6 +33,17 @@ from .consumers import (
     SendBackReceived,
     TopicDrained,
 )
+from .elections import (
+    ElectionEvent,
+    EpochsSeen,
+    GroupFormed,
+    GroupWhole,
+    MasterBegan,
+    QueueListed,
+    RecordRead,
+    SendAcknowledged,
+    SyncStateSetChanged,
+)
 from .nodes import (
     BadInputReceived,
     BrokerStarted,
@@ -147,13 +158,16 @@ __all__ = [
     "DelayRequested",
     "Disconnected",
     "DiskRecord",
+    "EpochsSeen",
     "ErrorAnswered",
     "Event",
     "FaultBegan",
     "FaultsHealed",
     "FinalRead",
     "FlushReported",
+    "GroupFormed",
     "GroupRebalanced",
+    "GroupWhole",
     "History",
     "KeyQueried",
     "LogCorrupted",
@@ -162,6 +176,7 @@ __all__ = [
     "LogRecord",
     "LogSent",
     "LogSnapshot",
+    "MasterBegan",
     "MessageDelivered",
     "MessageHandled",
     "MessageViewed",
@@ -178,6 +193,7 @@ __all__ = [
     "PutAnswered",
     "PutRefused",
     "QueueEntry",
+    "QueueListed",
     "QueueName",
     "QueueRead",
     "QueueState",
@@ -187,11 +203,13 @@ __all__ = [
     "QueuesUnlocked",
     "RecordCorrupted",
     "RecordDelivered",
+    "RecordRead",
     "ReplicasIdle",
     "RetentionRan",
     "RoleChangeRequested",
     "RouteSeen",
     "SendAbandoned",
+    "SendAcknowledged",
     "SendAnswered",
     "SendAttempted",
     "SendBackAnswered",
@@ -211,6 +229,7 @@ __all__ = [
     "StoreUnlocked",
     "StreamReplayed",
     "SyncFailed",
+    "SyncStateSetChanged",
     "TableChanged",
     "TableSeen",
     "TailTruncated",
@@ -221,7 +240,7 @@ __all__ = [
 ]
 
 ClusterEvent = NodeEvent | ReplicationEvent | SendEvent | RouteEvent | ConsumerEvent | WindowEvent
-Event = StoreEvent | ClusterEvent
+Event = StoreEvent | ClusterEvent | ElectionEvent
 E = TypeVar("E")
 
 
