@@ -39,6 +39,7 @@ from .history import (
     CopyStored,
     Event,
     FaultBegan,
+    FaultsHealed,
     FinalRead,
     History,
     MessageDelivered,
@@ -53,6 +54,7 @@ from .history import (
     SendAnswered,
     SendBackAnswered,
     SendBackReceived,
+    StepApplied,
 )
 from .rebalance import RETURN_S, SILENT_S, Membership
 
@@ -134,6 +136,28 @@ class Moves:
         return self.former.reached(line) if at <= self.until.get(line, 0.0) else 0
 
 
+class RefusingDisks:
+    """Model: the nodes whose disk has refused writes at some time since their start. A full disk outlasts a restart."""
+
+    def __init__(self) -> None:
+        self.refused: set[str] = set()
+        self.full: set[str] = set()
+
+    def step(self, event: Event) -> None:
+        match event:
+            case FaultBegan(node=node, why="disk-full" | "write-fails" | "sync-fails" | "descriptors"):
+                self.refused.add(node)
+                self.full |= {node} if event.why == "disk-full" else set()
+            case StepApplied(what=what) if what.startswith("disk-free "):
+                self.full.discard(what.split()[1])
+            case FaultsHealed():
+                self.full.clear()
+            case NodeStopped(node=node):
+                self.refused.discard(node)
+            case BrokerStarted(node=node) if node in self.full:
+                self.refused.add(node)
+
+
 class StoredOffsets:
     """Model: the offsets that a master may answer: the last commit since its start, or else one that its previous run may have saved."""
 
@@ -141,13 +165,11 @@ class StoredOffsets:
         self.master: dict[str, str] = {}  # broker group → node
         self.told: dict[str, dict[tuple[str, QueueName], list[tuple[float, int]]]] = {}
         self.left: dict[str, dict[tuple[str, QueueName], set[int]]] = {}  # an empty set means unknown
-        self.unwritten: set[str] = set()  # nodes whose disk refused writes at some time since their start
+        self.disks = RefusingDisks()
         self.promoted: set[str] = set()  # the offsets that these nodes copied as slaves are unknown
 
     def step(self, event: Event) -> None:
         match event:
-            case FaultBegan(node=node, why="disk-full" | "write-fails" | "sync-fails" | "descriptors"):
-                self.unwritten.add(node)
             case BrokerStarted(node=node, broker_id=0):
                 if self.master.get(event.group, node) != node:
                     self.promoted.add(node)
@@ -156,15 +178,15 @@ class StoredOffsets:
             case BrokerStarted(node=node):
                 self.told.pop(node, None)
                 self.left.pop(node, None)
-            case NodeStopped(node=node) if event.how in ("disk", "machine") or node in self.unwritten:
+            case NodeStopped(node=node) if event.how in ("disk", "machine") or node in self.disks.refused:
                 self.left.pop(node, None)
-                self.unwritten.discard(node)
             case NodeStopped(node=node) if node in self.told:
                 self.left[node] = {**self.left.get(node, {}), **{key: self.may_be(node, key, event) for key in self.told[node]}}
             case OffsetAnswered(node=node) if node in self.promoted and node in self.told:
                 self.left.setdefault(node, {}).setdefault((event.consumer_group, event.queue), {max(event.offset, 0)})
             case OffsetCommitted(node=node) if node in self.told and event.client not in self.told:
                 self.told[node].setdefault((event.consumer_group, event.queue), []).append((event.at, event.offset))
+        self.disks.step(event)
 
     def may_be(self, node: str, key: tuple[str, QueueName], end: NodeStopped) -> set[int]:
         """The offsets that may be on disk after this stop. An empty set means unknown."""
