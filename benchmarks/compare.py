@@ -32,7 +32,7 @@ sys.path[:0] = [str(ROOT / "benchmarks"), str(ROOT / "tests"), str(ROOT / "src")
 from pairs import JVM_APACHE, SETTINGS, Pair, pair  # noqa: E402
 
 from interop import jvm  # noqa: E402
-from interop.cluster import Cluster, ServerProcess, call  # noqa: E402
+from interop.cluster import Cluster, Group, ServerProcess, call  # noqa: E402
 
 
 @dataclass(frozen=True)
@@ -97,14 +97,13 @@ def running_pair(kind: str, settings: dict[str, Any]) -> Iterator[Pair]:
         started.wait_for_copy()
 
 
-def pids(cluster: Cluster | Pair) -> str:
+def pids(cluster: Group | Pair) -> str:
     if isinstance(cluster, Pair):
         return cluster.pids()
-    assert cluster.broker.process is not None
-    return f"broker={cluster.broker.process.pid}"
+    return "broker=" + "+".join(str(broker.process.pid) for broker in cluster.brokers if broker.process is not None)
 
 
-def bench(cluster: Cluster | Pair, *options: str) -> list[dict[str, Any]]:
+def bench(cluster: Group | Pair, *options: str) -> list[dict[str, Any]]:
     """Run the generator; one dictionary per measured window."""
     command = [
         "java",

@@ -42,6 +42,30 @@ class Voting(Group):
             broker.settings["dLegerPeers"] = peers
 
 
+def three_brokers(mode: str, folder: Path, **settings: object) -> Group:
+    if mode == "vote":
+        return Voting(folder, **settings)
+    group = Controlled(folder, **settings)
+    for name in ("one", "two", "three"):
+        group.add(name)
+    return group
+
+
+def elected_master(group: Group) -> Broker:
+    """Wait until a master is registered, and waits for all other brokers."""
+    found: list[Broker] = []
+
+    def complete() -> bool:
+        ports = re.findall(rb'[{,]"?0"?:"127.0.0.1:(\d+)"', call(group.ns_ports[0], CLUSTER_INFO)[2])
+        found[:] = [broker for broker in group.brokers if str(broker.port).encode() in ports]
+        if found and isinstance(group, Controlled):
+            return group.view()[0:3:2] == (found[0].port, {broker.port for broker in group.brokers})
+        return bool(found) and json.loads(call(found[0].port, RUNTIME_INFO)[2])["table"]["haInSync"] == "3"
+
+    wait_for(complete, "the group is complete", 120)
+    return found[0]
+
+
 class OwnLoad(threading.Thread):
     """trmq's producer and consumer. `answers` has the form of the Java driver's."""
 
@@ -91,23 +115,9 @@ class Rounds:
         self.java(do="load", topic=TOPIC, threads=4, pause_us=PAUSE_S * 1e6)
         self.own.start()
 
-    def master(self) -> Broker:
-        """Wait until a master is registered, and waits for all other brokers."""
-        found: list[Broker] = []
-
-        def complete() -> bool:
-            ports = re.findall(rb'[{,]"?0"?:"127.0.0.1:(\d+)"', call(self.group.ns_ports[0], CLUSTER_INFO)[2])
-            found[:] = [broker for broker in self.group.brokers if str(broker.port).encode() in ports]
-            if found and isinstance(self.group, Controlled):
-                return self.group.view()[0:3:2] == (found[0].port, {broker.port for broker in self.group.brokers})
-            return bool(found) and json.loads(call(found[0].port, RUNTIME_INFO)[2])["table"]["haInSync"] == "3"
-
-        wait_for(complete, "the group is complete", 120)
-        return found[0]
-
     def play(self, fault: str) -> None:
         """`fault` is kill, pause or stop."""
-        old = self.master()
+        old = elected_master(self.group)
         for client in self.answers:
             self._answer_from(client, now_ms(), lambda port: port == old.port)
         began = now_ms()
@@ -134,7 +144,7 @@ class Rounds:
         """End the load, and check each acknowledged message in every log and at the consumer. Returns counts."""
         self.answers["java"] += self.java(do="load_stop")["answers"]
         self.own.sends = False
-        master, brokers = self.master(), self.group.brokers
+        master, brokers = elected_master(self.group), self.group.brokers
         acked = [one for answers in self.answers.values() for one in list(answers)]
         wait_for(lambda: all(one["id"] in self.own.delivered for one in acked), "the consumer has every acknowledged message", 120)
         self.own.runs = False

@@ -9,7 +9,7 @@ import pytest
 
 from .cluster import Group
 from .controlled import Controlled
-from .elections import Rounds, Voting
+from .elections import Rounds, three_brokers
 from .jvm import Driver
 
 FAULTS = ("kill", "pause", "kill", "stop")
@@ -28,15 +28,6 @@ def play(group: Group, folder: Path, faults: list[str], retry_in_group: float | 
         counts = rounds.check()
     print(rounds.report(), counts, sep="\n")
     return counts
-
-
-def three_brokers(mode: str, folder: Path, **settings: object) -> Group:
-    if mode == "vote":
-        return Voting(folder, **settings)
-    group = Controlled(folder, **settings)
-    for name in ("one", "two", "three"):
-        group.add(name)
-    return group
 
 
 @pytest.mark.parametrize("mode", ["vote", "controller"])
