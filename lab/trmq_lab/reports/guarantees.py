@@ -170,7 +170,7 @@ def whole_runs(runs: Sequence[Mapping[str, Any]]) -> Iterator[str]:
             f"| {LEVELS[run['level']]} {run.get('profile', '')} | {run.get('seeds', 0):,} | {run.get('first_seed', '')} "
             f"| {run.get('events', 0):,} | {run.get('simulated_s', 0):,.0f} s | {run.get('wall_s', 0):,.0f} s "
             f"| {len(run.get('violations', []))} "
-            f"| {str(run.get('commit', ''))[:8]}, {run.get('date', '')} |"
+            f"| {run.get('commit', '')}, {run.get('date', '')} |"
         )
     yield ""
 
