@@ -50,6 +50,6 @@ KNOWN = (
     PinnedBug(store_time_never_goes_back, 48, KEY_NOT_FOUND),
     PinnedBug(a_copy_may_reach_as_far_as_an_empty_log, 2, BEHIND),
     PinnedBug(deletions_reach_behind_the_log, 3482, "P-ALO-3"),
-    PinnedBug(nobody_compares_what_was_read, 489, "P-OFF-2"),
+    PinnedBug(nobody_compares_what_was_read, 392, "P-ALO-3"),
     PinnedBug(tables_speak_of_what_is_cut_off, 258, "P-LOSS-1"),
 )
