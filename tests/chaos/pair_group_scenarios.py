@@ -122,13 +122,16 @@ def in_order_across_a_swap(seed: str, patient: bool) -> Iterator[History]:
                 await lab.send(str(number), queue=MessageQueue(TOPIC, "a", number % 2))
             getattr(lab, how)("a1")  # and back again: c1 knows a1 as the master
             await trio.sleep(45)  # its locks run out
+            lab.cut("c1", "names")  # it must not hear of the new master at once
             await lab.close("a0")
             await lab.start_broker("a0", broker_id=0)
             await lab.start_broker("a1", broker_id=1)
             await trio.sleep(0.3)
             two = await join(lab, "c2", orderly=True, takes_s=0.05, workers=2)
             await lab.send_many(6)
-            await trio.sleep(25)
+            await trio.sleep(20)
+            lab.heal("c1", "names")
+            await trio.sleep(5)
             await one.leave()
             await lab.send_many(4)
             await trio.sleep(65)
