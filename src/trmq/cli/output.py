@@ -52,8 +52,10 @@ def show_one(fields: Mapping[str, Any], output: Output) -> None:
 def _table(rows: Sequence[Mapping[str, Any]], title: str | None) -> None:
     from rich.console import Console
 
-    width = None if sys.stdout.isatty() else 200
-    Console(width=width, highlight=False).print(table(rows, title), crop=False)
+    console = Console(width=None if sys.stdout.isatty() else 200, highlight=False)
+    with console.capture() as captured:  # rich itself would exit on a closed pipe, from inside a nursery
+        console.print(table(rows, title), crop=False)
+    print(captured.get(), end="", flush=True)
 
 
 def table(rows: Sequence[Mapping[str, Any]], title: str | None = None) -> Table:
