@@ -20,10 +20,10 @@ from bisect import bisect_right
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from .quorum import EVERYTHING
+
 EPOCHS_MAX = 100_000
 """The most epochs that a peer may list."""
-OPEN = (1 << 63) - 1
-"""The end of the last epoch."""
 
 
 class Epoch(NamedTuple):
@@ -59,9 +59,9 @@ class EpochList:
         return self.entries[count - 1] if count else NO_EPOCH
 
     def end_of(self, offset: int) -> int:
-        """The end of the epoch of the byte at `offset`."""
+        """The end of the epoch of the byte at `offset`. The last epoch has none: it holds `EVERYTHING`."""
         count = self._begun(offset)
-        return self.entries[count].start if count < len(self.entries) else OPEN
+        return self.entries[count].start if count < len(self.entries) else EVERYTHING
 
     def _begun(self, offset: int) -> int:
         entries = self.entries
