@@ -41,7 +41,14 @@ machine's disk is, sends are taken and files are kept."""
 APACHE_USED_MAX = 0.9
 """Apache's broker refuses sends on a fuller disk, because it caps diskSpaceWarningLevelRatio at 90."""
 
-_QUICK = [*jvm.QUICK, "-Dtls.server.mode=disabled"]  # otherwise each server generates a certificate at its start
+APACHE_AT_REST: dict[str, Any] = {"timerWheelEnable": "false", "timerFlushIntervalMs": 60_000, "transactionMetricFlushInterval": 300}
+"""Without these, an idle broker of Apache's compares 38 MB of its timer wheel every second, and spins until its first flush of metrics."""
+
+_QUICK = [
+    *jvm.QUICK,
+    "-Dtls.server.mode=disabled",  # otherwise each server generates a certificate at its start
+    f"-Drmq.logback.configurationFile={jvm.HERE / 'java' / 'logback.xml'}",
+]
 JVM_SMALL = {"namesrv": ["-Xms64m", "-Xmx128m", *_QUICK], "broker": ["-Xms256m", "-Xmx512m", "-XX:MaxDirectMemorySize=256m", *_QUICK]}
 
 
@@ -237,6 +244,8 @@ class Group:
         """A broker that is not started yet; its folder is `name`."""
         if (kind or self.kind) == "apache":
             skip_on_a_full_disk(self.folder)
+            if self.jvm_options is JVM_SMALL:  # a benchmark measures Apache as it comes
+                settings = APACHE_AT_REST | self.settings | settings
         broker = Broker(kind or self.kind, self.folder / name, self.settings | settings, store, self.jvm_options["broker"])
         self.brokers.append(broker)
         return broker
