@@ -14,6 +14,7 @@ faults:
 | power cut under SYNC_FLUSH | any number | any number |
 | power cut under ASYNC_FLUSH | one, and no other fault | one, and no other fault |
 | lost disk | one, and no other fault | one, with any faults of the first two rows |
+| a slave's disk damages a record before its dispatch | one, with any faults of the first two rows | the same |
 
 The first row applies to the controller's nodes and the name servers too, and so do power cuts. Under a vote with ASYNC_FLUSH, the machine
 must take 5 s to restart after a power cut. The others have then elected a master.
@@ -22,8 +23,8 @@ must take 5 s to restart after a power cut. The others have then elected a maste
 
 - A record that was acknowledged or read before faults that the group does not survive (P-EL-R2).
 - Anything about records under `allAckInSyncStateSet=false` or `enableElectUncleanMaster=true`, or about a send with `WAIT=false`.
-- A master while every member of the SyncStateSet is down, or after all have lost their disks. A new master is the only member until a
-  slave has caught up. This holds even if it died just before the controller elected it.
+- A master while every member of the SyncStateSet is down, or after all have lost their disks. Under Apache's controller, a new master
+  is the only member until a slave has caught up. This holds even if it never serves.
 - A new master while the old one runs with a full disk.
 - That a send without a success code was not stored (P-EL-R1).
 """
@@ -67,16 +68,19 @@ class Survival:
     promised_from: float = -math.inf
     faults: int = 0
     forgot: list[NodeStopped] = field(default_factory=list)  # the faults that took data from a broker
+    damaged: set[str] = field(default_factory=set)
 
     def step(self, event: object) -> None:
         match event:
             case GroupWhole():
                 self.promised_from = event.at if self.promised_from == math.inf else self.promised_from
-                self.faults, self.forgot = 0, []
+                self.faults, self.forgot, self.damaged = 0, [], set()
             case FaultBegan() | NodeStopped():
                 self.faults += 1
                 if isinstance(event, NodeStopped) and self.takes_data(event):
                     self.forgot.append(event)
+                if isinstance(event, FaultBegan) and event.why == "damage":
+                    self.damaged.add(event.node)
                 if not self.survives():
                     self.promised_from = math.inf
 
@@ -84,6 +88,8 @@ class Survival:
         return stop.node in self.group.brokers and (stop.how == "disk" or (stop.how in ("os", "power") and not self.group.sync_flush))
 
     def survives(self) -> bool:
+        if self.damaged:
+            return len(self.damaged) == 1 and not self.forgot
         if len(self.forgot) == 1:
             return self.faults == 1 or (self.group.mode == "vote" and self.forgot[0].how == "disk")
         return not self.forgot
@@ -200,6 +206,8 @@ def equal_epochs_have_equal_bytes(history: History) -> Witnesses:
         "a_wiped_voter_votes_at_once",
         "any_broker_may_be_elected",
         "a_master_resumes_its_epoch",
+        "a_lost_tail_is_not_saved",
+        "a_voter_ignores_its_lost_tail",
     ),
 )
 def acknowledged_is_kept(history: History) -> Witnesses:
@@ -271,7 +279,7 @@ def members_have_everything(history: History) -> Witnesses:
     members: tuple[str, ...] = ()
     acks: list[SendAcknowledged] = []
     for event, model in with_survival(history):
-        excused = {stop.node for stop in model.forgot}
+        excused = {stop.node for stop in model.forgot} | model.damaged
         if isinstance(event, SendAcknowledged):
             acks.append(event)
             if members and event.began > model.promised_from:
@@ -286,10 +294,11 @@ def members_have_everything(history: History) -> Witnesses:
 @clause(
     "P-EL-8",
     "The SyncStateSet contains its master, and each change gives it a higher epoch. A new master comes from the set, with a higher master"
-    " epoch.",
+    " epoch. Under trmq's controller, the election of a trmq broker removes no member.",
     source="ref:ha-semantics#P-SSS-1, #P-CTL-1",
+    upstream="an election leaves the winner alone in the set (ref:ha#5.4)",
     modes=CONTROLLER,
-    mutants=("two_sets_have_one_epoch", "any_broker_may_be_elected"),
+    mutants=("two_sets_have_one_epoch", "any_broker_may_be_elected", "the_winner_is_alone_in_its_set"),
 )
 def the_set_changes_in_order(history: History) -> Witnesses:
     before: SyncStateSetChanged | None = None
@@ -299,6 +308,7 @@ def the_set_changes_in_order(history: History) -> Witnesses:
             yield (before, now), now.set_epoch >= before.set_epoch + (now.members != before.members)
             yield (before, now), now.master_epoch >= before.master_epoch + (now.master != before.master)
             yield (before, now), now.master in (None, *before.members)
+            yield (before, now), now.master_epoch == before.master_epoch or now.members == before.members
         before = now
 
 

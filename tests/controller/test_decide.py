@@ -35,8 +35,8 @@ class Desk:
             self.rules.liveness.keep("g", decision.event.group)
         return decision.code
 
-    def beat(self, id: int, epoch: int = 0, offset: int = 0, priority: int | None = None, address: str = "") -> None:
-        beat = BrokerHeartbeat("c", address or f"b{id}:1", "g", id, epoch, offset, 0, 2000, priority)
+    def beat(self, id: int, epoch: int = 0, offset: int = 0, priority: int | None = None, address: str = "", trmq: bool = False) -> None:
+        beat = BrokerHeartbeat("c", address or f"b{id}:1", "g", id, epoch, offset, 0, 2000, priority, trmq or None)
         self.rules.liveness.heartbeat(self.group, beat, id, self.now)
 
     def kill(self, *ids: int) -> None:
@@ -124,6 +124,17 @@ def test_the_newest_epoch_wins_then_the_longest_log_then_the_lowest_priority(sec
     desk.beat(3, *third)
     desk.kill(1)
     assert (desk.repair(), desk.group.in_sync, desk.group.set_epoch) == (3, (3,), 4)
+
+
+@pytest.mark.parametrize(("dead", "in_sync", "alive"), [((1,), (1, 2), {2}), ((1, 2), (3,), {3})])
+def test_a_trmq_broker_keeps_the_set_only_if_it_is_a_member(dead, in_sync, alive):
+    desk = Desk(unclean=True)
+    for id in (1, 2, 3):
+        desk.beat(id, trmq=True)
+    desk.kill(*dead)
+    desk.repair()
+    assert (desk.group.in_sync, desk.group.set_epoch) == (in_sync, 3)
+    assert desk.rules.replica_info(headers.GetReplicaInfo("g"), 0).header.alive_ids == alive
 
 
 @pytest.mark.parametrize("unclean", [False, True])

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
 import trio
@@ -92,6 +92,20 @@ async def until(condition: Callable[[], bool], within: float) -> None:
     with trio.fail_after(within):
         while not condition():
             await trio.sleep(0.01)
+
+
+@contextmanager
+def damaging(slave: Broker, then: Callable[[], object]) -> Iterator[None]:
+    """The disk damages the next record that the slave copies. `then` must keep its commit from the slave, which delays the dispatch."""
+    at = slave.store.max_phy
+
+    def flip(_end: int) -> None:
+        slave.host.disk.flip(f"commitlog/{0:020d}", at + 5)
+        slave.store.log.blocks.last_write = -1, b""
+        then()
+
+    with slave.store_service.written.watching(flip):
+        yield
 
 
 @asynccontextmanager

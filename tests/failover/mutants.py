@@ -14,6 +14,7 @@ from trmq.broker.failover import mandate
 from trmq.broker.failover.mandate import Failover
 from trmq.broker.failover.master import ElectedMaster
 from trmq.broker.failover.slave import ElectedJoining
+from trmq.broker.lost_tail import LostTail
 from trmq.controller.elect import Elector
 from trmq.raft.election import Election
 from trmq.raft.messages import Position, Vote
@@ -188,7 +189,17 @@ def a_wiped_voter_votes_at_once(patch: Patch) -> None:
     patch.setattr(VoteFile, "load", lambda self: load(self) or Vote(0, None, None))
 
 
+@mutant("P-EL-4", story="the_second_copy_is_damaged/vote")
+def a_voter_ignores_its_lost_tail(patch: Patch) -> None:
+    patch.setattr(Election, "lost", lambda self, floor, now: None)
+
+
 # --- the SyncStateSet
+
+
+@mutant("P-EL-4", story="the_second_copy_is_damaged/controller")
+def a_lost_tail_is_not_saved(patch: Patch) -> None:
+    patch.setattr(LostTail, "save", nothing)
 
 
 def _wait_only_for(patch: Patch, chosen: Callable[[SyncStateSet, int], bool]) -> None:
@@ -250,6 +261,12 @@ def any_broker_may_be_elected(patch: Patch) -> None:
 def two_sets_have_one_epoch(patch: Patch) -> None:
     led_by = Elector.led_by
     patch.setattr(Elector, "led_by", lambda self, master: replace(led_by(self, master), set_epoch=self.group.set_epoch))
+
+
+@mutant("P-EL-8", story=EMPTY_EPOCH)
+def the_winner_is_alone_in_its_set(patch: Patch) -> None:
+    """As under Apache's controller."""
+    patch.setattr(Elector, "keeps_set", lambda self, id: False)
 
 
 @mutant("P-EL-10", story=EMPTY_EPOCH)

@@ -7,10 +7,11 @@ from typing import Any
 
 import trio
 
+from failover.group import damaging
 from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.play import Run, Story, play
 from trmq_lab.elections.servers import Stop, until
-from trmq_specs.history import History
+from trmq_specs.history import FaultBegan, History
 
 SCENARIOS: dict[str, Callable[[str, bool], Iterator[History]]] = {}
 """Name -> the histories for a seed. A patient caller gets several schedules."""
@@ -143,6 +144,22 @@ async def a_lagging_slave_outlives_the_others(run: Run) -> None:
 @story("vote")
 async def the_second_copy_is_wiped(run: Run) -> None:
     await _only_a_lagging_broker_runs(run, "disk", 1.5)
+
+
+@story("controller", "vote")
+async def the_second_copy_is_damaged(run: Run) -> None:
+    servers, (old, near, far) = run.servers, roles(run)
+    part(run, old, far)
+    await run.clients.send(old)
+    await trio.sleep(0.05)
+    with damaging(servers.serving[near], lambda: run.faults.cut(old, near, one_way=True)):
+        await run.clients.send(old)
+    servers.events.append(FaultBegan(near, "damage", trio.current_time()))
+    servers.crash(old)
+    servers.world.net.reset(old, near)
+    await trio.sleep(1.5)
+    servers.crash(near, down_s=0.0)
+    await until(servers.masters, 2.5)
 
 
 @story("vote")

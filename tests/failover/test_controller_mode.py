@@ -54,6 +54,45 @@ async def test_a_slave_outside_the_set_is_not_elected(autojump_clock, seed):
         assert await made.read(slave) == [b"1", b"2"]
 
 
+@pytest.mark.parametrize("fault", ["falls silent", "has a full disk"])
+async def test_a_winner_that_never_serves_is_replaced_by_the_former_master(autojump_clock, seed, fault):
+    async with group("controller", 2, seed) as made:
+        master = await made.master()
+        (slave,) = made.others(master)
+        assert await made.send(master, b"1") == [OK]
+        await trio.sleep(0.1)
+        if fault == "falls silent":
+            made.cut(slave)
+        else:
+            made[slave].host.disk.inodes = 0
+        made.crash(master)
+        await trio.sleep(0.1)
+        await made.start(master)
+        await until(lambda: not made[master].is_slave, 3)
+        assert await made.send(master, b"2") == [ResponseCode.SLAVE_NOT_AVAILABLE]
+        assert await made.read(master) == [b"1", b"2"]
+
+
+@pytest.mark.parametrize(("late_s", "code"), [(0.3, OK), (1.5, ResponseCode.SLAVE_NOT_AVAILABLE)])
+async def test_a_new_master_waits_a_moment_for_a_live_member(autojump_clock, seed, late_s, code):
+    async with group("controller", seed=seed) as made, trio.open_nursery() as nursery:
+        old = await made.master()
+        await until(lambda: waits_for(made, old) == 2, 2)
+        await trio.sleep(0.1)
+        one, other = made.others(old)
+        made.cut(one, f"broker-{other}")
+        made.crash(old)
+        await until(lambda: not (made[one].is_slave and made[other].is_slave), 1)
+
+        async def heal() -> None:
+            await trio.sleep(late_s)
+            made.world.net.heal()
+
+        nursery.start_soon(heal)
+        await trio.sleep(0.05)
+        assert await made.send(other if made[one].is_slave else one, b"1") == [code]
+
+
 async def test_without_the_controller_sends_go_on_until_a_slave_fails(autojump_clock, seed):
     async with group("controller", seed=seed) as made:
         master = await made.master()

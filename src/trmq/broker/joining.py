@@ -19,6 +19,7 @@ from trmq.errors import ConfigError, ConnectionLost, RequestTimeout
 from trmq.log.cold_reads import loaded
 from trmq.log.follower import Follower
 from trmq.remoting import Connection, RemotingClient, parse_address
+from trmq.replica.quorum import EVERYTHING
 from trmq.replica.slave_session import CannotFollow, MasterAddress, TruncationNeeded
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
@@ -45,6 +46,8 @@ class Joining:
         self.apache = False
         self.parted_at: int | None = None
         """The offset at which the master's log diverges from the previous master's."""
+        self.master_end = EVERYTHING
+        """The end of the master's log when it was found, if that is known."""
         self._compared: Connection | None = None
         """The connection on which the master last showed that its log continues this one."""
 
@@ -68,7 +71,7 @@ class Joining:
         """Raises `CannotFollow`, `TruncationNeeded`."""
         broker = self._broker
         ha, registered = await self._locate()
-        self.parted_at = None
+        self.parted_at, self.master_end = None, EVERYTHING
         if self.rules.flushes_first:
             await broker.store_service.flush()
         try:
@@ -113,7 +116,7 @@ class Joining:
         if told.verdict != "follow":
             await self._differs(told.max_offset, told.min_offset)
         self._broker.offsets.guard.follow(told.parted_at, trio.current_time())
-        self.parted_at = told.parted_at
+        self.parted_at, self.master_end = told.parted_at, told.max_offset
         return MasterAddress(parse_address(ha), self.master, token=told.token)
 
     async def _ask_to_join(self, since: int) -> Command:
@@ -172,6 +175,7 @@ class Joining:
         log = self._broker.store.log
         await apache.check(self._broker.config, log.segment_size)
         low, high = await apache.ends()
+        self.master_end = high
         if self.follower.end is None:
             start = None
             if not self._broker.config.sync_from_last_file:

@@ -29,6 +29,8 @@ async def request_change(broker: BrokerState, change: RoleChange) -> None:
     config, _ = _with_role(broker.config, change)
     if not config.is_slave and (newer := broker.replication.newer):
         raise ConfigError(f"this master was replaced by the one at {newer}: make it a slave first")
+    if not config.is_slave and (refusal := broker.lost_tail.refusal):
+        raise ConfigError(refusal)
     if config == broker.config and broker.rounds.change is None:
         change.done.set()
         return
@@ -39,8 +41,11 @@ async def request_change(broker: BrokerState, change: RoleChange) -> None:
 
 
 def apply_change(broker: BrokerState, change: RoleChange) -> None:
-    """Call this between two rounds."""
+    """Call this between two rounds. The end of the last one may have shown damage: then a slave stays a slave."""
     config, keys = _with_role(broker.config, change)
+    if not config.is_slave and (refusal := broker.lost_tail.refusal):
+        logger.error("%s", refusal)
+        return
     logger.info("changing the role from %s to %s, brokerId=%d", broker.config.broker_role, config.broker_role, config.broker_id)
     broker.use_config(config)
     broker.config_version = next_version(broker.config_version, broker.now_ms())

@@ -31,7 +31,7 @@ from .role_change import apply_change
 from .slave_role import SlaveRole
 from .state import BrokerState
 from .transitions import STOP_GRACE_S, RoleChange
-from .truncation import truncate_log
+from .truncation import note_damage, truncate_log
 
 
 class Role(Protocol):
@@ -97,12 +97,14 @@ class Rounds:
         broker, requests = self._broker, self._broker.rounds
         change, truncation, requests.truncation = requests.change, requests.truncation, None
         requests.leaving.clear()
+        if truncation is not None:
+            note_damage(broker, truncation)
         if change is not None:
             apply_change(broker, change)
             await broker.metadata.write_or_wait()
         if self._elected is not None:
-            await self._elected.take_role(damaged=truncation is not None and not truncation.diverged)
-        if truncation is not None and (broker.is_slave or not truncation.diverged):  # a new master keeps a tail that only it has
+            await self._elected.take_role()
+        if truncation is not None and broker.is_slave:  # a new master keeps a tail that only it has
             await truncate_log(broker, truncation)
         if truncation is not None and broker.store.follows and not broker.is_slave:  # records without indexes are left
             requests.repair()

@@ -9,7 +9,7 @@ import logging
 
 import trio
 
-from trmq.errors import ConfigError
+from trmq.errors import ConfigError, StoreMismatch
 from trmq.host import Address
 from trmq.log import open_store
 from trmq.log.durability import ReopenNeeded
@@ -38,13 +38,16 @@ class Broker(BrokerState):
     async def change_role(self, role: str, broker_id: int = 0) -> None:
         """Make the running broker a SYNC_MASTER, an ASYNC_MASTER, or a SLAVE with `broker_id`. Returns when it serves in that role.
 
-        Raises `ConfigError` if role and id do not fit, another running broker has the id, or this broker stops first.
+        Raises `ConfigError` if role and id do not fit, another running broker has the id, the log lacks a damaged tail, or this broker
+        stops first.
         """
         change = RoleChange(role, broker_id)
         await request_change(self, change)
         await unless(self.rounds.stopping, change.done.wait)
         if not change.done.is_set():
             raise ConfigError(f"the broker stopped before it served as {role}")
+        if self.config.broker_role != role and (refusal := self.lost_tail.refusal):
+            raise ConfigError(refusal)
 
     def stop(self) -> None:
         """Begin an orderly stop; `run` returns when it is done."""
@@ -92,6 +95,8 @@ class Broker(BrokerState):
             self.attach(service)
             self.identity = load_identity(self.host)
             await prepare_store(self)
+            if not self.is_slave and (refusal := self.lost_tail.refusal):
+                raise StoreMismatch(refusal)
             await load_tables(self)
             await Rounds(self, self._round_started).run()
         except* ReopenNeeded as group:

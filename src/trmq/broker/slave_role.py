@@ -14,13 +14,13 @@ from functools import partial
 
 import trio
 
-from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, TrmqError
+from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, TrmqError, Unreadable
 from trmq.log.follower import Follower
 from trmq.log.index_files import CorruptIndex
 from trmq.nursery import first_cause
 from trmq.remoting import Answer, Connection, Job, Limits, RemotingClient
 from trmq.replica.slave import Slave
-from trmq.replica.slave_session import MasterAddress, TruncationNeeded
+from trmq.replica.slave_session import MasterAddress, TruncationNeeded, repair_for
 from trmq.signals import Signal
 from trmq.wire.bodies import decode_table
 from trmq.wire.bodies.group import SubscriptionGroupWrapper
@@ -70,6 +70,8 @@ class SlaveRole:
         self._of_this_log = trio.CancelScope()
         """The scope that copies offsets or delay progress, which may wait for the log. A new link cancels it."""
         self._noting = trio.Lock()
+        self._advanced = Signal()
+        """A link has begun, or the log has grown while it lacks a lost tail."""
         self._install(broker)
 
     def _new_joining(self) -> Joining:
@@ -104,9 +106,13 @@ class SlaveRole:
         with suppress(DiskFull):
             await self.slave.prove()  # the end of the round may have cancelled this, and the next role does not know of it
         broker.offsets.log_end = self._progress.log_end()
-        truncation = broker.rounds.truncation
-        if not usable and not (truncation and truncation.removes_undispatched(broker.store.confirm)):
+        truncation, damage = broker.rounds.truncation, self.follower.damage
+        if usable or (truncation and truncation.removes_undispatched(broker.store.confirm)):
+            return
+        if damage is None or isinstance(damage, Unreadable):
             broker.rounds.repair()
+        else:
+            broker.rounds.truncate(repair_for(damage, broker.store.confirm))
 
     async def finish(self) -> None:
         if not self._broker.store_service.failed:
@@ -143,6 +149,8 @@ class SlaveRole:
         async with trio.open_nursery() as own:
             own.start_soon(self._copy_tables)
             own.start_soon(self._reconnect)
+            if (former := self._broker.lost_tail.former) is not None:
+                own.start_soon(self._regain_tail, former.end)
             await self.slave.run()
 
     async def _find(self) -> MasterAddress:
@@ -154,10 +162,23 @@ class SlaveRole:
             await self._note_role()
         return master
 
+    async def _regain_tail(self, end: int) -> None:
+        """Wait until the log has its lost tail again. If a master's log ends earlier, the rest of that tail was never committed."""
+        service, store, lost = self._broker.store_service, self._broker.store, self._broker.lost_tail
+        with service.written.watching(lambda _: self._advanced.set()):
+            while store.max_phy < end or (lost.damaged_at is not None and store.confirm <= lost.damaged_at):
+                await self._advanced.wait()
+                if self.slave.master is not None:
+                    end = min(end, self._joining.master_end)
+        await service.flush()
+        await lost.forget()
+        logger.info("the log is complete again, so this broker may become the master")
+
     # --- tables
 
     def _link_changed(self) -> None:
         if self.slave.master is not None:
+            self._advanced.set()
             self._of_this_log.cancel()
             self._progress.link_began()
             self._broker.nursery.start_soon(self._note_role)

@@ -54,6 +54,7 @@ from .groups import GroupTable
 from .holds import HoldDriver, Holds
 from .identity import Identity, save_identity
 from .locks import QueueLocks
+from .lost_tail import LostTail
 from .metadata import Metadata
 from .no_room import NoRoom
 from .notices import Notices
@@ -100,6 +101,7 @@ class BrokerState:
         self.rounds = Transitions()
         self.failover: Failover | None = None
         """None unless an election chooses the master."""
+        self.lost_tail = LostTail(host.disk)
         self.handlers: dict[int, Handler] = {}
         self.use_config(config)
         self._make_tables(config)
@@ -161,6 +163,7 @@ class BrokerState:
         self.last_stop: str = service.report.how
         """How the previous round ended, in the words of recovery."""
         self.phy_at_start = self.store.max_phy
+        self.lost_tail.damaged_at = None
         self.use_store_host(self.store.config.store_host)
         self.store.on_arrival = self._arrived
         self.duplicates = Duplicates(self.config, service) if self.config.duplicate_window_keys else None

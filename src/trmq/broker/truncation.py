@@ -38,6 +38,15 @@ ELECTED_RETRY_S = 2.0
 IF_UNREADABLE = "if that lasts, stop this broker and run `trmq store resync --master-too` on its store"
 
 
+def note_damage(broker: BrokerState, cut: TruncationNeeded) -> None:
+    """If `cut` removes a damaged tail, the broker cannot become the master from now on."""
+    if not cut.diverged and cut.at < broker.store.max_phy:
+        if broker.failover is None:
+            broker.lost_tail.note(cut.at, 0, broker.store.max_phy)
+        else:
+            broker.failover.lose_tail(cut.at)
+
+
 async def truncate_log(broker: BrokerState, cut: TruncationNeeded) -> None:
     """Save the tail to a file, lower the tables, then truncate. A damaged tail may hold the last copy of a message, too.
 
@@ -46,6 +55,8 @@ async def truncate_log(broker: BrokerState, cut: TruncationNeeded) -> None:
     what = "the messages that only this broker held as the master" if cut.diverged else "the truncated bytes"
     saved = partial(logger.warning, "%s: %s are kept in %s", cut, what)
     try:
+        if broker.lost_tail.damaged_at is not None:
+            await broker.lost_tail.save()
         await remove_tail(broker.store.log, cut.at, saved, partial(_truncate, broker))
     except (DiskFull, OffsetOutOfRange, Unreadable, ReopenNeeded) as error:
         if broker.store.max_phy > cut.at:
@@ -60,7 +71,7 @@ async def truncate_log(broker: BrokerState, cut: TruncationNeeded) -> None:
 async def _truncate(broker: BrokerState, at: int) -> None:
     await end_tables(broker, at)
     await broker.store_service.truncate(at)
-    broker.phy_at_start = min(broker.phy_at_start, at)
+    broker.phy_at_start, broker.lost_tail.damaged_at = min(broker.phy_at_start, at), None
 
 
 async def end_tables(broker: BrokerState, at: int) -> None:

@@ -41,6 +41,12 @@ class Elector:
         """The members of the set that are neither alive nor dead. An election waits for them, because one may have the best log."""
         return [id for id in self.group.in_sync if not self.alive(id) and not self.dead(id)]
 
+    def keeps_set(self, id: int) -> bool:
+        """Whether this member is a trmq broker. Apache's broker must be alone in its set when it becomes the master. Otherwise it does not
+        dispatch the end of its log before it serves, and uses queue offsets twice (`AutoSwitchHAService#changeToMaster`)."""
+        heard = self.liveness.last(self.group, id)
+        return id in self.group.in_sync and heard is not None and heard.keeps_set
+
     def may_lead(self, id: int) -> bool:
         """Whether an operator may choose this broker. If the operator has removed the whole set, any broker will do."""
         return self.alive(id) and (id in self.group.in_sync or self.unclean or not self.group.in_sync)
@@ -56,7 +62,8 @@ class Elector:
         return self.best(self.group.in_sync) or (self.best(self.group.members) if self.unclean else None)
 
     def led_by(self, master: int | None) -> BrokerGroup:
-        """The group in its next epoch. A new master is alone in its set. Without a master, the set stays for the next election.
+        """The group in its next epoch. The set stays, with its dead members: each has every committed record, and the winner may never
+        serve. The winner removes them when it serves. An Apache broker, and a winner from outside the set, begin alone.
 
         The epoch is also above every epoch that a broker has reported. Their logs may be older than this controller's state.
         """
@@ -65,7 +72,8 @@ class Elector:
         epoch = max([group.master_epoch, *reported]) + 1
         if master is None:
             return replace(group, master=None, master_epoch=epoch)
-        return replace(group, master=master, master_epoch=epoch, in_sync=(master,), set_epoch=group.set_epoch + 1)
+        in_sync = group.in_sync if self.keeps_set(master) else (master,)
+        return replace(group, master=master, master_epoch=epoch, in_sync=in_sync, set_epoch=group.set_epoch + 1)
 
     def repaired(self) -> BrokerGroup | None:
         """The group after the election that it needs now, if any. The first election waits for a broker's request."""

@@ -30,6 +30,7 @@ class Heard:
     max_offset: int
     priority: int
     closed: bool = False
+    keeps_set: bool = False
 
 
 class Liveness:
@@ -56,6 +57,7 @@ class Liveness:
         timeout = max(0, beat.heartbeat_timeout_mills or 0) / 1000 or TIMEOUT_SECONDS
         priority = LAST_PRIORITY if beat.election_priority is None else beat.election_priority
         heard = Heard(member.address, link, timeout, now + timeout, beat.epoch or 0, beat.max_offset or 0, priority)
+        heard.keeps_set = bool(beat.trmq_keeps_set)
         self._heard.setdefault(group.name, {})[beat.broker_id or 0] = heard
         return True
 

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from trmq.errors import DiskFull, Unreadable
+from trmq.errors import CorruptRecord, DiskFull, Unreadable
 from trmq.host import Held
 from trmq.log.cold_reads import read_nowait
 from trmq.log.key_index import Indexed
@@ -60,6 +60,8 @@ class Follower:
         self.released = False
         self.committed: int | None = None
         """Under an elected master, dispatch stops at this end of a record."""
+        self.damage: CorruptRecord | None = None
+        """The last such error of `dispatch`."""
         self._checks: list[int] = []  # unwritten checksums of the dispatched records in [_checks_from, _checks_end)
         self._checks_from = self._checks_end = store.confirm
         self._gatherer = UnitGatherer(store, former)
@@ -139,6 +141,9 @@ class Follower:
         start = self.store.confirm
         try:
             end = self._gather(segment, start, min(limit, start + bytes_max), limit, keyed, checks)
+        except CorruptRecord as error:
+            self.damage = error
+            raise
         finally:  # after an error, the same records come again and find the units that are there
             runs = self._gatherer.take_runs()
         touched = self._extend(runs)

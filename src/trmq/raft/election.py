@@ -254,6 +254,13 @@ class Election:
         if self.role is not Role.FOLLOWER and (successor is None or not self.transfer(successor, now)):
             self._step_down(now)
 
+    def lost(self, floor: Position, now: float) -> None:
+        """The log has lost its end, which was at `floor`. That is the member's floor now, until all others have shown a lower one."""
+        self._floor = max(floor, self._floor or floor)
+        self._survey, self._survey_token = {}, self._dice.getrandbits(62)
+        if self.role is not Role.FOLLOWER:
+            self._step_down(now)
+
     def set_members(self, members: Iterable[str], now: float) -> None:
         """Change the voters. This is safe only for one member at a time, and after the previous change is committed."""
         before, self.members = self.members, tuple(sorted(members))

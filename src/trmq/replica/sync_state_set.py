@@ -5,6 +5,7 @@ The controller owns the set, and the master proposes changes. The master must wa
     a slave joins     it nearly keeps up ─▶ sends wait for it ─▶ it has all committed records ─▶ the master proposes it
     a slave leaves    it lags or is disconnected ─▶ the master proposes the smaller set ─▶ the controller agrees ─▶ sends stop waiting
     no answer came    sends wait for the union of the old and the proposed set, until the set has a new epoch
+    an election       trmq's controller keeps the set ─▶ sends wait for its members ─▶ a member that is dead or does not connect leaves
 
 So a master that is cut off commits nothing, unless it is the only member. Apache stops waiting before the controller agrees (ref:ha#H17).
 
@@ -13,6 +14,7 @@ Source: ref:ha#4.5, #4.6; `AutoSwitchHAService`. Times are seconds of a clock th
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection
 
 from trmq.config import BrokerConfig
@@ -22,6 +24,8 @@ from .quorum import Quorum
 
 NEAR_S = 0.25
 """A slave nearly keeps up if it reaches, within this time, an offset that was the log's end."""
+CONNECT_S = 0.5
+"""A new master keeps a live member in the set for this long, although it is not connected yet."""
 
 
 class SyncStateSet(CommitRule):
@@ -48,6 +52,8 @@ class SyncStateSet(CommitRule):
         """slave -> the offset that it has to reach next, and when that was the log's end."""
         self._awaited: dict[int, int] = {}
         """Slave outside the set -> the report that may let it join."""
+        self._expected: Collection[int] = ()
+        self._expected_until = math.inf
         self._shrink_refused = False
         self._additions_refused = 0
         self._quorum = Quorum(1)
@@ -67,6 +73,10 @@ class SyncStateSet(CommitRule):
             self._additions_refused = 0
             self._joining -= self.members
             self._count()
+
+    def expect(self, alive: Collection[int]) -> None:
+        """The controller hears these members, so they are about to connect to a new master."""
+        self._expected = alive
 
     def refused(self, proposal: frozenset[int]) -> None:
         """The controller has certainly not accepted the last proposal."""
@@ -103,7 +113,7 @@ class SyncStateSet(CommitRule):
         """Give each slave that has reached its goal a new one. Returns the slaves that lag or are disconnected."""
         now, end, acks, learners = self._clock(), self._own_end(), self.replicas.identified, self.learners()
         self._goals = {slave: self._goals.get(slave, (end, now)) for slave in acks}
-        self._awaited = {}
+        self._awaited, self._expected_until = {}, min(self._expected_until, now + CONNECT_S)
         for slave, (goal, since) in self._goals.items():
             outside = slave not in self.members and slave not in learners
             if acks[slave] >= goal:
@@ -122,7 +132,9 @@ class SyncStateSet(CommitRule):
         goal, since = self._goals.get(slave, (0, now))
         if ack is not None and 0 <= ack < self.committed and slave in self.members and self._config.all_ack_in_sync_state_set:
             return True  # it has lost the end of its log
-        return ack is None or (ack < goal and now - since > self._config.ha_max_time_slave_not_catchup / 1000)
+        if ack is None:
+            return slave not in self._expected or now >= self._expected_until
+        return ack < goal and now - since > self._config.ha_max_time_slave_not_catchup / 1000
 
     def _waited_for(self) -> frozenset[int]:
         return (self.members | self._unsettled | self._joining) - self._alone

@@ -6,6 +6,8 @@ It uses only Apache's requests, so the controller may be Apache's or trmq's. A n
 it, it closes its connection and stays silent. The controller then elects another member of the SyncStateSet, or this broker in a new
 epoch. Apache's broker resumes, and its slaves truncate those records.
 
+**A broker that has lost a damaged tail** sends no heartbeats until it has copied it again. So no controller elects it.
+
 Source: ref:ha#4.5, #4.7, #5.2; `ReplicasManager`.
 """
 
@@ -108,6 +110,8 @@ class ControllerLink:
 
     async def _heartbeat(self, address: str) -> None:
         config, failover = self._config, self._failover
+        if failover.lost_tail.former is not None:
+            return
         epoch, end = failover.position()
         fields = BrokerHeartbeat(
             cluster_name=config.broker_cluster_name,
@@ -119,6 +123,7 @@ class ControllerLink:
             confirm_offset=self._broker.store.confirm,
             heartbeat_timeout_mills=config.controller_heartbeat_timeout_ms,
             election_priority=config.broker_election_priority,
+            trmq_keeps_set=True,
         )
         await self._controller.tell(address, RequestCode.BROKER_HEARTBEAT, fields)
 
@@ -129,6 +134,9 @@ class ControllerLink:
         if isinstance(rule := failover.mandate.rule, SyncStateSet) and rule.on_change is not None:
             rule.note_progress()  # a slave that is not a member yet can be given up without the controller
             rule.on_change()
+        if self._beats and failover.lost_tail.former is not None:
+            self._beats = False
+            await self._controller.hang_up()
         told, members = await self._replica_info()
         epoch, is_mine = told.master_epoch or 0, told.master_broker_id == failover.own_id
         if is_mine and not self._registered:
@@ -141,14 +149,15 @@ class ControllerLink:
         if epoch < max(failover.mandate.epoch, failover.position()[0]):
             self._complain(f"the controller is in epoch {epoch}, but this broker knows a later one")
         elif is_mine:
-            await self._lead(epoch, members, asked_at)
+            await self._lead(epoch, members, told.alive_ids, asked_at)
         else:
             self._follow(Mandate(epoch, told.master_address or ""))
         if not told.master_address:
             await self._stand()
 
     def _follow(self, mandate: Mandate) -> None:
-        self._failover.problem = "" if mandate.master else "the controller has no broker of the SyncStateSet to elect"
+        vacant = self._failover.lost_tail.refusal or "the controller has no broker of the SyncStateSet to elect"
+        self._failover.problem = "" if mandate.master else vacant
         if mandate != self._failover.mandate:
             self._failover.assign(mandate)
 
@@ -174,13 +183,13 @@ class ControllerLink:
             if (await self._controller.ask(RequestCode.CONTROLLER_REGISTER_BROKER, fields, also=lost)).code:
                 raise RemoteProtocolError(f"it does not know the id {fields.broker_id}: stop this broker, and remove {PATH} from its store")
             self._registered = True
-        if not self._beats:
+        if not self._beats and self._failover.lost_tail.former is None:
             self._beats, self._stepped_down_at = True, -math.inf
             self._beat_now.notify_all()
 
     async def _stand(self) -> None:
         """Ask for an election. The first one goes to the broker that asks."""
-        if not self._config.async_learner:
+        if self._beats and not self._config.async_learner:
             fields = ElectMaster(*self._group, self._failover.own_id, invoke_time=self._broker.now_ms())
             lost = (ResponseCode.CONTROLLER_ELECT_MASTER_FAILED, ResponseCode.CONTROLLER_MASTER_NOT_AVAILABLE)
             also = (ResponseCode.CONTROLLER_MASTER_STILL_EXIST, *lost)
@@ -203,12 +212,13 @@ class ControllerLink:
 
     # --- the SyncStateSet
 
-    async def _lead(self, epoch: int, members: bodies.SyncStateSet, asked_at: float) -> None:
+    async def _lead(self, epoch: int, members: bodies.SyncStateSet, alive: frozenset[int], asked_at: float) -> None:
         failover, rule = self._failover, self._failover.mandate.rule
         if not isinstance(rule, SyncStateSet) or failover.mandate.epoch != epoch:
             rule = SyncStateSet(self._config, failover.own_id, failover.own_end, trio.current_time, failover.wake.set)
             failover.assign(Mandate(epoch, self._broker.public_address, rule))
         failover.problem = ""
+        rule.expect(alive)
         rule.confirmed(members.sync_state_set, members.sync_state_set_epoch, asked_at)
         if rule.on_change is not None and (proposal := rule.propose()) is not None:  # a master that stops must leave its slaves in the set
             await self._alter(epoch, rule, proposal)

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 
 import attrs
 
+from trmq.broker.lost_tail import LostTail
 from trmq.durable_file import read_file, replace_file
 from trmq.errors import StoreMismatch, Unreadable
 from trmq.host import Disk
@@ -38,7 +39,7 @@ class Mandate:
 class Failover:
     """It lives as long as the store is open. The broker begins as a slave without a master. `end_round` ends the present round."""
 
-    def __init__(self, store: Store, end_round: Callable[[], None]) -> None:
+    def __init__(self, store: Store, lost_tail: LostTail, end_round: Callable[[], None]) -> None:
         self.own_id = 0
         """The broker's id while it is a slave."""
         self.mandate = Mandate()
@@ -54,6 +55,9 @@ class Failover:
         """Tells the slave's role that it must leave the master of the former mandate."""
         self.transfer: Callable[[int], Awaitable[None]]
         """Begins to hand the master's role to the slave with this id. Raises `TrmqError`. The elector sets it."""
+        self.lost_tail = lost_tail
+        self.on_loss: Callable[[], None] = lambda: None
+        """Tells the elector at once that `lost_tail` has changed."""
         self.problem = "no election yet"
         self._store, self._end_round = store, end_round
 
@@ -93,9 +97,17 @@ class Failover:
         return self._store.flushed if self._store.config.sync_flush else self._store.log.max_phy
 
     def position(self) -> tuple[int, int]:
-        """The epoch of the last record, and the log's end. Elections compare logs by it."""
-        end = self._store.max_phy
+        """The epoch of the last record, and the end of the undamaged log. Elections compare logs by it."""
+        end = self._store.max_phy if self.lost_tail.damaged_at is None else self.lost_tail.damaged_at
         return self.epochs.at(end - 1).number, end
+
+    def lose_tail(self, at: int) -> None:
+        """The log is damaged from `at` on, so this broker lacks what it may have been elected for."""
+        self.lost_tail.note(at, *self.position())
+        if self.mandate.rule is not None:
+            self.resign(self.mandate.rule)
+        self.on_loss()
+        self.wake.set()
 
     def heard(self, committed: int) -> None:
         if committed > self.committed:

@@ -39,13 +39,16 @@ class ElectedRoles:
         self._elector: Elector = GroupVote(broker, failover) if voting else ControllerLink(broker, failover, nursery)
         self._running = False
 
-    async def take_role(self, *, damaged: bool) -> None:
-        """Call this between two rounds. A broker that is about to truncate a `damaged` log lacks what it was elected for."""
+    async def take_role(self) -> None:
+        """Call this between two rounds."""
         broker, failover = self._broker, self._failover
         if not failover.own_id:
             failover.own_id = await unless(broker.rounds.stopping, self._elector.own_id) or 0
-        if damaged and failover.mandate.rule is not None:
-            failover.resign(failover.mandate.rule)
+        if (rule := failover.mandate.rule) is not None and broker.lost_tail.former is not None:
+            if broker.config.enable_dleger_commit_log:  # the vote has shown that no other voter has the lost records
+                await broker.lost_tail.forget()
+            else:
+                failover.resign(rule)
         mandate = failover.mandate
         if mandate.rule is not None:
             try:
@@ -71,7 +74,7 @@ class ElectedRoles:
 async def prepare_store(broker: BrokerState) -> None:
     """Call this for each store that was opened, before its tables are loaded. Raises `StoreMismatch`."""
     if broker.config.elects:
-        broker.failover = Failover(broker.store, broker.rounds.restart_role)
+        broker.failover = Failover(broker.store, broker.lost_tail, broker.rounds.restart_role)
         _use_role(broker, 1)
     else:
         await forget_epochs(broker.host.disk)

@@ -78,6 +78,7 @@ class ElectedJoining(Joining):
         apache, log = ApacheMaster(self.client, self.master), self._broker.store.log
         await apache.check(self._broker.config, log.segment_size)
         low, high = await apache.ends()
+        self.master_end = high
         if log.max_phy and (await self._common_end() not in (None, log.max_phy) or not await apache.continues(self.rules.records)):
             await self._differs(high, low)
         if 0 < log.max_phy < low:

@@ -17,7 +17,7 @@ from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, DiskFull
 from trmq.raft.election import Election, Role
 from trmq.raft.group import Group, parse_group
-from trmq.raft.messages import ElectionMessage, Heartbeat, Message, Vote
+from trmq.raft.messages import ElectionMessage, Heartbeat, Message, Position, Vote
 from trmq.raft.peers import Peers
 from trmq.raft.vote_file import VoteFile
 from trmq.replica.commit import Majority
@@ -62,7 +62,12 @@ class GroupVote:
         """A term, and the client address of its leader."""
         self._rule: Majority | None = None
         self._majority_seen = now
-        failover.transfer = self._transfer
+        failover.transfer, failover.on_loss = self._transfer, self._note_loss
+        self._note_loss()
+
+    def _note_loss(self) -> None:
+        if (former := self._failover.lost_tail.former) is not None:
+            self._election.lost(Position(former.epoch, former.end), trio.current_time())
 
     def _known(self, member: str, key: str) -> str:
         if member not in self._ids:

@@ -9,6 +9,8 @@ Source: ref:ha#5.1.
 
 from __future__ import annotations
 
+import re
+
 from .base import Header, Int32, Int64
 
 
@@ -75,11 +77,19 @@ class GetReplicaInfo(Header):
 
 
 class GetReplicaInfoResponse(Header):
-    """Answer to 1004. A group without a master has only the epoch. The body is a `SyncStateSet`."""
+    """Answer to 1004. A group without a master has only the epoch. The body is a `SyncStateSet`.
+
+    `trmqAlive` lists the live trmq brokers of that set, as in `1;3`.
+    """
 
     master_broker_id: Int64 | None = None
     master_address: str | None = None
     master_epoch: Int32 | None = None
+    trmq_alive: str | None = None
+
+    @property
+    def alive_ids(self) -> frozenset[int]:
+        return frozenset(map(int, re.findall(r"[0-9]{1,10}", (self.trmq_alive or "")[:1024])))
 
 
 class GetControllerMetadataResponse(Header):

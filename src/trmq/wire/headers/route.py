@@ -69,7 +69,7 @@ class QueryDataVersionResponse(Header):
 
 
 class BrokerHeartbeat(Header):
-    """904 (sic: `heartbeatTimeoutMills`)."""
+    """904 (sic: `heartbeatTimeoutMills`). With `trmqKeepsSet`, the broker can become the master of a SyncStateSet with other members."""
 
     cluster_name: str
     broker_addr: str
@@ -80,6 +80,7 @@ class BrokerHeartbeat(Header):
     confirm_offset: Int64 | None = None
     heartbeat_timeout_mills: Int64 | None = None
     election_priority: Int32 | None = None
+    trmq_keeps_set: bool | None = None
 
 
 class GetBrokerMemberGroup(Header):

@@ -1,0 +1,62 @@
+"""`trmq/lost.json`: this slave has truncated a damaged tail, so it may lack records that it has acknowledged.
+
+Such a broker must not become the master. The others would truncate those records too. The file is durable before the log is truncated. It
+is removed when the slave has copied that part again, or all that a later master has.
+
+    {"epoch": 3, "end": 8192}    the epoch of the last record, and the log's end, before the truncation
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from trmq.durable_file import read_file, replace_file
+from trmq.errors import StoreMismatch, Unreadable
+from trmq.host import Disk
+
+PATH = "trmq/lost.json"
+GIVE_UP = f"to give those records up, stop this broker and remove {PATH} from its store"
+
+
+class FormerEnd(msgspec.Struct, frozen=True, order=True):
+    epoch: int
+    end: int
+
+
+class LostTail:
+    """Raises `StoreMismatch` if the file is damaged."""
+
+    def __init__(self, disk: Disk) -> None:
+        self._disk = disk
+        self.former: FormerEnd | None = None
+        """None while the log lacks nothing."""
+        self.damaged_at: int | None = None
+        """The offset of the damage, while the log is not truncated yet."""
+        try:
+            if (content := read_file(disk, PATH)) is not None:
+                self.former = msgspec.json.decode(content, type=FormerEnd)
+        except (ValueError, Unreadable) as error:
+            raise StoreMismatch(f"{PATH} in the store cannot be read ({error}): run `trmq store resync` on this store") from None
+
+    @property
+    def refusal(self) -> str | None:
+        """Why this broker must not become the master, or None."""
+        if self.former is None:
+            return None
+        return (
+            f"this broker has lost the damaged end of its log, up to offset {self.former.end}, so it cannot be the master: "
+            f"let it copy from a broker that has the whole log; {GIVE_UP}"
+        )
+
+    def note(self, damaged_at: int, epoch: int, end: int) -> None:
+        now = FormerEnd(epoch, end)
+        self.former, self.damaged_at = max(now, self.former or now), damaged_at
+
+    async def save(self) -> None:
+        """Raises `DiskFull`."""
+        await replace_file(self._disk, PATH, msgspec.json.encode(self.former))
+
+    async def forget(self) -> None:
+        self._disk.remove(PATH)
+        await self._disk.sync_directory("trmq")
+        self.former = self.damaged_at = None
