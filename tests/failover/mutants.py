@@ -15,6 +15,7 @@ from trmq.broker.failover.mandate import Failover
 from trmq.broker.failover.master import ElectedMaster
 from trmq.broker.failover.slave import ElectedJoining
 from trmq.broker.lost_tail import LostTail
+from trmq.controller.decide import Rules
 from trmq.controller.elect import Elector
 from trmq.raft.election import Election
 from trmq.raft.messages import Position, Vote
@@ -220,6 +221,7 @@ def the_set_shrinks_before_the_controller_agrees(patch: Patch) -> None:
 def an_isolated_master_goes_on_alone(patch: Patch) -> None:
     """Apache's trap H20."""
     _wait_only_for(patch, lambda rule, slave: not rule._lags(slave, rule._clock()))
+    patch.setattr(SyncStateSet, "expect", lambda self, alive: None)
     patch.setattr(SyncStateSet, "_refusal", lambda self: None)
 
 
@@ -259,8 +261,8 @@ def any_broker_may_be_elected(patch: Patch) -> None:
 
 @mutant("P-EL-8", story=EMPTY_EPOCH)
 def two_sets_have_one_epoch(patch: Patch) -> None:
-    led_by = Elector.led_by
-    patch.setattr(Elector, "led_by", lambda self, master: replace(led_by(self, master), set_epoch=self.group.set_epoch))
+    event = Rules._event
+    patch.setattr(Rules, "_event", lambda self, group: event(self, replace(group, set_epoch=min(group.set_epoch, 3))))
 
 
 @mutant("P-EL-8", story=EMPTY_EPOCH)

@@ -17,7 +17,7 @@ from trmq.remoting import Connection
 from trmq.replica.commit import CommitRule
 from trmq.replica.master import Master, SlaveStatistics
 from trmq.replica.master_session import SlaveIdentity
-from trmq.replica.quorum import Replicas
+from trmq.replica.quorum import Replicas, TooFewCopies
 from trmq.replica.slave import Slave
 from trmq.replica.write_policy import ElectedPolicy, WritePolicy
 from trmq.signals import Signal
@@ -70,8 +70,8 @@ class Replication:
     def check(self) -> None:
         """Raises `RemoteProtocolError` for a send that would wait for slaves while too few are in sync (P-ACK-5)."""
         if self.policy.gated and (refusal := self.policy.refusal()):
-            too_few = refusal.startswith("IN_SYNC_REPLICAS_NOT_ENOUGH")
-            raise RemoteProtocolError(refusal, ResponseCode.SYSTEM_ERROR if too_few else ResponseCode.SERVICE_NOT_AVAILABLE)
+            code = ResponseCode.SYSTEM_ERROR if isinstance(refusal, TooFewCopies) else ResponseCode.SERVICE_NOT_AVAILABLE
+            raise RemoteProtocolError(f"{refusal}; nothing was stored", code)
 
     def can_vouch_for(self, phy: int) -> bool:
         """Whether an answer that waits for the log's end covers the record at `phy`. A new slave may have skipped that record."""

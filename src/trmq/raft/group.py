@@ -5,13 +5,28 @@ Source: ref:ha#7.1.
 
 from __future__ import annotations
 
-import attrs
+from collections.abc import Callable
+from typing import TypeVar
 
+import attrs
+import msgspec
+
+from trmq.durable_file import read_file
 from trmq.errors import ConfigError, StoreMismatch
-from trmq.host import Address
+from trmq.host import Address, Disk
 from trmq.remoting import parse_address
 
 REMEDY = "remove the file, and this member joins again when all others are reachable"
+
+
+class Owned(msgspec.Struct):
+    """The content of a member's file. It names its owner, so a copy of another member's folder is refused."""
+
+    group: str
+    member: str
+
+
+Content = TypeVar("Content", bound=Owned)
 
 
 @attrs.frozen
@@ -39,17 +54,21 @@ class Group:
             return None
         return f"{self.keys}Peers has {count} members, which survive no more failures than {count - 1}: use an odd number"
 
-    def check_owner(self, path: str, group: str, member: str) -> None:
-        """Raises `StoreMismatch` if the file at `path` was written by another member."""
-        if (group, member) != (self.name, self.me):
+    def read_own(self, disk: Disk, path: str, decode: Callable[[bytes], Content]) -> Content | None:
+        """None if there is no file. Raises `StoreMismatch` if it is another member's, or if `decode` raises `ValueError`."""
+        if (data := read_file(disk, path)) is None:
+            return None
+        try:
+            found = decode(data)
+        except ValueError as error:
+            remedy = REMEDY if len(self.addresses) > 1 else "restore it from a backup"
+            raise StoreMismatch(f"{path} is damaged ({error}): {remedy}") from None
+        if (found.group, found.member) != (self.name, self.me):
             raise StoreMismatch(
-                f"{path} belongs to {member} of {group}, not to {self.me} of {self.name}: "
+                f"{path} belongs to {found.member} of {found.group}, not to {self.me} of {self.name}: "
                 f"correct {self.keys}SelfId and {self.keys}Group, or {REMEDY}"
             )
-
-    def damaged(self, path: str, error: Exception) -> StoreMismatch:
-        remedy = REMEDY if len(self.addresses) > 1 else "restore it from a backup"
-        return StoreMismatch(f"{path} is damaged ({error}): {remedy}")
+        return found
 
 
 def parse_group(name: str, peers: str, me: str, keys: str = "dLeger") -> Group:

@@ -11,19 +11,17 @@ import zlib
 
 import msgspec
 
-from trmq.durable_file import read_file, replace_file
+from trmq.durable_file import replace_file
 from trmq.host import Disk, File
 
 from .core import Change, merged
-from .group import Group
+from .group import Group, Owned
 
 _MARK = b"\xc1RFT"
 _HEAD = struct.Struct(">4sII")
 
 
-class _First(msgspec.Struct):
-    group: str
-    member: str
+class _First(Owned):
     state: Change
 
 
@@ -41,19 +39,10 @@ class Journal:
 
         Raises `StoreMismatch`.
         """
-        data = read_file(self._disk, self._path)
-        if data is None:
+        if (found := self._group.read_own(self._disk, self._path, _whole_state)) is None:
             return None
-        try:
-            records = _records(data)
-            first = msgspec.msgpack.decode(records[0], type=_First)
-            state = merged([first.state, *(msgspec.msgpack.decode(record, type=Change) for record in records[1:])])
-        except ValueError as error:
-            raise self._group.damaged(self._path, error) from None
-        self._group.check_owner(self._path, first.group, first.member)
-        assert state is not None
-        await self.save(state)
-        return state
+        await self.save(found.state)
+        return found.state
 
     async def save(self, change: Change) -> None:
         """Raises `DiskFull` or `DiskFailed`. The member must then stop."""
@@ -70,6 +59,15 @@ class Journal:
         if self._file is not None:
             self._file.close()
             self._file = None
+
+
+def _whole_state(data: bytes) -> _First:
+    """The first record, with all later changes. Raises `ValueError`."""
+    head, *rest = _records(data)
+    first = msgspec.msgpack.decode(head, type=_First)
+    state = merged([first.state, *(msgspec.msgpack.decode(record, type=Change) for record in rest)])
+    assert state is not None
+    return _First(first.group, first.member, state)
 
 
 def _record(value: _First | Change) -> bytes:

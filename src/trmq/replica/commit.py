@@ -11,7 +11,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 
-from .quorum import EVERYTHING, Quorum, Replicas
+from .quorum import EVERYTHING, Quorum, Replicas, TooFewCopies
 
 DEPOSED = "this broker is no longer the master of its group"
 
@@ -93,5 +93,5 @@ class Majority(CommitRule):
         if self.transferring:
             return "this master is handing over to another broker"
         if self.committed and not self.has_majority:
-            return f"IN_SYNC_REPLICAS_NOT_ENOUGH: fewer than {self._quorum.size} of the brokers in dLegerPeers are connected"
+            return TooFewCopies(f"fewer than {self._quorum.size} of the brokers in dLegerPeers are connected")
         return None

@@ -21,6 +21,15 @@ ALL = 0
 EVERYTHING = (1 << 63) - 1
 
 
+class TooFewCopies(str):
+    """A refusal because too few replicas are in sync. Apache answers it with another code than other refusals."""
+
+    __slots__ = ()
+
+    def __new__(cls, reason: str) -> TooFewCopies:
+        return super().__new__(cls, f"IN_SYNC_REPLICAS_NOT_ENOUGH: {reason}")
+
+
 class Quorum(NamedTuple):
     """`size` replicas, the master included. With `among` only the slaves with these broker ids count.
 

@@ -20,7 +20,7 @@ from collections.abc import Callable, Collection
 from trmq.config import BrokerConfig
 
 from .commit import CommitRule
-from .quorum import Quorum
+from .quorum import Quorum, TooFewCopies
 
 NEAR_S = 0.25
 """A slave nearly keeps up if it reaches, within this time, an offset that was the log's end."""
@@ -159,7 +159,7 @@ class SyncStateSet(CommitRule):
     def _refusal(self) -> str | None:
         least, now = self._config.min_in_sync_replicas, self._clock()
         if len(self.members) < least:
-            return f"IN_SYNC_REPLICAS_NOT_ENOUGH: the SyncStateSet has {len(self.members)} brokers, minInSyncReplicas={least}"
+            return TooFewCopies(f"the SyncStateSet has {len(self.members)} brokers, minInSyncReplicas={least}")
         if now > self._lease_until and any(self._lags(slave, now) for slave in self.members - self._alone):
             return "this master reaches neither the controller nor its whole SyncStateSet, so another broker may be the master by now"
         return None

@@ -16,7 +16,7 @@ from trmq.log.store import Store
 
 from . import quorum
 from .commit import CommitRule
-from .quorum import ALL, MASTER_ONLY, Quorum, Replicas
+from .quorum import ALL, MASTER_ONLY, Quorum, Replicas, TooFewCopies
 
 COMMITTED = Quorum(2, frozenset())
 """Stands for the replicas that a `CommitRule` asks for at the moment of the answer."""
@@ -67,7 +67,7 @@ class WritePolicy:
         """Why a send that waits for slaves must not be stored now (P-ACK-5), or None."""
         least = self._config.min_in_sync_replicas
         if self.gated and (found := self.in_sync()) < least:
-            return f"IN_SYNC_REPLICAS_NOT_ENOUGH: {found} copies are in sync, minInSyncReplicas={least}; nothing was stored"
+            return TooFewCopies(f"{found} copies are in sync, minInSyncReplicas={least}")
         return None
 
     def confirm(self, store: Store) -> None:
@@ -101,8 +101,7 @@ class ElectedPolicy(WritePolicy):
         return self._rule.quorum.size
 
     def refusal(self) -> str | None:
-        refusal = self._rule.refusal()
-        return refusal and f"{refusal}; nothing was stored"
+        return self._rule.refusal()
 
     def confirm_limit(self) -> int | None:
         return self._rule.advance()

@@ -37,7 +37,7 @@ from .mandate import Failover, Mandate
 logger = logging.getLogger("trmq.replica")
 
 NO_ANSWER = (ConnectionLost, RequestTimeout, RemoteRefused, RemoteProtocolError)
-PAUSE_S = 0.02
+PAUSE_S = 0.005
 """The shortest time between two queries. Any peer can send a notice."""
 STEP_DOWN_S = 10.0
 """The time between two attempts to step down. Apache's controller may notice a silent broker only at its next scan, after 5 s."""

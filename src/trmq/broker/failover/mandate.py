@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 import attrs
+import trio
 
 from trmq.broker.lost_tail import LostTail
 from trmq.durable_file import read_file, replace_file
@@ -55,6 +56,8 @@ class Failover:
         """Tells the slave's role that it must leave the master of the former mandate."""
         self.transfer: Callable[[int], Awaitable[None]]
         """Begins to hand the master's role to the slave with this id. Raises `TrmqError`. The elector sets it."""
+        self.retire: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+        """The master is about to stop, and its slaves have its log. An elector may begin the next election now."""
         self.lost_tail = lost_tail
         self.on_loss: Callable[[], None] = lambda: None
         """Tells the elector at once that `lost_tail` has changed."""
@@ -88,7 +91,7 @@ class Failover:
         rule = self.serving.rule
         waits_for = "" if rule is None else ",".join(map(str, sorted(rule.quorum.among or ())))
         committed = self.committed if rule is None else rule.committed
-        return {"haEpoch": str(self.mandate.epoch), "haOwnId": str(self.own_id), "haCommitted": str(committed), "haWaitsFor": waits_for}
+        return {"haEpoch": str(self.mandate.epoch), "haCommitted": str(committed), "haWaitsFor": waits_for}
 
     # --- the log
 

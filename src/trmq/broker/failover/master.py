@@ -82,6 +82,8 @@ class ElectedMaster(MasterRole):
     async def hand_over(self) -> None:
         if not self._rule.over:
             await super().hand_over()
+            if self._broker.rounds.closes_store:
+                await self._failover.retire()
 
     async def finish(self) -> None:
         self._failover.heard(self._rule.committed)

@@ -43,6 +43,8 @@ class ElectedJoining(Joining):
         self._failover = failover
         self._asked: tuple[Connection, int] | None = None
         """The connection to the master, and the epoch in which it was elected."""
+        self._common: int | None = None
+        """The offset up to which this log has the epochs of the master's. None if it has no epochs."""
 
     async def find(self) -> MasterAddress:
         mandate = self._failover.mandate
@@ -54,6 +56,7 @@ class ElectedJoining(Joining):
         try:
             conn = await self.client.connection(self.master, timeout=ASK_S)
             self._asked = conn, mandate.epoch
+            self._common = await self._common_end() if self._broker.store.max_phy else None
             answer = await self._ask_to_join(0)
             self.apache = answer.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED
             if self.apache:
@@ -67,10 +70,10 @@ class ElectedJoining(Joining):
         return attrs.evolve(master, epoch=mandate.epoch)
 
     async def _elected_master(self, answer: Command) -> MasterAddress:
-        """Equal bytes do not show equal epochs if the log ends with a blank: each master writes the same one."""
+        """Equal bytes do not show equal epochs: each master ends a segment with the same blank."""
         master = await self._joined_master("" if answer.code else answer.header(JoinResponse).ha_address, answer)
-        told, log = answer.header(JoinResponse), self._broker.store.log
-        if log.max_phy and not log.max_phy % log.segment_size and await self._common_end() not in (None, log.max_phy):
+        told = answer.header(JoinResponse)
+        if self._common not in (None, self._broker.store.max_phy):
             await self._differs(told.max_offset, told.min_offset)
         return master
 
@@ -79,7 +82,7 @@ class ElectedJoining(Joining):
         await apache.check(self._broker.config, log.segment_size)
         low, high = await apache.ends()
         self.master_end = high
-        if log.max_phy and (await self._common_end() not in (None, log.max_phy) or not await apache.continues(self.rules.records)):
+        if log.max_phy and (self._common not in (None, log.max_phy) or not await apache.continues(self.rules.records)):
             await self._differs(high, low)
         if 0 < log.max_phy < low:
             raise CannotFollow(expired(log.max_phy, low))
@@ -87,7 +90,7 @@ class ElectedJoining(Joining):
         return MasterAddress(parse_address(f"{theirs.get('brokerIP2', '')}:{theirs.get('haListenPort', '')}"), self.master)
 
     async def _differs(self, high: int, low: int) -> None:
-        log, common = self._broker.store.log, await self._common_end()
+        log, common = self._broker.store.log, self._common
         if common is None:
             await super()._differs(high, low)
         elif common < log.min_phy:

@@ -21,6 +21,7 @@ from trmq.raft.messages import ElectionMessage, Heartbeat, Message, Position, Vo
 from trmq.raft.peers import Peers
 from trmq.raft.vote_file import VoteFile
 from trmq.replica.commit import Majority
+from trmq.signals import Broadcast
 
 from .mandate import Failover, Mandate
 
@@ -64,6 +65,8 @@ class GroupVote:
         self._majority_seen = now
         failover.transfer, failover.on_loss = self._transfer, self._note_loss
         self._note_loss()
+        self._sent = Broadcast()
+        failover.retire = self._retire
 
     def _note_loss(self) -> None:
         if (former := self._failover.lost_tail.former) is not None:
@@ -96,6 +99,7 @@ class GroupVote:
                 peers.send(map(self._with_address, messages))
                 if term == election.term:
                     self._act()
+                self._sent.notify_all()
 
     def _on_message(self, message: ElectionMessage) -> None:
         if isinstance(message, MasterHeartbeat) and message.term >= self._leader_at[0]:
@@ -156,6 +160,15 @@ class GroupVote:
                 self._failover.problem = f"this voter cannot save its vote: {error}"
                 await trio.sleep(FULL_DISK_S)
                 vote = self._election.ready().vote or vote
+
+    async def _retire(self) -> None:
+        """Name a successor. It needs neither a random wait nor a pre-vote, and no other voter competes with it."""
+        election, term = self._election, self._election.term
+        election.resign(trio.current_time())
+        self._failover.wake.set()
+        with trio.move_on_after(election.timeouts.election):
+            while election.term == term and election.transferring is not None:
+                await self._sent.wait()
 
     async def _transfer(self, broker_id: int) -> None:
         """Raises `ConfigError`."""
