@@ -76,8 +76,10 @@ async def test_an_orderly_stop_hands_over_quickly(autojump_clock, mode, seed):
         old = await made.master()
         assert await made.send(old, b"1") == [OK]
         made[old].stop()
-        new = await made.master(but=old, within=0.3)
-        assert await made.read(new) == [b"1"]
+        await until(lambda: any(not made[name].is_slave for name in made.others(old)), 0.02)  # no timer is that short
+        new = await made.master(but=old, within=0.1)
+        assert await made.send(new, b"2") == [OK]
+        assert await made.read(new) == [b"1", b"2"]
 
 
 async def test_power_fails_everywhere(autojump_clock, mode, seed):

@@ -170,7 +170,9 @@ class Rules:
             return refusal(Code.CONTROLLER_BROKER_METADATA_NOT_EXIST, f"the controller knows no broker group {request.broker_name}")
         elector = self.elector(group, now)
         alive = ";".join(str(id) for id in group.in_sync if elector.alive(id) and elector.keeps_set(id))
-        return Decision(headers.GetReplicaInfoResponse(group.master, group.master_address, group.master_epoch, alive or None), set_of(group))
+        return Decision(
+            headers.GetReplicaInfoResponse(group.master, group.master_address, group.master_epoch, alive or None), set_of(group)
+        )
 
     def sync_state_data(self, names: list[str], now: float) -> Decision:
         table = {}

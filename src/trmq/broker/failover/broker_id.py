@@ -8,6 +8,8 @@ Source: ref:ha#5.2; `BrokerMetadata`, `TempBrokerMetadata`.
 
 from __future__ import annotations
 
+import logging
+
 from trmq.config import BrokerConfig
 from trmq.durable_file import read_file, replace_file
 from trmq.errors import StoreMismatch
@@ -15,6 +17,8 @@ from trmq.host import Disk
 from trmq.route.controller_client import ControllerClient
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.controller import ApplyBrokerId, GetNextBrokerId, GetNextBrokerIdResponse
+
+logger = logging.getLogger("trmq.replica")
 
 PATH = "brokerIdentity"
 CLAIM_PATH = "brokerIdentity-temp"
@@ -24,6 +28,14 @@ def saved_id(disk: Disk, config: BrokerConfig) -> int | None:
     """Raises `StoreMismatch` if the store belongs to another group."""
     found = _read(disk, PATH, config)
     return None if found is None else found[0]
+
+
+async def forget_id(disk: Disk) -> None:
+    """The store was emptied, but for its id. The SyncStateSet may have that id, so this broker would be elected without a log."""
+    if disk.exists(PATH):
+        logger.warning("the store has nothing but %s, so this broker asks the controller for a new id", PATH)
+        disk.remove(PATH)
+        await disk.sync_directory("")
 
 
 async def claim_id(disk: Disk, config: BrokerConfig, controller: ControllerClient, code: str) -> int:

@@ -8,6 +8,7 @@ from functools import partial
 import trio
 
 from trmq.broker.detours import Draft
+from trmq.broker.loading import prepare_master_tables
 from trmq.broker.master_role import MasterRole
 from trmq.broker.state import BrokerState
 from trmq.errors import DiskFull
@@ -35,6 +36,14 @@ class ElectedMaster(MasterRole):
         sessions.on_members = failover.wake.set
         if isinstance(rule, SyncStateSet):
             rule.learners = sessions.learners
+
+    async def prepare(self) -> None:
+        """Sends need not wait for the files of the new role, which cost nine syncs: every start begins as a slave. But if a failover can
+        remove records that consumers have read, the offset at which the logs part must be durable first."""
+        if self._broker.config.keeps_committed:
+            await prepare_master_tables(self._broker)
+        else:
+            await super().prepare()
 
     async def start(self, nursery: trio.Nursery) -> None:
         await nursery.start(self._count_own_copy)
@@ -65,6 +74,7 @@ class ElectedMaster(MasterRole):
         """Under a vote, begin the epoch with a record. It commits the earlier records when a majority has it."""
         broker = self._broker
         self._failover.wake.set()  # a notice may have come while the ports were closed
+        broker.nursery.start_soon(broker.note_role)
         if broker.config.enable_dleger_commit_log:
             try:
                 topic, text = MEMBER_TOPIC_PREFIX + broker.config.broker_name, f"epoch {self._failover.serving.epoch}"

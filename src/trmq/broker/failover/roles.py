@@ -13,6 +13,7 @@ from trmq.broker.version import next_version
 from trmq.errors import DiskFull
 from trmq.nursery import unless
 
+from .broker_id import forget_id
 from .controller_link import ControllerLink
 from .mandate import Failover, Mandate, forget_epochs
 from .master import ElectedMaster, give_up
@@ -76,6 +77,8 @@ async def prepare_store(broker: BrokerState) -> None:
     if broker.config.elects:
         broker.failover = Failover(broker.store, broker.lost_tail, broker.rounds.restart_role)
         _use_role(broker, 1)
+        if broker.last_stop == "new" and not broker.identity.role and not broker.failover.epochs.entries:
+            await forget_id(broker.host.disk)
     else:
         await forget_epochs(broker.host.disk)
 
