@@ -14,7 +14,7 @@ faults:
 | power cut under SYNC_FLUSH | any number | any number |
 | power cut under ASYNC_FLUSH | one, and no other fault | one, and no other fault |
 | lost disk | one, and no other fault | one, with any faults of the first two rows |
-| a slave's disk damages a record before its dispatch | one, with any faults of the first two rows | the same |
+| a slave truncates a damaged tail | one, with any faults of the first two rows | the same |
 
 The first row applies to the controller's nodes and the name servers too, and so do power cuts. Under a vote with ASYNC_FLUSH, the machine
 must take 5 s to restart after a power cut. The others have then elected a master.

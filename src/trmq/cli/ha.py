@@ -1,5 +1,5 @@
 """`trmq ha status`: the state of replication. It asks every broker of every group, Apache's brokers too.
-`trmq ha promote` and `trmq ha demote` change the role of a running trmq broker. `transfer`, `elect` and `epochs` are for groups that
+`trmq ha promote` and `trmq ha demote` change the role of a running trmq broker. The other commands are for groups that
 elect their master.
 
 It shows each link from the master's side and from the slave's side, because a difference between them points to a problem.
@@ -146,6 +146,25 @@ def elect_ha(address: str, /, *, namesrv: NameServer = None) -> int:
         return 0
 
     return with_client(work, namesrv)
+
+
+def controllers_ha(peers: str, /) -> int:
+    """Add a node to trmq's running controller, or remove one. Start a new node first, with an empty folder and the new list.
+
+    Example: trmq ha controllers "n0-10.0.0.1:9878;n1-10.0.0.2:9878"
+
+    Parameters
+    ----------
+    peers
+        The new value of controllerDLegerPeers. It has one node more or less than the present one.
+    """
+
+    async def work(mq: Client) -> int:
+        await mq.admin.elections.change_controllers(peers)
+        print("done: now write this list into each node's controllerDLegerPeers, and its addresses into each broker's controllerAddr")
+        return 0
+
+    return with_client(work, None)
 
 
 def epochs_ha(broker: str, /, *, namesrv: NameServer = None, output: Format = Output.table) -> int:

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 import trio
 
 from trmq.errors import ConfigError, ConnectionLost
+from trmq.nursery import first_cause
 from trmq.route.controller_client import ControllerClient
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.controller import EpochEntryCache
 from trmq.wire.codes import RequestCode
+from trmq.wire.headers.controller import ChangeControllers
 
 from .instance import Instance
 from .role_change import CHANGE_S, until_role
@@ -39,13 +42,24 @@ class Elections:
         config = await self._slave(slave)
         if config.get("enableControllerMode") != "true":
             raise ConfigError(f"the broker at {slave} has no controller: in a voting group, the master can hand over (trmq ha transfer)")
-        async with trio.open_nursery() as nursery:
-            controller = ControllerClient(self._instance.host, nursery, config["controllerAddr"].split(";"), lambda: None)
-            try:
-                await controller.designate(config["brokerClusterName"], config["brokerName"], int(config["brokerId"]))
-            finally:
-                nursery.cancel_scope.cancel()
+        group, broker_id = (config["brokerClusterName"], config["brokerName"]), int(config["brokerId"])
+        await self._at_controller(config["controllerAddr"].split(";"), lambda controller: controller.designate(*group, broker_id))
         await until_role(self._instance, slave, "SYNC_MASTER", 0)
+
+    async def change_controllers(self, peers: str) -> None:
+        """Give trmq's controller this list of nodes, which has one node more or less. After a timeout, call it again."""
+        if not (addresses := re.findall(r"(?:^|;)[^;-]+-([^;\s]+)", peers)):
+            raise ConfigError(f"{peers!r} is not a list of nodes: write it as n0-host:port;n1-host:port")
+        fields = ChangeControllers(peers)
+        await self._at_controller(addresses, lambda controller: controller.ask(RequestCode.TRMQ_CHANGE_CONTROLLERS, fields))
+
+    async def _at_controller(self, addresses: list[str], work: Callable[[ControllerClient], Awaitable[object]]) -> None:
+        try:
+            async with trio.open_nursery() as nursery:
+                await work(ControllerClient(self._instance.host, nursery, addresses, lambda: None))
+                nursery.cancel_scope.cancel()
+        except BaseExceptionGroup as group:
+            raise first_cause(group) from None
 
     async def _slave(self, address: str) -> dict[str, str]:
         config = await self._config_of(address)

@@ -16,7 +16,7 @@ from typing import Any
 import trio
 
 from trmq.config import ControllerConfig
-from trmq.errors import DiskFailed, RemoteProtocolError
+from trmq.errors import ConfigError, DiskFailed, RemoteProtocolError
 from trmq.host import Address, Host
 from trmq.raft.election import Timeouts
 from trmq.raft.group import parse_group
@@ -89,7 +89,7 @@ class Controller:
         self._watch = MasterWatch(self._host, nursery, self.node, self._rules, notify=self.config.notify_broker_role_changed)
         nursery.start_soon(self.node.run, self._watch.on_change)
         nursery.start_soon(self._watch.run)
-        if len(self.group.addresses) == 1:
+        if self.node.raft.election.members == (self.group.me,):
             await self.node.until(lambda: self.node.raft.settled)
 
     async def _listen(self, nursery: trio.Nursery) -> Address:
@@ -117,6 +117,8 @@ class Controller:
             return self._heartbeat(conn, command)
         if code == RequestCode.CONTROLLER_GET_METADATA_INFO:
             return self._metadata(command)
+        if code == RequestCode.TRMQ_CHANGE_CONTROLLERS:
+            return Job(partial(self._change_members, command, command.header(headers.ChangeControllers).peers))
         if code in WITHOUT_BODY:
             kind, rule = WITHOUT_BODY[code]
             return Job(partial(self._answer, command, partial(rule, self._rules, command.header(kind))))
@@ -154,9 +156,9 @@ class Controller:
         return encode_response(command, ResponseCode.SUCCESS)
 
     def _metadata(self, command: Command) -> bytes:
-        group, leader = self.group, self.node.raft.election.leader
+        group, leader = self.node.peers.group, self.node.raft.election.leader
         peers = "".join(f"{member}:{group.address_text(member)};" for member in sorted(group.addresses))
-        address = None if leader is None else group.address_text(leader)
+        address = group.address_text(leader) if leader is not None and leader in group.addresses else None
         header = headers.GetControllerMetadataResponse(group.name, leader, address, leader == group.me, peers)
         return encode_response(command, ResponseCode.SUCCESS, header)
 
@@ -182,7 +184,19 @@ class Controller:
             else:
                 await self.node.applied(self.node.propose(decision.event.encode()))
         except NotLeader:
-            remark = f"controller {self.group.me} is not the leader: ask any controller for the leader's address"
-            return encode_response(command, ResponseCode.CONTROLLER_NOT_LEADER, remark=remark)
+            return self._not_leader(command)
         body = b"" if decision.body is None else encode_body(decision.body, quoted_keys=True)  # mqadmin 5.4 fails on bare keys
         return encode_response(command, decision.code, decision.header, remark=decision.remark, body=body)
+
+    async def _change_members(self, command: Command, peers: str) -> bytes:
+        try:
+            await self.node.change_members(peers)
+        except NotLeader:
+            return self._not_leader(command)
+        except ConfigError as error:
+            return encode_response(command, ResponseCode.CONTROLLER_INVALID_REQUEST, remark=str(error))
+        return encode_response(command, ResponseCode.SUCCESS)
+
+    def _not_leader(self, command: Command) -> bytes:
+        remark = f"controller {self.group.me} is not the leader: ask any controller for the leader's address"
+        return encode_response(command, ResponseCode.CONTROLLER_NOT_LEADER, remark=remark)

@@ -54,6 +54,10 @@ def merged(changes: Iterable[Change]) -> Change | None:
     return None if vote is None else Change(vote, log.snapshot.index, log.between(log.snapshot.index, log.last), log.snapshot)
 
 
+def _ids(members: Iterable[str]) -> tuple[str, ...]:
+    return tuple(member.partition("-")[0] for member in members)
+
+
 @attrs.define
 class _Progress:
     """What the leader knows about one follower's log."""
@@ -96,6 +100,11 @@ class Raft:
         """Whether this member leads and has applied its whole log, so that its state machine has every committed entry."""
         return self.leading and self.applied == self.log.last
 
+    @property
+    def changed_members(self) -> tuple[str, ...] | None:
+        """The list of the last change, if any. A change counts as soon as it is in the log, and no longer when it is truncated."""
+        return self.log.members_at(self.log.last)[1]
+
     def tick(self, now: float) -> None:
         self._now = now
         self.election.tick(now)
@@ -126,14 +135,16 @@ class Raft:
     def change_members(self, members: Iterable[str]) -> int | None:
         """Add or remove one follower, like `propose`. None also while an earlier change, or this leader's first entry, is not committed.
 
-        Start a new member with the list of the old members. To remove the leader, transfer the leadership first.
+        A member is its id, or `id-address`. Start a new member with the list of the old members, or with the list of this change. To
+        remove the leader, transfer the leadership first.
         """
-        new, election = tuple(sorted(set(members))), self.election
+        listed, election = tuple(sorted(set(members))), self.election
+        new = _ids(listed)
         if not self.leading or election.transferring is not None or election.me not in new or len(set(new) ^ set(election.members)) != 1:
             return None
         if self.log.members_at(self.log.last)[0] > self.commit or self.log.term_at(self.commit) != election.term:
             return None
-        return self._append(Entry(election.term, members=new))
+        return self._append(Entry(election.term, members=listed))
 
     def compact(self, data: bytes) -> None:
         """Replace the applied entries by `data`, the state machine's content now. Call it between `advance` and the next `ready`."""
@@ -170,8 +181,7 @@ class Raft:
         return self.election.me, member, self.election.term
 
     def _members(self) -> tuple[str, ...]:
-        """A change counts as soon as it is in the log, and no longer when it is truncated."""
-        return self.log.members_at(self.log.last)[1] or self._first_members
+        return _ids(self.changed_members or self._first_members)
 
     # --- following
 
@@ -211,7 +221,7 @@ class Raft:
         after = self.log.last
         self.log.replace(after, [entry])
         if entry.members is not None:
-            self.election.set_members(entry.members, self._now)
+            self.election.set_members(_ids(entry.members), self._now)
         others = [member for member in self.election.members if member != self.election.me]
         self._progress = {member: self._progress.get(member) or _Progress(after) for member in others}
         return after + 1

@@ -154,6 +154,10 @@ class Election:
         """For a leader: the last heartbeat that a majority has answered. See `confirm`."""
         return self._followers.confirmed(self._others, self.majority - 1) if self.role is Role.LEADER else 0
 
+    def answering(self, now: float) -> list[str]:
+        """For a leader: the connected followers that have answered within an election timeout."""
+        return [member for member, answer in self._followers.answers.items() if answer.sent > now - self.timeouts.election]
+
     def ready(self) -> Ready:
         """Take the work that the calls so far have caused."""
         if self._floor is not None and self.position >= self._floor:

@@ -42,10 +42,17 @@ class Group:
         host, port = self.addresses[member]
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
+    def entry(self, member: str) -> str:
+        return f"{member}-{self.address_text(member)}"
+
     @property
     def peers(self) -> str:
         """The list in a form that is the same for all members."""
-        return ";".join(f"{member}-{self.address_text(member)}" for member in sorted(self.addresses))
+        return ";".join(map(self.entry, sorted(self.addresses)))
+
+    def with_peers(self, peers: str) -> Group:
+        """The group with another list, which need not have this member. Raises `ConfigError`."""
+        return attrs.evolve(self, addresses=parse_peers(peers, self.keys))
 
     @property
     def warning(self) -> str | None:
@@ -75,6 +82,14 @@ def parse_group(name: str, peers: str, me: str, keys: str = "dLeger") -> Group:
     """Raises `ConfigError`."""
     if not name:
         raise ConfigError(f"{keys}Group is missing: give all members of the group the same name")
+    addresses = parse_peers(peers, keys)
+    if me not in addresses:
+        raise ConfigError(f"{keys}SelfId={me} is not in {keys}Peers: set it to one of {', '.join(addresses)}")
+    return Group(name, me, addresses, keys)
+
+
+def parse_peers(peers: str, keys: str) -> dict[str, Address]:
+    """Raises `ConfigError`."""
     addresses: dict[str, Address] = {}
     for entry in filter(None, map(str.strip, peers.split(";"))):
         member, address = _parse_entry(entry, keys)
@@ -85,11 +100,9 @@ def parse_group(name: str, peers: str, me: str, keys: str = "dLeger") -> Group:
         addresses[member] = address
     if not addresses:
         raise ConfigError(f"{keys}Peers is missing: list all members, as in n0-host:port;n1-host:port;n2-host:port")
-    if me not in addresses:
-        raise ConfigError(f"{keys}SelfId={me} is not in {keys}Peers: set it to one of {', '.join(addresses)}")
     if len(addresses) > 1 and any(port == 0 for _, port in addresses.values()):
         raise ConfigError(f"{keys}Peers has port 0, which the other members cannot find: give each member a fixed port")
-    return Group(name, me, addresses, keys)
+    return addresses
 
 
 def _parse_entry(entry: str, keys: str) -> tuple[str, Address]:

@@ -9,7 +9,7 @@ from typing import Protocol
 
 import trio
 
-from trmq.errors import TrmqError
+from trmq.errors import ConfigError, TrmqError
 from trmq.host import Host
 from trmq.signals import Broadcast, Signal
 
@@ -18,7 +18,8 @@ from .election import Timeouts
 from .entries import RaftMessage
 from .group import Group
 from .journal import Journal
-from .peers import Peers
+from .membership import objection
+from .peers import LIST_MAX, Peers
 
 log = logging.getLogger("trmq.raft")
 
@@ -51,6 +52,8 @@ class Node:
         self._changed = Broadcast()
         self._said = ""
         self._started = trio.current_time()
+        self._members: tuple[str, ...] | None = None
+        self._use_members()
 
     @classmethod
     async def open(cls, host: Host, nursery: trio.Nursery, group: Group, path: str, machine: StateMachine, timeouts: Timeouts) -> Node:
@@ -99,6 +102,25 @@ class Node:
         self._work.set()
         await self._lead_until(lambda: self.raft.election.confirmed >= beat)
 
+    async def change_members(self, peers: str) -> None:
+        """Commit this list of members. It may be the present one. Raises `ConfigError` (nothing has changed) or `NotLeader`."""
+        await self.settle()
+        group = self.peers.group
+        if len(peers) > LIST_MAX:
+            raise ConfigError(f"the list has {len(peers)} characters: it may have {LIST_MAX}")
+        wanted = group.with_peers(peers)
+        if wanted.addresses == group.addresses:
+            await self.confirm()
+            return
+        if group.me not in wanted.addresses:
+            raise ConfigError(f"{group.me} is the leader, so it cannot be removed: restart it, and another member takes over")
+        if problem := objection(group, wanted, self.raft.election.answering(trio.current_time()), self.peers.applicant()):
+            raise ConfigError(problem)
+        if (index := self.raft.change_members(map(wanted.entry, wanted.addresses))) is None:
+            raise NotLeader
+        self._work.set()
+        await self.applied(index)
+
     async def resign(self) -> None:
         """Before an orderly stop: hand the leadership over. Takes at most one election timeout."""
         election = self.raft.election
@@ -123,6 +145,7 @@ class Node:
             raise NotLeader
 
     def _finish(self, ready: Ready) -> None:
+        self._use_members()
         self.peers.send(ready.messages)
         if ready.restore is not None:
             self._machine.restore(ready.restore.data)
@@ -132,6 +155,14 @@ class Node:
         self.raft.advance(ready)
         if self.raft.applied - self.raft.log.snapshot.index >= COMPACT_AFTER:
             self.raft.compact(self._machine.dump())
+
+    def _use_members(self) -> None:
+        """A list in the log replaces the configured one."""
+        if (members := self.raft.changed_members) != self._members:
+            self._members, group = members, self.group if members is None else self.group.with_peers(";".join(members))
+            self.peers.use(group, changed=members is not None)
+            if group.addresses != self.group.addresses:
+                log.warning("the members of %s have changed: set %sPeers=%s in the configuration", group.name, group.keys, group.peers)
 
     def _report(self) -> None:
         election = self.raft.election

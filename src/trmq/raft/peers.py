@@ -1,19 +1,23 @@
 """`Peers`: carries Raft messages between the members of a group, as one-way requests of the remoting protocol.
 
 Each member sends on its own connection to each other member. `send` never waits: Raft repeats what is lost.
+
+Members with different lists ignore each other, unless the log of one of them has changed the list. Then the other may just be behind.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 import trio
 
-from trmq.errors import ConnectionLost, DiskFailed, RemoteRefused
+from trmq.errors import ConfigError, ConnectionLost, DiskFailed, RemoteRefused
 from trmq.host import Address, Host
 from trmq.remoting import Connection, Limits, RemotingClient, serve_remoting
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -33,6 +37,8 @@ BACKLOG_MAX = 8
 UNREAD_BYTES_MAX = 32 << 20
 """A connection with more unsent bytes is closed."""
 COMPLAINTS_MAX = 32
+LIST_MAX = 2048
+"""The characters of a changed list."""
 
 
 class Peers:
@@ -53,12 +59,12 @@ class Peers:
     ) -> None:
         self._host = host
         self._nursery = nursery
-        self._group = group
         self._on_message = on_message
         self._on_lost = on_lost
-        self._header = RaftMessage(group.name, group.peers, group.me)
         self._decode = msgspec.msgpack.Decoder(kind).decode
-        self._members = {address: member for member, address in group.addresses.items()}
+        self.use(group, changed=False)
+        self._stranger: dict[str, Address] = {}  # at most one member that this member's log does not have yet
+        self._applicant, self._applied_at = ("", ""), -math.inf
         limits = Limits(outbox_bytes_max=UNREAD_BYTES_MAX)
         self._client = RemotingClient(host, nursery, on_closed=self._link_closed, connect_timeout=CONNECT_SECONDS, limits=limits)
         self._backlogs: dict[str, deque[bytes]] = {}  # of the members that are being dialled
@@ -66,10 +72,19 @@ class Peers:
         self._incoming: dict[str, Connection] = {}  # the newest of each member
         self._complaints: set[str] = set()
 
+    def use(self, group: Group, *, changed: bool) -> None:
+        """Use the list of `group`. With `changed`, it comes from the log, not from the configuration."""
+        self.group, self._header = group, RaftMessage(group.name, group.peers, group.me, changed or None)
+        self._members = {address: member for member, address in group.addresses.items()}
+
+    def applicant(self) -> tuple[str, str] | None:
+        """The id and the list of a peer that has just called, and is no member."""
+        return self._applicant if trio.current_time() < self._applied_at + SILENCE_SECONDS else None
+
     async def serve(self, bind: str | None = None, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Listen on this member's port until cancelled: at the address `bind`, or else at the one in the peer list."""
-        ip, port = self._group.addresses[self._group.me]
-        await serve_remoting(self._host, self, (bind or ip, port), key=f"{self._group.keys}Peers", task_status=task_status)
+        ip, port = self.group.addresses[self.group.me]
+        await serve_remoting(self._host, self, (bind or ip, port), key=f"{self.group.keys}Peers", task_status=task_status)
 
     # --- sending
 
@@ -78,7 +93,8 @@ class Peers:
         now = trio.current_time()
         for message in messages:
             member, body = message.to, msgspec.msgpack.encode(message)
-            address = self._group.addresses[member]
+            if (address := self.group.addresses.get(member) or self._stranger.get(member)) is None:
+                continue  # it has just been removed
             if now - self._unanswered_since.setdefault(member, now) > SILENCE_SECONDS and member not in self._backlogs:
                 self._unanswered_since[member] = now
                 self._client.abandon(address)
@@ -88,15 +104,15 @@ class Peers:
                 self._post(conn, body)
             else:
                 self._backlogs[member] = deque([body], BACKLOG_MAX)
-                self._nursery.start_soon(self._dial, member)
+                self._nursery.start_soon(self._dial, member, address)
 
     def _post(self, conn: Connection, body: bytes) -> None:
         conn.oneway(RequestCode.TRMQ_RAFT_MESSAGE, self._header, body)
         conn.flush_now()
 
-    async def _dial(self, member: str) -> None:
+    async def _dial(self, member: str, address: Address) -> None:
         try:
-            conn = await self._client.connection(self._group.addresses[member], timeout=CONNECT_SECONDS)
+            conn = await self._client.connection(address, timeout=CONNECT_SECONDS)
             for body in self._backlogs[member]:
                 self._post(conn, body)
         except ConnectionLost as error:
@@ -105,13 +121,14 @@ class Peers:
             del self._backlogs[member]
 
     def _link_closed(self, address: Address) -> None:
-        self._on_lost(self._members[address])
+        if address in self._members:
+            self._on_lost(self._members[address])
 
     # --- receiving: a `Service`
 
     def handle(self, conn: Connection, command: Command) -> None:
         if command.code != RequestCode.TRMQ_RAFT_MESSAGE:
-            raise RemoteRefused(ResponseCode.REQUEST_CODE_NOT_SUPPORTED, f"this port serves only the members in {self._group.keys}Peers")
+            raise RemoteRefused(ResponseCode.REQUEST_CODE_NOT_SUPPORTED, f"this port serves only the members in {self.group.keys}Peers")
         header = command.header(RaftMessage)
         if problem := self._mismatch(header):
             self._complain(conn, problem)
@@ -121,22 +138,40 @@ class Peers:
         except ValueError as error:
             self._complain(conn, f"its message cannot be read ({error}): run the same version of trmq on all members")
             return
-        if (message.sender, message.to) != (header.sender, self._group.me):
-            self._complain(conn, f"its message is for {message.to[:100]}: correct the addresses in {self._group.keys}Peers")
+        if (message.sender, message.to) != (header.sender, self.group.me):
+            self._complain(conn, f"its message is for {message.to[:100]}: correct the addresses in {self.group.keys}Peers")
             return
-        self._incoming[header.sender] = conn
+        if header.sender in self.group.addresses:
+            self._incoming[header.sender] = conn
         self._unanswered_since.pop(header.sender, None)
         self._on_message(message)
 
     def _mismatch(self, header: RaftMessage) -> str | None:
-        group, keys = self._group, self._group.keys
+        group, keys = self.group, self.group.keys
         if header.group != group.name:
             return f"it has {keys}Group={header.group[:100]}, not {group.name}: give all members the same name"
-        if header.peers != self._header.peers:
+        if header.peers != self._header.peers and header.sender != group.me:
+            if self._admit(header):
+                return None
             return f"it has {keys}Peers={header.peers[:500]}, not {group.peers}: give all members the same list"
         if header.sender == group.me or header.sender not in group.addresses:
             return f"it has {keys}SelfId={header.sender[:100]}: give each member its own id from the list"
         return None
+
+    def _admit(self, header: RaftMessage) -> bool:
+        """Whether to hear a peer with another list."""
+        group, sender = self.group, header.sender
+        if sender in group.addresses:
+            return bool(header.changed or self._header.changed) and group.entry(sender) in header.peers[:LIST_MAX].split(";")
+        if header.changed:
+            with suppress(ConfigError, KeyError):
+                address = group.with_peers(header.peers[:LIST_MAX]).addresses[sender]
+                for former in self._stranger.keys() - {sender}:
+                    self._unanswered_since.pop(former, None)
+                self._stranger = {sender: address}
+                return True
+        self._applicant, self._applied_at = (sender, header.peers), trio.current_time()
+        return False
 
     def _complain(self, conn: Connection, problem: str) -> None:
         if problem not in self._complaints and len(self._complaints) < COMPLAINTS_MAX:

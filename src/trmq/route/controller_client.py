@@ -32,6 +32,8 @@ class ControllerClient:
         self._on_notice = on_notice
         self._client = RemotingClient(host, nursery, on_request=self._notified, on_closed=lambda _: on_notice(), connect_timeout=ASK_S)
         self._leader: str | None = None
+        self.unlisted: str | None = None
+        """The last leader that is not in `addresses`: a node that was added later."""
         self._silent_since: dict[str, float] = {}
 
     def _notified(self, conn: Connection, command: Command) -> Answer:
@@ -45,6 +47,7 @@ class ControllerClient:
         answer = await self._request(leader, code, fields, body)
         if answer.code != ResponseCode.CONTROLLER_NOT_LEADER:
             self._leader = leader
+            self.unlisted = None if leader in self.addresses else leader
         if answer.code != ResponseCode.SUCCESS and answer.code not in also:
             raise RemoteRefused(answer.code, answer.remark or "")
         return answer

@@ -203,6 +203,7 @@ class RequestCode(IntEnum):
     TRMQ_TRANSFER_MASTER = 31004  # trmq only: an operator asks an elected master to hand over
     TRMQ_RAFT_MESSAGE = 31020  # trmq only: a message between the members of a Raft group
     TRMQ_NEW_MASTERS = 31021  # trmq only: a name server tells a client which broker groups have a new master
+    TRMQ_CHANGE_CONTROLLERS = 31022  # trmq only: an operator adds or removes a node of the controller
     CHANGE_MESSAGE_INVISIBLETIME = 200053
     NOTIFICATION = 200054
     POLLING_INFO = 200055

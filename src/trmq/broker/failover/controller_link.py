@@ -81,7 +81,7 @@ class ControllerLink:
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Runs until cancelled. Raises `ConfigError` if another running master has this broker's id."""
         async with trio.open_nursery() as nursery:
-            for address in self._controller.addresses:
+            for address in (*self._controller.addresses, None):
                 nursery.start_soon(self._send_heartbeats, address)
             task_status.started()
             while True:
@@ -101,9 +101,10 @@ class ControllerLink:
 
     # --- heartbeats
 
-    async def _send_heartbeats(self, address: str) -> None:
+    async def _send_heartbeats(self, listed: str | None) -> None:
+        """None stands for a leader that controllerAddr lacks. Without heartbeats, it would take all brokers for dead."""
         while True:
-            if self._beats:
+            if self._beats and (address := listed or self._controller.unlisted):
                 await self._heartbeat(address)
             with trio.move_on_after(self._config.broker_heartbeat_interval / 1000):
                 await self._beat_now.wait()

@@ -154,8 +154,15 @@ class ApplyBrokerIdResponse(Header):
 
 class RaftMessage(Header):
     """31020, trmq only, one-way. The sender names its group and its peer list, so that the receiver can compare them with its own. The body
-    is a message of `trmq.raft` in MessagePack."""
+    is a message of `trmq.raft` in MessagePack. With `changed`, the list comes from the sender's log."""
 
     group: str
     peers: str
     sender: str
+    changed: bool | None = None
+
+
+class ChangeControllers(Header):
+    """31022, trmq only: the new value of controllerDLegerPeers, with one member more or less."""
+
+    peers: str

@@ -1,0 +1,91 @@
+"""An operator adds and removes nodes of a running controller."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from controller.rig import PORT, start_controller
+from failover.group import OK, group, until
+from trmq.errors import RemoteRefused
+from trmq.raft.group import parse_group
+from trmq.raft.membership import objection
+
+
+def listed(names: str) -> str:
+    return ";".join(f"n{name}-n{name}:{PORT}" for name in names)
+
+
+async def test_one_node_becomes_three_and_the_first_is_removed_while_brokers_serve(autojump_clock, seed):
+    async with group("controller", 2, seed) as made, made.lab.connect() as mq:
+        world, running, change = made.world, {}, mq.admin.elections.change_controllers
+
+        async def start(name: str, names: str) -> None:
+            await start_controller(world, made.lab.nursery, name, tuple(f"n{one}" for one in names), running)
+            await trio.sleep(0.2)
+
+        master = await made.master()
+        with pytest.raises(RemoteRefused, match="n1 has not called yet"):
+            await change(listed("01"))
+        for name, names in (("n1", "01"), ("n2", "012")):
+            await start(name, names)
+            await change(listed(names))
+            await trio.sleep(0.3)
+        await change(listed("012"))
+        with pytest.raises(RemoteRefused, match="n0 is the leader"):
+            await change(listed("12"))
+        world.host("n0").crash("power", kept="none")
+        await until(lambda: any(one.node.raft.settled for one in running.values()), 5)
+        await start("n0", "0")  # its file still has the first list, and the brokers know only this node
+        await trio.sleep(2.5)
+        assert running["n0"].node.raft.election.members == ("n0", "n1", "n2")
+        assert await made.send(master, b"1") == [OK]
+        await change(listed("12"))
+        world.host("n0").crash()
+        made.crash(master)
+        await until(lambda: not made[made.others(master)[0]].is_slave, 1)
+
+
+async def test_a_node_that_missed_a_change_follows_the_leader_that_it_added(autojump_clock, seed):
+    async with group("none", 0, seed) as made, made.lab.connect() as mq:
+        world, running = made.world, {}
+
+        async def start(name: str, names: str) -> None:
+            await start_controller(world, made.lab.nursery, f"n{name}", tuple(f"n{one}" for one in names), running)
+
+        for name in "012":
+            await start(name, "012")
+        await until(lambda: any(one.node.raft.settled for one in running.values()), 5)
+        leader, behind, _ = sorted(running, key=lambda name: not running[name].node.raft.leading)
+        await trio.sleep(0.3)
+        backup = world.host(behind).disk.clone().crash("kill")
+        await start("3", "0123")
+        await trio.sleep(0.2)
+        await mq.admin.elections.change_controllers(listed("0123"))
+        await trio.sleep(0.5)
+        world.host(behind).crash()
+        world.host(behind).disk = backup
+        assert running[leader].node.raft.election.transfer("n3", trio.current_time())
+        await until(lambda: running["n3"].node.raft.settled, 1)
+        await start(behind[1], "012")
+        await until(lambda: "n3" in running[behind].node.raft.election.members, 2)
+        assert running["n3"].node.raft.leading
+
+
+@pytest.mark.parametrize(
+    ("wanted", "answering", "said"),
+    [
+        (listed("01234"), "12", "exactly one"),
+        (listed("013"), "12", "exactly one"),
+        (listed("01") + ";n2-other:1", "12", "exactly one"),
+        (listed("0123"), "1", "start or remove n2 first"),
+        (listed("0124"), "12", "n4 has not called"),
+        (listed("01"), "2", "no majority would run: start n1"),
+        (listed("01"), "1", None),
+        (listed("0123"), "12", None),
+    ],
+)
+def test_a_change_that_could_leave_no_running_majority_is_refused(wanted, answering, said):
+    three = parse_group("g", listed("012"), "n0")
+    found = objection(three, three.with_peers(wanted), [f"n{one}" for one in answering], ("n3", listed("0123")))
+    assert found is None if said is None else said in found
