@@ -94,6 +94,7 @@ class EventWorld:
         self.sometimes: Counter[str] = Counter()
         self.blocked: set[tuple[str, str]] = set()
         self.slow: dict[tuple[str, str], int] = {}
+        self.jitter = 300
         self.split = False
         self.masters_too = False
         """Under SYNC_FLUSH, also observe the master's disk before each answer. The slaves' disks are always observed."""
@@ -185,7 +186,7 @@ class EventWorld:
                 dies = True
             pipe.budget -= size
         if data:
-            delay = 100 + int(self.random() * 300)
+            delay = 100 + int(self.random() * self.jitter)
             if self.slow:
                 delay += self.slow.get((pipe.source.name, pipe.target.name), 0)
             at = self.now + delay

@@ -15,13 +15,18 @@ from __future__ import annotations
 
 import logging
 import math
+from abc import ABC, abstractmethod
+from collections.abc import Callable
 from functools import partial
+from typing import Protocol
 
 import trio
 
 from trmq.broker.cluster_lookup import is_master
 from trmq.broker.state import BrokerState
+from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, ConnectionLost, DiskFull, RemoteProtocolError, RemoteRefused, RequestTimeout
+from trmq.log import Store
 from trmq.replica.sync_state_set import SyncStateSet
 from trmq.route.controller_client import ControllerClient
 from trmq.signals import Broadcast
@@ -52,47 +57,40 @@ NOT_ALTERED = frozenset(
 """After any other error, the controller may have changed the set."""
 
 
-class ControllerLink:
-    """An elector. Its connections live in `nursery`."""
+class Caller(Protocol):
+    """What the controller hears of a broker."""
 
-    def __init__(self, broker: BrokerState, failover: Failover, nursery: trio.Nursery) -> None:
-        self._broker, self._failover, self._config = broker, failover, broker.config
-        self._controller = ControllerClient(broker.host, nursery, broker.config.controller_addresses, failover.wake.set)
-        self._group = broker.config.broker_cluster_name, broker.config.broker_name
+    @property
+    def public_address(self) -> str: ...
+    @property
+    def store(self) -> Store: ...
+    def now_ms(self) -> int: ...
+
+
+class ControllerTalk(ABC):
+    """What a broker asks the controller, and what it does with the answers. No Trio: `ControllerLink` and the event simulator drive it."""
+
+    def __init__(
+        self, config: BrokerConfig, broker: Caller, failover: Failover, controller: ControllerClient, clock: Callable[[], float]
+    ) -> None:
+        self._config, self._broker, self._failover, self._controller, self._clock = config, broker, failover, controller, clock
+        self._group = config.broker_cluster_name, config.broker_name
         self._registered = False
         self._beats = False
         """Whether heartbeats are sent. The controller elects only a broker that sends them."""
-        self._beat_now = Broadcast()
         self._stepped_down_at = -math.inf
-        failover.transfer = partial(self._controller.designate, *self._group)
 
-    async def own_id(self) -> int:
-        """A new store waits for the controller. Raises `StoreMismatch`."""
-        broker, disk = self._broker, self._broker.host.disk
-        code = f"{broker.public_address};{broker.now_ms()}{broker.host.random.getrandbits(20)}"
-        while (found := saved_id(disk, self._config)) is None:
-            try:
-                await claim_id(disk, self._config, self._controller, code)
-            except (*NO_ANSWER, DiskFull) as error:
-                self._complain(f"this new broker waits for an id from the controller: {error}")
-                await trio.sleep(self._config.broker_heartbeat_interval / 1000)
-        return found
+    @abstractmethod
+    def _beat_soon(self) -> None:
+        """End the pause before the next heartbeats."""
 
-    async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
-        """Runs until cancelled. Raises `ConfigError` if another running master has this broker's id."""
-        async with trio.open_nursery() as nursery:
-            for address in (*self._controller.addresses, None):
-                nursery.start_soon(self._send_heartbeats, address)
-            task_status.started()
-            while True:
-                self._failover.wake.clear()
-                try:
-                    await self._look()
-                except NO_ANSWER as error:
-                    self._complain(f"the controller does not serve this broker: {error}")
-                await trio.sleep(PAUSE_S)
-                with trio.move_on_after(self._config.sync_broker_metadata_period / 1000):
-                    await self._failover.wake.wait()
+    @abstractmethod
+    async def _beat_everywhere(self) -> None:
+        """Send one heartbeat to each node of the controller."""
+
+    @abstractmethod
+    async def _refuse_twin(self, address: str) -> None:
+        """Raises `ConfigError` if another broker at this address serves as the master."""
 
     def _complain(self, problem: str) -> None:
         if problem != self._failover.problem:
@@ -100,14 +98,6 @@ class ControllerLink:
         self._failover.problem = problem
 
     # --- heartbeats
-
-    async def _send_heartbeats(self, listed: str | None) -> None:
-        """None stands for a leader that controllerAddr lacks. Without heartbeats, it would take all brokers for dead."""
-        while True:
-            if self._beats and (address := listed or self._controller.unlisted):
-                await self._heartbeat(address)
-            with trio.move_on_after(self._config.broker_heartbeat_interval / 1000):
-                await self._beat_now.wait()
 
     async def _heartbeat(self, address: str) -> None:
         config, failover = self._config, self._failover
@@ -131,7 +121,7 @@ class ControllerLink:
     # --- the master
 
     async def _look(self) -> None:
-        failover, asked_at = self._failover, trio.current_time()
+        failover, asked_at = self._failover, self._clock()
         if isinstance(rule := failover.mandate.rule, SyncStateSet) and rule.on_change is not None:
             rule.note_progress()  # a slave that is not a member yet can be given up without the controller
             rule.on_change()
@@ -170,13 +160,6 @@ class ControllerLink:
             return GetReplicaInfoResponse(), bodies.SyncStateSet()
         return answer.header(GetReplicaInfoResponse), decode_body(answer.body, bodies.SyncStateSet)
 
-    async def _refuse_twin(self, address: str) -> None:
-        if address != self._broker.public_address and await is_master(self._broker.remoting, self._config, address):
-            raise ConfigError(
-                f"the running master at {address} has this broker's id {self._failover.own_id}, so this store is a copy of its store: "
-                f"remove {PATH} from this store to get a new id"
-            )
-
     async def _register(self) -> None:
         if not self._registered:
             fields = RegisterToController(*self._group, self._failover.own_id, self._broker.public_address, self._broker.now_ms())
@@ -186,7 +169,7 @@ class ControllerLink:
             self._registered = True
         if not self._beats and self._failover.lost_tail.former is None:
             self._beats, self._stepped_down_at = True, -math.inf
-            self._beat_now.notify_all()
+            self._beat_soon()
 
     async def _stand(self) -> None:
         """Ask for an election. The first one goes to the broker that asks."""
@@ -201,11 +184,9 @@ class ControllerLink:
         """Show the controller a broker that dies: one heartbeat, then a closed connection."""
         self._beats = False
         self._failover.problem = f"this broker was the master of epoch {epoch}, and waits for a new election"
-        if trio.current_time() > self._stepped_down_at + STEP_DOWN_S:
-            self._stepped_down_at = trio.current_time()
-            async with trio.open_nursery() as nursery:
-                for address in self._controller.addresses:
-                    nursery.start_soon(self._heartbeat, address)
+        if self._clock() > self._stepped_down_at + STEP_DOWN_S:
+            self._stepped_down_at = self._clock()
+            await self._beat_everywhere()
             told, _ = await self._replica_info()  # its answer shows that the heartbeat was read
             if told.master_epoch == epoch:
                 await self._controller.hang_up()
@@ -216,7 +197,7 @@ class ControllerLink:
     async def _lead(self, epoch: int, members: bodies.SyncStateSet, alive: frozenset[int], asked_at: float) -> None:
         failover, rule = self._failover, self._failover.mandate.rule
         if not isinstance(rule, SyncStateSet) or failover.mandate.epoch != epoch:
-            rule = SyncStateSet(self._config, failover.own_id, failover.own_end, trio.current_time, failover.wake.set)
+            rule = SyncStateSet(self._config, failover.own_id, failover.own_end, self._clock, failover.wake.set)
             failover.assign(Mandate(epoch, self._broker.public_address, rule))
         failover.problem = ""
         rule.expect(alive)
@@ -230,7 +211,7 @@ class ControllerLink:
 
     async def _alter(self, epoch: int, rule: SyncStateSet, proposal: frozenset[int]) -> None:
         fields = AlterSyncStateSet(self._config.broker_name, self._failover.own_id, epoch, self._broker.now_ms())
-        body, asked_at = encode_body(bodies.SyncStateSet(sorted(proposal), rule.epoch)), trio.current_time()
+        body, asked_at = encode_body(bodies.SyncStateSet(sorted(proposal), rule.epoch)), self._clock()
         answer = await self._controller.ask(RequestCode.CONTROLLER_ALTER_SYNC_STATE_SET, fields, body, also=tuple(NOT_ALTERED))
         if answer.code:
             rule.refused(proposal)
@@ -239,3 +220,66 @@ class ControllerLink:
         rule.confirmed(told.sync_state_set, told.sync_state_set_epoch, asked_at)
         logger.info("the SyncStateSet of %s is now %s", self._config.broker_name, sorted(rule.members))
         self._failover.wake.set()
+
+
+class ControllerLink(ControllerTalk):
+    """An elector. Its connections live in `nursery`."""
+
+    _broker: BrokerState
+
+    def __init__(self, broker: BrokerState, failover: Failover, nursery: trio.Nursery) -> None:
+        controller = ControllerClient(broker.host, nursery, broker.config.controller_addresses, failover.wake.set)
+        super().__init__(broker.config, broker, failover, controller, trio.current_time)
+        self._beat_now = Broadcast()
+        failover.transfer = partial(controller.designate, *self._group)
+
+    async def own_id(self) -> int:
+        """A new store waits for the controller. Raises `StoreMismatch`."""
+        broker, disk = self._broker, self._broker.host.disk
+        code = f"{broker.public_address};{broker.now_ms()}{broker.host.random.getrandbits(20)}"
+        while (found := saved_id(disk, self._config)) is None:
+            try:
+                await claim_id(disk, self._config, self._controller, code)
+            except (*NO_ANSWER, DiskFull) as error:
+                self._complain(f"this new broker waits for an id from the controller: {error}")
+                await trio.sleep(self._config.broker_heartbeat_interval / 1000)
+        return found
+
+    async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
+        """Runs until cancelled. Raises `ConfigError` if another running master has this broker's id."""
+        async with trio.open_nursery() as nursery:
+            for address in (*self._controller.addresses, None):
+                nursery.start_soon(self._send_heartbeats, address)
+            task_status.started()
+            while True:
+                self._failover.wake.clear()
+                try:
+                    await self._look()
+                except NO_ANSWER as error:
+                    self._complain(f"the controller does not serve this broker: {error}")
+                await trio.sleep(PAUSE_S)
+                with trio.move_on_after(self._config.sync_broker_metadata_period / 1000):
+                    await self._failover.wake.wait()
+
+    async def _send_heartbeats(self, listed: str | None) -> None:
+        """None stands for a leader that controllerAddr lacks. Without heartbeats, it would take all brokers for dead."""
+        while True:
+            if self._beats and (address := listed or self._controller.unlisted):
+                await self._heartbeat(address)
+            with trio.move_on_after(self._config.broker_heartbeat_interval / 1000):
+                await self._beat_now.wait()
+
+    def _beat_soon(self) -> None:
+        self._beat_now.notify_all()
+
+    async def _beat_everywhere(self) -> None:
+        async with trio.open_nursery() as nursery:
+            for address in self._controller.addresses:
+                nursery.start_soon(self._heartbeat, address)
+
+    async def _refuse_twin(self, address: str) -> None:
+        if address != self._broker.public_address and await is_master(self._broker.remoting, self._config, address):
+            raise ConfigError(
+                f"the running master at {address} has this broker's id {self._failover.own_id}, so this store is a copy of its store: "
+                f"remove {PATH} from this store to get a new id"
+            )

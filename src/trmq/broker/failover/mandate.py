@@ -132,6 +132,12 @@ class Failover:
             await self._save(epochs)
         return self.epochs.entries[-1].start
 
+    def shared_end(self, master: str, epoch: int, theirs: EpochList, their_end: int, *, serves: bool) -> int | None:
+        """`common_end` with a broker's log. Raises `CannotFollow` unless that broker `serves` as the master of `epoch`."""
+        if not serves or theirs.last_number != epoch:
+            raise CannotFollow(f"the broker at {master} does not serve as the master of epoch {epoch}")
+        return common_end(self.epochs, self._store.max_phy, theirs, their_end)
+
     async def adopt(self, epoch: int, theirs: EpochList, their_end: int) -> None:
         end = self._store.max_phy
         if theirs.last_number != epoch or not self.is_current(epoch):

@@ -21,7 +21,6 @@ from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, ConnectionLost, DiskFull, RequestTimeout
 from trmq.log.follower import Follower
 from trmq.remoting import Connection, parse_address
-from trmq.replica.epoch_session import common_end
 from trmq.replica.epoch_slave import EpochSlave
 from trmq.replica.epochs import Epoch, EpochList
 from trmq.replica.slave import Slave
@@ -101,7 +100,7 @@ class ElectedJoining(Joining):
     async def _common_end(self) -> int | None:
         """Ask on the connection of the JOIN. After a restart, the same address may show a log that has lost its end."""
         assert self._asked is not None
-        (conn, epoch), store = self._asked, self._broker.store
+        conn, epoch = self._asked
         answer = await conn.request(RequestCode.GET_BROKER_EPOCH_CACHE, {"brokerName": self._broker.config.broker_name}, timeout=ASK_S)
         if answer.code != ResponseCode.SUCCESS:
             raise CannotFollow(f"the master at {self.master} does not list its epochs: {answer.remark}")
@@ -110,9 +109,7 @@ class ElectedJoining(Joining):
             theirs = EpochList.listed(Epoch(entry.epoch, entry.start_offset) for entry in told.epoch_list)
         except ValueError as error:
             raise CannotFollow(f"the master at {self.master} lists wrong epochs: {error}") from None
-        if told.broker_id or theirs.last_number != epoch:
-            raise CannotFollow(f"the broker at {self.master} does not serve as the master of epoch {epoch}")
-        return common_end(self._failover.epochs, store.max_phy, theirs, told.max_offset)
+        return self._failover.shared_end(self.master, epoch, theirs, told.max_offset, serves=not told.broker_id)
 
 
 class ElectedSlave(SlaveRole):

@@ -10,33 +10,24 @@ from __future__ import annotations
 import logging
 import re
 
-import msgspec
 import trio
 
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, DiskFull
-from trmq.raft.election import Election, Role
+from trmq.raft.election import Election
 from trmq.raft.group import Group, parse_group
-from trmq.raft.messages import ElectionMessage, Heartbeat, Message, Position, Vote
+from trmq.raft.messages import ElectionMessage, Position, Vote
 from trmq.raft.peers import Peers
 from trmq.raft.vote_file import VoteFile
-from trmq.replica.commit import Majority
 from trmq.signals import Broadcast
 
-from .mandate import Failover, Mandate
+from .mandate import Failover
+from .voter import MasterHeartbeat, Voter
 
 logger = logging.getLogger("trmq.replica")
 
 PATH = "trmq/vote.json"
 FULL_DISK_S = 1.0
-LONELY_S = 5.0
-"""A master steps down if no majority is connected to its HA port for this long, although the votes reach it."""
-
-
-class MasterHeartbeat(Heartbeat, frozen=True):
-    """The leader's heartbeat, with the address at which its followers join it."""
-
-    address: str
 
 
 def broker_ids(group: Group) -> dict[str, int]:
@@ -59,10 +50,7 @@ class GroupVote:
         self._file = VoteFile(host.disk, PATH, group)
         saved, now = self._file.load(), trio.current_time()
         self._election = Election(group.me, group.addresses, saved, failover.position, host.random, now, preferred=preferred)
-        self._leader_at = 0, ""
-        """A term, and the client address of its leader."""
-        self._rule: Majority | None = None
-        self._majority_seen = now
+        self._voter = Voter(self._election, failover, self._ids, lambda: broker.public_address)
         failover.transfer, failover.on_loss = self._transfer, self._note_loss
         self._note_loss()
         self._sent = Broadcast()
@@ -92,64 +80,20 @@ class GroupVote:
             while True:
                 with trio.move_on_at(election.deadline):
                     await self._failover.wake.wait()
-                self._tick(trio.current_time())
+                self._voter.tick(trio.current_time())
                 term, (vote, messages) = election.term, election.ready()
                 if vote is not None:
                     await self._save(vote)
-                peers.send(map(self._with_address, messages))
+                peers.send(map(self._voter.with_address, messages))
                 if term == election.term:
-                    self._act()
+                    self._voter.act(trio.current_time())
                 self._sent.notify_all()
 
     def _on_message(self, message: ElectionMessage) -> None:
-        if isinstance(message, MasterHeartbeat) and message.term >= self._leader_at[0]:
-            self._leader_at = message.term, message.address
-        self._election.step(message, trio.current_time())
-        self._fence()
-        self._failover.wake.set()
+        self._voter.on_message(message, trio.current_time())
 
     def _on_lost(self, member: str) -> None:
-        self._election.peer_lost(member, trio.current_time())
-        self._failover.wake.set()
-
-    def _tick(self, now: float) -> None:
-        election, rule = self._election, self._rule
-        if rule is not None and election.role is Role.LEADER:
-            if rule.has_majority:
-                self._majority_seen = now
-            if rule.over or now > self._majority_seen + LONELY_S:
-                election.see_term(election.term + 1, now)
-        election.tick(now)
-        self._fence()
-
-    def _fence(self) -> None:
-        """Stop acknowledging in the step in which the term rises, because a vote may follow in the same step."""
-        election, mandate = self._election, self._failover.mandate
-        if self._rule is not None:
-            self._rule.transferring = election.transferring is not None
-        if election.term > mandate.epoch or (self._rule is not None and election.role is not Role.LEADER):
-            self._rule = None
-            self._failover.assign(Mandate(election.term))
-
-    def _act(self) -> None:
-        """Take the role that the election shows. Its term is durable."""
-        election, failover = self._election, self._failover
-        term, address = self._leader_at
-        if election.role is Role.LEADER and self._rule is None:
-            others = frozenset(number for member, number in self._ids.items() if member != election.me)
-            self._rule, self._majority_seen = Majority(failover.own_end, others), trio.current_time()
-            failover.assign(Mandate(election.term, self._broker.public_address, self._rule))
-        elif term == election.term and not failover.mandate.master and election.leader is not None:
-            failover.assign(Mandate(term, address))
-        if election.awaited:
-            failover.problem = f"this voter is new, so it waits until it reaches {', '.join(election.awaited)} (dLegerPeers)"
-        else:
-            failover.problem = "" if election.leader else "no majority of dLegerPeers has elected a master"
-
-    def _with_address(self, message: Message) -> Message:
-        if isinstance(message, Heartbeat):
-            return MasterHeartbeat(**msgspec.structs.asdict(message), address=self._broker.public_address)
-        return message
+        self._voter.on_lost(member, trio.current_time())
 
     async def _save(self, vote: Vote) -> None:
         """While the disk is full, the answers to new messages are dropped. Raft repeats what is lost."""
