@@ -83,11 +83,26 @@ SHELL: tuple[str, ...] = (
     "a message was delivered again",
     "a slave was read from",  # the cores have no consumers
 )
-SOMETIMES: Mapping[str, tuple[str, ...]] = MappingProxyType({"cores": (*BOTH, *CORES), "shell": (*BOTH, *SHELL)})
+FAILOVER_MOMENTS = ("a vote", "a change of epochs", "a truncation", "a recovery", "a new master", "a join", "a change at the controller")
+ELECTED_CORES: tuple[str, ...] = (
+    *(f"a fault during {moment}" for moment in FAILOVER_MOMENTS),
+    "two masters at once",
+    "records were truncated",
+    "a power cut took records",
+    "a success code was lost",
+    "a send was not committed in time",
+    "a master refused a send",
+    "a master stepped down",
+    "a master died while its set was changing",
+    "a proposal got no answer",
+)
+SOMETIMES: Mapping[str, tuple[str, ...]] = MappingProxyType(
+    {"cores": (*BOTH, *CORES), "shell": (*BOTH, *SHELL), "elected-cores": ELECTED_CORES}
+)
 """Level -> the goals of a search of `ENOUGH` seeds with random faults and deployments."""
 BY_HAND: tuple[str, ...] = ("killed while it started",)
 """Goals of level "shell" that fewer than one seed in 1,000 reaches. Scenarios in `tests/chaos/scenarios` reach them."""
-ENOUGH: Mapping[str, int] = MappingProxyType({"cores": 10_000, "shell": 4_000})
+ENOUGH: Mapping[str, int] = MappingProxyType({"cores": 10_000, "shell": 4_000, "elected-cores": 5_000})
 """The rarest goals (a saved tail, a refused start) occur in one seed of 1,000 at L2 and one of 400 at L3. The chance to miss one in this
 many seeds is below 1 in 20,000."""
 

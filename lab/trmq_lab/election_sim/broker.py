@@ -1,0 +1,66 @@
+"""A broker's process: its rounds, in the order of `Rounds` and `ElectedRoles`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from trmq_lab.election_sim.controller import ControllerNode
+from trmq_lab.election_sim.master import MasterRound
+from trmq_lab.election_sim.node import Node, Observer
+from trmq_lab.election_sim.slave import SlaveRound
+from trmq_lab.election_sim.talking import Talking
+from trmq_lab.election_sim.voting import Voting
+from trmq_lab.election_sim.world import Task, World, sleep
+
+
+class Broker(Node):
+    """`on_master` is called when it opens its ports as the master."""
+
+    elector: Voting | Talking
+
+    def __init__(
+        self, world: World, group: Observer, number: int, controller: ControllerNode | None, on_master: Callable[[Broker], None]
+    ) -> None:
+        super().__init__(world, group, number)
+        self._controller, self._on_master = controller, on_master
+
+    def start(self) -> None:
+        self.up = True
+        self.open_store()
+        self.elector = Voting(self) if self._controller is None else Talking(self, self._controller)
+        Task(self.world, self, self._serve_all())
+
+    async def _serve_all(self) -> None:
+        failover, log, first = self.failover, self.log, True
+        failover.own_id = await self.elector.own_id()
+        while True:
+            role = self.role = await self._take_role()
+            role.begin()
+            if first:
+                first = False
+                self.elector.start()
+            if isinstance(role, MasterRound):
+                self._on_master(self)
+            self.group.show(self)
+            await self.leaving.wait()
+            self.role = None
+            role.end()
+            await log.flush()
+            log.end_at(log.max_phy)
+
+    async def _take_role(self) -> MasterRound | SlaveRound:
+        failover, mandate, at, self.truncate_at = self.failover, self.failover.mandate, self.truncate_at, None
+        self.leaving.clear()
+        if mandate.rule is not None:
+            mandate.rule.start = await failover.open_epoch(mandate.epoch)
+            failover.serving = mandate
+            return MasterRound(self, mandate.rule)
+        failover.serving = mandate
+        if at is not None:
+            self.group.moment("a truncation", self)
+            await sleep(self.world.fsync_s())
+            self.world.sometimes["records were truncated"] += self.log.max_phy > at
+            self.log.end_at(at)
+            await sleep(self.world.fsync_s())
+        await failover.trim()
+        return SlaveRound(self)

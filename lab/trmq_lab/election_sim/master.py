@@ -1,0 +1,175 @@
+"""One round as an elected master. It connects the shipped classes as `ElectedMaster` and `BrokerState` do."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from trmq.broker.failover.answers import committed_frames
+from trmq.broker.join_protocol import answer_join
+from trmq.broker.pending_acks import AnswerSink, PendingAcks, PendingBatch, Stored
+from trmq.errors import RemoteProtocolError
+from trmq.replica.commit import CommitRule
+from trmq.replica.epoch_transfer import EpochMasterEnd
+from trmq.replica.master_session import MasterSession, MasterSessions
+from trmq.replica.sync_state_set import SyncStateSet
+from trmq.replica.write_policy import ElectedPolicy
+from trmq.wire.command import Command
+from trmq.wire.headers.replica import Join
+from trmq_lab.election_sim.node import Node
+from trmq_lab.election_sim.store import QUEUE, record
+from trmq_lab.election_sim.world import Line
+
+SUCCESS = b"success"
+"""The answer with any code that a client does not retry."""
+REQUEST = Command(0, 0)
+EPOCHS = "the epochs, please"
+
+
+def _ignore(*_: object) -> None: ...
+
+
+class MasterRound:
+    """A slave uses one line for its JOIN and its log. A round ends both connections of a real slave together."""
+
+    def __init__(self, node: Node, rule: CommitRule) -> None:
+        self._node, self._log, self._world, self.rule = node, node.log, node.world, rule
+        world, config, log, failover = node.world, node.config(0), node.store.log, node.failover
+        self.epoch = failover.serving.epoch
+        self._policy = ElectedPolicy(config, log, rule)
+        self._acks = acks = PendingAcks(config, rule, world.clock, node.request_flush, self._tick_sooner)
+        acks.frames = partial(committed_frames, rule)
+        bits, new_end = world.rng.getrandbits, partial(EpochMasterEnd, failover.epochs, lambda: rule.committed)
+        self._sessions = MasterSessions(
+            config, log, rule.replicas, world.clock, bits, self._disconnect, acks.replicated, self._confirm, node.wake.set, new_end=new_end
+        )
+        if isinstance(rule, SyncStateSet):
+            rule.learners = self._sessions.learners
+        self.lines: dict[Line, MasterSession | None] = {}
+        self._told: dict[MasterSession, int] = {}
+        """The confirm offset in the last frame. Only a heartbeat with a newer one is sent."""
+        self._beating = False
+
+    def begin(self) -> None:
+        self.rule.on_change = self._recount
+        self._recount()
+        self._node.wake.set()
+        if self._world.plan.mode == "vote":
+            self.begin_epoch()
+
+    def begin_epoch(self) -> None:
+        self._log.append(record("", self.epoch, 0, self._log.max_phy))
+        self._written()
+
+    def end(self) -> None:
+        self.rule.on_change = None
+        self._node.failover.heard(self.rule.committed)
+        for line in self.lines:
+            line.hang_up()
+
+    # --- sends
+
+    def send(self, id: str, client: Callable[[bytes, int], AnswerSink]) -> bool:
+        """Returns whether the message is stored. `client` gets the record and its offset, and says where the answer goes."""
+        if self._policy.refusal():
+            return False
+        log = self._log
+        data = record(id, self.epoch, log.data.count(QUEUE), log.max_phy)
+        sink = client(data, log.max_phy)
+        log.append(data)
+        self._written()
+        answers = [Stored(REQUEST, SUCCESS, log.max_phy, waits=True)]
+        for frame in self._acks.add(PendingBatch(sink, answers, self._world.seconds, self._policy.quorum())):
+            sink.post(frame, soon=False)
+        return True
+
+    def _written(self) -> None:
+        if self._log.sync_flush:
+            self._node.request_flush()
+        elif self.rule.quorum.size == 1:
+            self._recount()
+        for line, session in self.lines.items():
+            if session is not None:
+                self._feed(line, session)
+
+    def flushed(self) -> None:
+        self._acks.flushed(self._log.flushed)
+        self._recount()
+
+    def _recount(self) -> None:
+        self._acks.replicated()
+        self._confirm()
+
+    def _confirm(self) -> None:
+        node, before = self._node, self._log.confirm
+        self._policy.confirm(node.store)
+        if not self._beating and self._told and min(self._told.values()) < self.rule.committed:
+            self._beating = True
+            self._world.at(min(one.heartbeat_at for one, told in self._told.items() if told < self.rule.committed), node, self._beat)
+        if self._log.confirm > before or self._log.confirm == self.rule.committed:
+            node.group.show(node)
+
+    def _tick_sooner(self) -> None:
+        self._world.at(self._acks.tick_at, self._node, self._tick)
+
+    def _tick(self) -> None:
+        if self._node.role is self and self._world.seconds >= self._acks.tick_at:
+            self._acks.tick(self._world.seconds)
+            if len(self._acks):
+                self._tick_sooner()
+
+    # --- slaves
+
+    def serve(self, line: Line, message: Any) -> None:
+        if message is None:
+            self._close(line)
+            return
+        try:
+            if isinstance(message, bytes):
+                self._receive(line, message)
+            elif isinstance(message, Join):
+                line.reply(answer_join(self._sessions, message, message.broker_addr, _ignore))
+            else:
+                line.reply((self._node.failover.epochs, self._log.max_phy))
+        except RemoteProtocolError:
+            self._close(line)
+
+    def _receive(self, line: Line, data: bytes) -> None:
+        session = self.lines[line]
+        if session is None:
+            session = self.lines[line] = self._sessions.accept((line.conn.there.source.name, 0))
+        if self._sessions.receive(session, data):
+            self._told[session] = 0
+            self._feed(line, session)
+            self._confirm()
+        if session.end.reply:
+            line.reply(session.end.reply)
+            session.end.reply = b""
+
+    def _feed(self, line: Line, session: MasterSession) -> None:
+        while 0 <= session.end.next_offset < self._log.max_phy and (frame := session.next_frame(self._world.seconds)) is not None:
+            line.reply(frame[0] + frame[1])
+            self._told[session] = self.rule.committed
+
+    def _beat(self) -> None:
+        self._beating = False
+        if self._node.role is self:
+            for line, session in self.lines.items():
+                if (
+                    session in self._told
+                    and self._told[session] < self.rule.committed
+                    and (frame := session.heartbeat(self._world.seconds))
+                ):
+                    line.reply(frame)
+                    self._told[session] = self.rule.committed
+            self._confirm()
+
+    def _disconnect(self, session: MasterSession, _why: str) -> None:
+        self._close(next(line for line, known in self.lines.items() if known is session))
+
+    def _close(self, line: Line) -> None:
+        line.hang_up()
+        if (session := self.lines.pop(line, None)) is not None:
+            self._told.pop(session, None)
+            self._sessions.close(session)

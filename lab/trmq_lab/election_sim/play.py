@@ -1,0 +1,63 @@
+"""One run: start the group, strike it, heal all faults, and read everything."""
+
+from __future__ import annotations
+
+import random
+
+from trmq_lab.election_sim.faults import KINDS, Faults
+from trmq_lab.election_sim.group import Group
+from trmq_lab.election_sim.world import Task, World
+from trmq_lab.elections.plan import Plan
+from trmq_lab.event_sim.world import Machine, S
+
+END_S = 1000
+RETRY_S = 0.6
+
+
+def draw(seed: int) -> Plan:
+    """A run has only some kinds of fault."""
+    rng = random.Random(seed)
+    sync_flush, kinds = rng.random() < 0.55, tuple(rng.choices(KINDS, k=3))
+    return Plan(
+        seed,
+        brokers=rng.choice((2, 2, *(3,) * 17, 5)),
+        controllers=rng.randrange(2),
+        sync_flush=sync_flush,
+        network_s=rng.choice((0.0002, 0.002, 0.02)),
+        disk_s=rng.choice((0.0005, 0.005, 0.04)),
+        kinds=kinds,
+        faults=rng.choice((1, 2, 2, 3, 3, 4)),
+        reckless=rng.random() < 0.3 and not sync_flush and "disk" not in kinds,
+        preferred=rng.random() < 0.1,
+    )
+
+
+def play(plan: Plan) -> World:
+    """Returns the world at its end. It has the history and the counts."""
+    world, host = World(plan), Machine("faults", 10)
+    group = Group(world)
+    for server in group.servers:
+        server.start()
+    Task(world, host, _story(group, Faults(group, host)))
+    world.run(END_S * S)
+    return world
+
+
+async def _story(group: Group, faults: Faults) -> None:
+    world = group.world
+    await faults.run()
+    faults.heal()
+    healed, settled = world.seconds, False
+    deadline = healed + world.plan.patience_s
+    while await faults.whole(deadline - world.seconds):
+        if group.last_success < healed:
+            group.produce()
+        until = world.seconds + RETRY_S
+        while world.seconds < until and not (settled := group.last_success >= healed and group.shows_all() and group.whole_in() > 0):
+            await group.progress.wait(until - world.seconds)
+        if settled:
+            break
+    group.look()
+    group.list_queues()
+    world.simulated_s = world.seconds
+    world.queue.clear()

@@ -1,0 +1,124 @@
+"""One round as a slave under elections. It takes the steps of `ElectedJoining` and `EpochSlave` in their order."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from trmq.broker.failover.mandate import Mandate
+from trmq.broker.join_protocol import ASK_S, join_request, truncation_for
+from trmq.replica.epoch_session import EpochSession
+from trmq.replica.epoch_transfer import decode_welcome, encode_hello
+from trmq.replica.slave_session import Backoff, CannotFollow, MasterAddress
+from trmq.replica.transfer import Handshake, PeerRefused
+from trmq_lab.election_sim.master import EPOCHS, MasterRound
+from trmq_lab.election_sim.node import Node
+from trmq_lab.election_sim.world import Line, Task, Wake
+
+
+class SlaveRound:
+    def __init__(self, node: Node) -> None:
+        self._node, self._log, self._failover = node, node.log, node.failover
+        self._config = node.config(node.failover.own_id)
+        self.epoch = 0
+        self.line: Line | None = None
+        self._session: EpochSession | None = None
+        self._committed = 0
+        self._retry = Wake()
+
+    def begin(self) -> None:
+        self._failover.on_master = self._leave_master
+        self._node.wake.set()
+        self._task = Task(self._node.world, self._node, self._follow_for_ever())
+
+    def end(self) -> None:
+        self._failover.on_master = lambda former: None
+        self._task.cancel()
+        self._close()
+
+    def _leave_master(self, _former: Mandate) -> None:
+        self._close()
+        self._retry.set()
+
+    def _close(self) -> None:
+        if self.line is not None:
+            self.line.close()
+        self.line, self._session, self.epoch = None, None, 0
+
+    async def _follow_for_ever(self) -> None:
+        node, backoff = self._node, Backoff()
+        while node.truncate_at is None:
+            self._retry.clear()
+            mandate, before, since = self._failover.mandate, self._log.max_phy, node.world.seconds
+            if not mandate.master or mandate.rule is not None:
+                await self._retry.wait()
+                backoff = Backoff()
+                continue
+            try:
+                await self._follow(mandate)
+            except CannotFollow:
+                node.wake.set()
+            self._close()
+            await self._retry.wait(backoff.pause_s(node.world.seconds - since, log_grew=self._log.max_phy != before))
+
+    async def _follow(self, mandate: Mandate) -> None:
+        """Raises `CannotFollow`."""
+        node, log, failover, world = self._node, self._log, self._failover, self._node.world
+        if log.sync_flush:
+            await log.flush()
+        server = node.group.brokers[mandate.master]
+        if not isinstance(master := server.role, MasterRound):
+            raise CannotFollow("no master listens there")
+        line = self.line = Line(world, node, server, master.serve, self._close)
+        master.lines[line] = None
+        told = await self._ask(line, join_request(self._config, node.store.log, node.name, node.store_id))
+        if told.verdict != "follow":
+            common = failover.shared_end(mandate.master, mandate.epoch, *await self._ask(line, EPOCHS), serves=True)
+            node.truncate_at = truncation_for(log.max_phy, mandate.master, told.max_offset, common, was_master=True).at
+            node.leaving.set()
+            return
+        welcome = decode_welcome(await self._ask(line, encode_hello(Handshake(failover.own_id), told.token)))
+        assert welcome is not None
+        await failover.adopt(mandate.epoch, *welcome)
+        if line.closed or not failover.is_current(mandate.epoch):
+            return
+        address = MasterAddress((mandate.master, 0), mandate.master, told.token, epoch=mandate.epoch)
+        is_current = partial(failover.is_current, mandate.epoch)
+        session = self._session = EpochSession(self._config, node.store.log, address, log.max_phy or None, world.clock, is_current)
+        self.epoch, line.conn.back.take = mandate.epoch, partial(self._receive, line, session)
+        line.send(session.hello(log.flushed, log.flushed))
+        node.group.moment("a join", node)
+        await line.answer(None)
+
+    async def _ask(self, line: Line, request: object) -> Any:
+        line.send(request)
+        if (answer := await line.answer(ASK_S)) is None:
+            raise CannotFollow("the master does not answer")
+        return answer
+
+    def _receive(self, line: Line, session: EpochSession, data: bytes) -> None:
+        log = self._log
+        try:
+            found = session.receive(data)
+        except PeerRefused:
+            self._close()
+            return
+        if found is not None:
+            assert found[0] == log.max_phy
+            log.append(found[1])
+            if log.sync_flush:
+                self._node.request_flush()
+            if not session.sync_flush:
+                line.send(session.report(log.flushed, log.flushed))
+        self._committed = session.committed
+        self._failover.heard(session.master_committed)
+        self._dispatch()
+
+    def flushed(self) -> None:
+        if self.line is not None and self._session is not None:
+            self.line.send(self._session.report(self._log.flushed, self._log.flushed))
+        self._dispatch()
+
+    def _dispatch(self) -> None:
+        self._log.confirm = max(self._log.confirm, min(self._failover.own_end(), self._committed))
+        self._node.group.show(self._node)

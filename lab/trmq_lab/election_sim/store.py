@@ -1,0 +1,133 @@
+"""A model of a store: one log of equal-sized records, and small files. The real store would take most of the time of a run.
+
+It has only those members of `Store`, `CommitLog` and `Disk` that the driven classes use.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable
+from functools import lru_cache
+
+from trmq.record import encode_record
+from trmq_lab.election_sim.world import World, sleep
+
+QUEUE, MARKS, HOST = b"queue", b"marks", bytes(8)
+FIELDS = struct.Struct(">20xq60x5s")
+
+
+@lru_cache(1 << 15)
+def record(id: str, epoch: int, queue_offset: int, offset: int) -> bytes:
+    """Without an id, the record that begins an epoch. The epoch stands for the store time, so that two masters write different bytes."""
+    return encode_record(QUEUE if id else MARKS, 0, queue_offset, offset, id.encode() or bytes(5), b"", 0, 0, 0, HOST, epoch, HOST)
+
+
+SIZE = len(record("", 0, 0, 0))
+
+
+@lru_cache(1 << 15)
+def message(data: bytes) -> tuple[str, int] | None:
+    """The id and the queue offset in a record, if it belongs to the queue."""
+    queue_offset, id = FIELDS.unpack_from(data)
+    return (id.decode(), queue_offset) if QUEUE in data else None
+
+
+class File:
+    def __init__(self, files: dict[str, bytes], path: str) -> None:
+        self._files, self._path, self.size = files, path, len(files.setdefault(path, b""))
+
+    def read_at(self, at: int, size: int) -> bytes:
+        return self._files[self._path][at : at + size]
+
+    def write_at(self, at: int, data: bytes) -> None:
+        self._files[self._path] = self._files[self._path][:at] + data
+
+    async def sync(self) -> None:
+        """The sync of the folder takes the time of both."""
+
+    def close(self) -> None: ...
+
+
+class Files:
+    """`on_rename` gets the new name of a file, which is not durable yet."""
+
+    def __init__(self, world: World, on_rename: Callable[[str], None]) -> None:
+        self.now: dict[str, bytes] = {}
+        self.durable: dict[str, bytes] = {}
+        self._world, self._on_rename = world, on_rename
+
+    async def ready(self) -> None: ...
+
+    def exists(self, path: str) -> bool:
+        return path in self.now
+
+    def open(self, path: str) -> File:
+        return File(self.now, path)
+
+    open_read = open
+
+    def remove(self, path: str) -> None:
+        self.now.pop(path, None)
+
+    def rename(self, old: str, new: str) -> None:
+        self.now[new] = self.now.pop(old)
+        self._on_rename(new)
+
+    async def sync_directory(self, folder: str) -> None:
+        if changed := {path: data for path, data in self.now.items() - self.durable.items() if path.rpartition("/")[0] == folder}:
+            await sleep(self._world.fsync_s())
+            self.durable |= changed
+
+
+class MemoryStore:
+    """It is also its own configuration, its log and the log's only segment."""
+
+    min_phy = base = 0
+    segment_size = end = 1 << 20
+    segments = (None,)
+
+    def __init__(self, world: World, disk: Files) -> None:
+        self._world, self.disk, self.sync_flush = world, disk, world.plan.sync_flush
+        self.config = self.log = self.blocks = self.file = self
+        self.data = b""
+        self.max_phy = self.flushed = self.confirm = 0
+        self.confirm_limit: int | None = None
+
+    def segment_at(self, _offset: int) -> MemoryStore:
+        return self
+
+    def read_at(self, at: int, size: int) -> bytes:
+        return self.data[at : at + size]
+
+    just_written = read_at
+
+    def set_confirm(self, offset: int) -> None:
+        self.confirm = max(self.confirm, offset if self.confirm_limit is None else min(offset, self.confirm_limit))
+
+    def append(self, records: bytes | memoryview) -> None:
+        self.data += records
+        self.max_phy = len(self.data)
+
+    def end_at(self, end: int) -> None:
+        """The state after a truncation, a recovery or a round: the whole log is durable and dispatched."""
+        self.data = self.data[:end]
+        self.max_phy = self.flushed = self.confirm = len(self.data)
+
+    async def flush(self) -> None:
+        if (end := self.max_phy) > self.flushed:
+            await sleep(self._world.fsync_s())
+            self.flushed = max(self.flushed, end)
+
+    def lose_power(self) -> None:
+        """Some of the unflushed records remain, or none. A rename that was not synced remains or not."""
+        world, disk = self._world, self.disk
+        self.end_at(self.flushed + SIZE * int(world.random() ** 2 * (1 + (self.max_phy - self.flushed) // SIZE)))
+        disk.now = disk.durable | {path: data for path, data in disk.now.items() if world.random() < 0.3}
+
+    def wipe(self) -> None:
+        self.end_at(0)
+        self.disk.now, self.disk.durable = {}, {}
+
+    def kept(self) -> bytes:
+        """The log; under SYNC_FLUSH, its durable part."""
+        return self.data[: self.flushed] if self.sync_flush else self.data

@@ -1,0 +1,76 @@
+"""The elector of a broker that votes. It has the loop of `GroupVote`."""
+
+from __future__ import annotations
+
+from functools import cache
+
+import msgspec
+
+from trmq.broker.failover.vote import PATH, broker_ids
+from trmq.broker.failover.voter import Voter
+from trmq.raft.election import Election, Timeouts
+from trmq.raft.group import Group
+from trmq.raft.messages import ElectionMessage, Vote
+from trmq.raft.vote_file import VoteFile
+from trmq_lab.election_sim.node import GROUP, Node
+from trmq_lab.election_sim.world import Task
+
+TIMEOUTS = Timeouts(heartbeat=0.4)
+"""Idle heartbeats would take most of the time of a run."""
+
+
+@cache
+def _members(me: str, count: int) -> tuple[Group, dict[str, int]]:
+    group = Group(GROUP, me, {f"n{number}": ("", number) for number in range(count)})
+    return group, broker_ids(group)
+
+
+@cache
+def first_vote(me: str) -> dict[str, bytes]:
+    """The files of a voter that has met all others, and has not voted yet."""
+    return {PATH: msgspec.json.encode({"group": GROUP, "member": me, "vote": Vote()})}
+
+
+class Voting:
+    def __init__(self, node: Node) -> None:
+        self._node, self._world, self._listening = node, node.world, False
+        self._group, self._ids = _members(node.name, node.world.plan.brokers)
+
+    async def own_id(self) -> int:
+        return self._ids[self._node.name]
+
+    def start(self) -> None:
+        node, world, group = self._node, self._world, self._group
+        self._file, preferred = VoteFile(node.disk, PATH, group), "n0" if world.plan.preferred else None
+        saved = self._file.load()
+        self._election = Election(group.me, group.addresses, saved, node.failover.position, world.rng, world.seconds, TIMEOUTS, preferred)
+        self._voter, self._listening = Voter(self._election, node.failover, self._ids, lambda: node.name), True
+        Task(world, node, self._run())
+
+    async def _run(self) -> None:
+        node, world, election, voter, brokers = self._node, self._world, self._election, self._voter, self._node.group.brokers
+        while True:
+            await node.wake.wait(max(0.0, election.deadline - world.seconds))
+            voter.tick(world.seconds)
+            term, (vote, messages) = election.term, election.ready()
+            if vote is not None:
+                await self._file.save(vote)
+            for message in messages:
+                if (target := brokers[message.to]).up:
+                    world.post(node, target, target.elector.on_message, voter.with_address(message))
+            if term == election.term:
+                voter.act(world.seconds)
+
+    def on_message(self, message: ElectionMessage) -> None:
+        if self._listening:
+            self._node.wake.is_set = True
+            self._voter.on_message(message, self._world.seconds)
+            self._node.wake.set_now()
+
+    def on_lost(self, member: str) -> None:
+        if self._listening:
+            self._voter.on_lost(member, self._world.seconds)
+
+    def transfer(self, member: str) -> None:
+        if self._listening and self._election.transfer(member, self._world.seconds):
+            self._node.wake.set()

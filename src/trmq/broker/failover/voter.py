@@ -1,0 +1,87 @@
+"""`Voter`: turns the state of an `Election` into mandates. No Trio: `vote` and the event simulator drive it.
+
+The driver repeats: wait for `Failover.wake` or the election's deadline, `tick`, save the vote, send the messages, and `act` unless the
+term has changed meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+import msgspec
+
+from trmq.raft.election import Election, Role
+from trmq.raft.messages import ElectionMessage, Heartbeat, Message
+from trmq.replica.commit import Majority
+
+from .mandate import Failover, Mandate
+
+LONELY_S = 5.0
+"""A master steps down if no majority is connected to its HA port for this long, although the votes reach it."""
+
+
+class MasterHeartbeat(Heartbeat, frozen=True):
+    """The leader's heartbeat, with the address at which its followers join it."""
+
+    address: str
+
+
+class Voter:
+    """`ids` maps each voter to its broker id. `address` gives this broker's client address."""
+
+    def __init__(self, election: Election, failover: Failover, ids: Mapping[str, int], address: Callable[[], str]) -> None:
+        self._election, self._failover, self._ids, self._address = election, failover, ids, address
+        self._leader_at = 0, ""
+        """A term, and the client address of its leader."""
+        self._rule: Majority | None = None
+        self._majority_seen = 0.0
+
+    def on_message(self, message: ElectionMessage, now: float) -> None:
+        if isinstance(message, MasterHeartbeat) and message.term >= self._leader_at[0]:
+            self._leader_at = message.term, message.address
+        self._election.step(message, now)
+        self._fence()
+        self._failover.wake.set()
+
+    def on_lost(self, member: str, now: float) -> None:
+        self._election.peer_lost(member, now)
+        self._failover.wake.set()
+
+    def tick(self, now: float) -> None:
+        election, rule = self._election, self._rule
+        if rule is not None and election.role is Role.LEADER:
+            if rule.has_majority:
+                self._majority_seen = now
+            if rule.over or now > self._majority_seen + LONELY_S:
+                election.see_term(election.term + 1, now)
+        election.tick(now)
+        self._fence()
+
+    def _fence(self) -> None:
+        """Stop acknowledging in the step in which the term rises, because a vote may follow in the same step."""
+        election, mandate = self._election, self._failover.mandate
+        if self._rule is not None:
+            self._rule.transferring = election.transferring is not None
+        if election.term > mandate.epoch or (self._rule is not None and election.role is not Role.LEADER):
+            self._rule = None
+            self._failover.assign(Mandate(election.term))
+
+    def act(self, now: float) -> None:
+        """Take the role that the election shows. Its term is durable."""
+        election, failover = self._election, self._failover
+        term, address = self._leader_at
+        if election.role is Role.LEADER and self._rule is None:
+            others = frozenset(number for member, number in self._ids.items() if member != election.me)
+            self._rule, self._majority_seen = Majority(failover.own_end, others), now
+            failover.assign(Mandate(election.term, self._address(), self._rule))
+        elif term == election.term and not failover.mandate.master and election.leader is not None:
+            failover.assign(Mandate(term, address))
+        if election.awaited:
+            failover.problem = f"this voter is new, so it waits until it reaches {', '.join(election.awaited)} (dLegerPeers)"
+        else:
+            failover.problem = "" if election.leader else "no majority of dLegerPeers has elected a master"
+
+    def with_address(self, message: Message) -> Message:
+        if isinstance(message, Heartbeat):
+            return MasterHeartbeat(**msgspec.structs.asdict(message), address=self._address())
+        return message
