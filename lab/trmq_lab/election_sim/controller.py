@@ -20,7 +20,7 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.headers.controller import ElectMaster
 from trmq.wire.headers.route import BrokerHeartbeat
 from trmq_lab.election_sim.node import CLUSTER, GROUP, Observer
-from trmq_lab.election_sim.world import Line, Task, Wake, World
+from trmq_lab.election_sim.world import Line, Task, Wake, World, sleep
 from trmq_lab.event_sim.world import Machine, S
 
 
@@ -68,6 +68,7 @@ class ControllerNode(Machine):
                 elector = self.rules.elector(group, now)
                 if (repaired := elector.repaired()) is not None:
                     self._commit(Event(GROUP, repaired))
+                    await sleep(self._world.fsync_s())
                 else:
                     self._due = elector.next_check()
             await self._wake.wait(None if self._due == math.inf else max(0.0, self._due - now))
@@ -118,6 +119,6 @@ class ControllerNode(Machine):
     def _heartbeat(self, line: Line, beat: BrokerHeartbeat) -> None:
         group, liveness, now, id = self.state.groups[GROUP], self.rules.liveness, self._world.seconds, beat.broker_id or 0
         was_alive = liveness.alive(group, id, now)
-        if liveness.heartbeat(group, beat, line, now):
-            if not was_alive or (id == group.master and liveness.deadline(group, id) < self._due):
-                self._wake.set()
+        counts = liveness.heartbeat(group, beat, line, now)
+        if counts and (not was_alive or (id == group.master and liveness.deadline(group, id) < self._due)):
+            self._wake.set()

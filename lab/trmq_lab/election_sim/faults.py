@@ -18,6 +18,8 @@ from trmq_specs.history import FaultBegan, FaultsHealed, GroupWhole, NodeStopped
 
 Server = Broker | ControllerNode
 KINDS = ("kill", "kill", "power", "power", "blackout", "disk", "pause", "isolate", "isolate", "cut", "reset", "slow", "transfer")
+CRASHES = ("kill", "power", "blackout", "disk")
+DEPOSING = (*CRASHES, "kill", "kill", "power", "pause", "isolate", "isolate", "transfer")
 LASTS_S = (0.0, 0.05, 0.3, 1.2, 2.5, 2.5, 4.0)
 REBOOT_S = 5.0
 FAILOVER_S = 3.0
@@ -37,28 +39,31 @@ class Faults:
         group.on_moment = self._on_moment
 
     async def run(self) -> None:
-        world, group = self._world, self._group
-        if world.random() < 0.85:
-            await self._until(("a join",) if world.random() < 0.3 else (), FAILOVER_S)
-        for number in range(self._plan.faults):
-            found = (
-                await self._until((world.pick(*MOMENTS), world.pick(*MOMENTS), world.pick("a truncation", "a join")), FAILOVER_S)
-                if number
-                else None
-            )
-            group.produce()
-            await sleep(world.random() * world.pick(0, 1, 3, 8) * world.pick(self._plan.network_s, self._plan.disk_s))
+        """The first fault mostly costs the master its role."""
+        world, group, plan = self._world, self._group, self._plan
+        if world.random() < 0.95:
+            await self._until(world.pick((), (), ("a join",)))
+        await self._send_some()
+        kind = plan.kinds[0]
+        await self._strike(kind, self._target(0.95), world.pick(*LASTS_S) if kind in CRASHES else FAILOVER_S)
+        for _ in range(plan.faults - 1):
+            found = await self._until((world.pick(*MOMENTS), world.pick(*MOMENTS), world.pick("a truncation", "a join")))
+            await self._send_some()
             if found is not None:
                 world.sometimes[f"a fault during {found[0]}"] += 1
-            if world.random() < 0.4:
-                group.produce()
-            node = found[1] if found is not None and world.random() < 0.5 else self._target(0.5 if number else 0.9)
+            node = found[1] if found is not None and world.random() < 0.5 else self._target(0.5)
             assert isinstance(node, Server)
-            await self._strike(world.pick(*self._plan.kinds), node, world.pick(*LASTS_S))
-        if await self._until((world.pick("a new master", "a join", "a join"),), FAILOVER_S):
-            await sleep(world.random() * 8 * self._plan.network_s)
-            group.produce()
-            await sleep(world.random() * 8 * self._plan.network_s)
+            await self._strike(world.pick(*plan.kinds), node, world.pick(*LASTS_S))
+        if await self._until((world.pick("a new master", "a join", "a join"),)) or group.masters():
+            await self._send_some()
+
+    async def _send_some(self) -> None:
+        """So that the next step finds records on their way."""
+        world, plan = self._world, self._plan
+        self._group.produce()
+        await sleep(world.random() * world.pick(0, 1, 3, 8) * world.pick(plan.network_s, plan.disk_s))
+        if world.random() < 0.4:
+            self._group.produce()
 
     def heal(self) -> None:
         """End every fault."""
@@ -69,14 +74,13 @@ class Faults:
     async def whole(self, within_s: float) -> bool:
         """Wait until the group is whole, and record that. It must stay so while the messages of earlier faults arrive."""
         world, group, deadline = self._world, self._group, self._world.seconds + within_s
-        while world.seconds < deadline:
-            if epoch := group.whole_in():
-                await sleep(4 * (self._plan.network_s + self._plan.disk_s))
-                if group.whole_in() == epoch:
-                    world.note(GroupWhole(world.seconds))
-                    self._wiped = False
-                    return True
-            await group.progress.wait(0.5)
+        while world.seconds < deadline and await group.until(group.whole_in, deadline - world.seconds):
+            epoch = group.whole_in()
+            await sleep(4 * (self._plan.network_s + self._plan.disk_s))
+            if epoch and group.whole_in() == epoch:
+                world.note(GroupWhole(world.seconds))
+                self._wiped = False
+                return True
         return False
 
     # --- moments and targets
@@ -85,15 +89,12 @@ class Faults:
         if moment in self._wanted and self._found is None:
             self._found = moment, node
 
-    async def _until(self, wanted: tuple[str, ...], within_s: float) -> tuple[str, Machine] | None:
+    async def _until(self, wanted: tuple[str, ...]) -> tuple[str, Machine] | None:
         """Wait for one of these moments. None comes if the group is whole and without a fault."""
-        world, group, deadline = self._world, self._group, self._world.seconds + within_s
-        self._wanted, self._found = wanted, None
-        group.progress.clear()
-        pause_s = 4 * self._plan.network_s
-        await group.progress.wait(pause_s)
-        while self._found is None and world.seconds < deadline and (self._ends or not group.whole_in()):
-            await group.progress.wait(deadline - world.seconds)
+        group, self._wanted, self._found = self._group, wanted, None
+        if group.whole_in():
+            await group.until(lambda: self._found, 4 * self._plan.network_s)
+        await group.until(lambda: self._found or (not self._ends and group.whole_in()), FAILOVER_S)
         self._wanted = ()
         return self._found
 
@@ -107,7 +108,7 @@ class Faults:
     async def _strike(self, kind: str, node: Server, lasts_s: float) -> None:
         world = self._world
         world.hits[kind] += 1
-        if kind in ("kill", "power", "blackout", "disk"):
+        if kind in CRASHES:
             await self._crash_somehow(kind, node, lasts_s)
             return
         world.note(FaultBegan(node.name, kind, world.seconds))
@@ -131,7 +132,7 @@ class Faults:
         if end in self._ends:
             del self._ends[end]
             end()
-            self._group.progress.set()
+            self._group.changed()
 
     def _hinder(self, kind: str, node: Server, seconds: float) -> None:
         world, servers = self._world, self._group.servers
@@ -178,6 +179,8 @@ class Faults:
         elif not (plan.sync_flush or plan.reckless):
             await self._alone(node, "power", down_s if plan.controllers else REBOOT_S)
         else:
+            if plan.reckless:  # a power cut without another fault is promised only after `_alone`'s precautions
+                await self._strike("reset", world.pick(*self._brokers), 0.0)
             for one in [node] if kind == "power" else [one for one in self._group.servers if world.random() < 0.8]:
                 self._crash(one, "power", down_s * world.random())
 

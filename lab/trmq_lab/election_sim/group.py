@@ -58,7 +58,7 @@ class Send:
         holders = frozenset([name for name, node in group.brokers.items() if node.log.kept().startswith(self._record, self._offset)])
         world.note(SendAcknowledged(found[0], self._node.name, found[1], self._offset, holders, self._began, world.seconds))
         group.last_success = max(group.last_success, self._began)
-        group.progress.set()
+        group.changed()
         if world.random() < LOST_ANSWERS:
             world.sometimes["a success code was lost"] += 1
         else:
@@ -68,7 +68,7 @@ class Send:
 
 
 class Group:
-    """Brokers "n0", "n1", and the controller "c". `progress` is set when the group may have come nearer to being whole."""
+    """Brokers "n0", "n1", and the controller "c"."""
 
     def __init__(self, world: World) -> None:
         self.world, plan, known = world, world.plan, world.random() > NEW_GROUPS
@@ -76,7 +76,8 @@ class Group:
         self.brokers = {f"n{number}": Broker(world, self, number, self.controller, self._master_began) for number in range(plan.brokers)}
         self.servers: list[Broker | ControllerNode] = [*([self.controller] if self.controller else []), *self.brokers.values()]
         self.on_moment: Callable[[str, Machine], None] = lambda moment, node: None
-        self.progress = Wake()
+        self._condition: Callable[[], object] | None = None
+        self._fulfilled = Wake()
         self.unanswered: dict[str, None] = {}
         self.last_success = -1.0
         """When the latest send with a success code began."""
@@ -88,9 +89,23 @@ class Group:
 
     # --- observing
 
+    async def until(self, condition: Callable[[], object], within_s: float) -> bool:
+        """Returns whether the condition became true in time. It is tested at each `changed`."""
+        if condition():
+            return True
+        self._condition = condition
+        await self._fulfilled.wait(max(0.0, within_s))
+        fulfilled, self._condition = self._condition is None, None
+        return fulfilled
+
+    def changed(self) -> None:
+        if self._condition is not None and self._condition():
+            self._condition = None
+            self._fulfilled.set()
+
     def moment(self, moment: str, node: Machine) -> None:
-        self.progress.set()
         self.on_moment(moment, node)
+        self.changed()
 
     def masters(self) -> list[Broker]:
         """The brokers that serve as the master, the newest first."""
@@ -121,14 +136,15 @@ class Group:
 
     def whole_in(self) -> int:
         """The master's epoch if all servers run, and all brokers follow that master and have its log. Else 0."""
-        masters = self.masters()
-        if len(masters) != 1 or not isinstance(master := masters[0].role, MasterRound) or master.rule.over:
-            return 0
-        end, acks = masters[0].log.max_phy, master.rule.replicas.identified
+        epoch, master = 0, None
         for node in self.brokers.values():
-            role = node.role
-            if role is None or role.epoch != master.epoch or (role is not master and acks.get(node.failover.own_id) != end):
+            if (role := node.role) is None or not role.epoch or epoch not in (0, role.epoch):
                 return 0
+            epoch = role.epoch
+            if isinstance(role, MasterRound):
+                master, end = role, node.log.max_phy
+        if master is None or master.rule.over or list(master.rule.replicas.identified.values()).count(end) != len(self.brokers) - 1:
+            return 0
         if (controller := self.controller) is not None:
             state, ids = controller.state.groups[GROUP], {node.failover.own_id for node in self.brokers.values()}
             if not controller.up or state.master_epoch != master.epoch or set(state.in_sync) != ids:
@@ -162,7 +178,7 @@ class Group:
         its queue offset from broker to broker."""
         log, world = node.log, self.world
         if log.confirm == log.max_phy:
-            self.progress.set()
+            self.changed()
         if self._read.startswith(shown := log.data[: log.confirm]) or node.role is None or node.failover.unsure:
             return
         for at in range(len(self._read) if shown.startswith(self._read) else 0, len(shown), SIZE):
@@ -173,10 +189,9 @@ class Group:
                     world.note(MessageHandled("client", CONSUMERS, found[0], (TOPIC, 0), GROUP, found[1], True, world.seconds))
         self._read = shown
 
-    def shows_all(self) -> bool:
-        return all(
-            node.role is not None and node.log.confirm == node.log.max_phy and not node.failover.unsure for node in self.brokers.values()
-        )
+    def is_settled(self, since: float) -> bool:
+        """Whether a send after this time has succeeded, the group is whole, and every broker serves its whole log."""
+        return self.last_success >= since and self.whole_in() > 0 and all(map(_shows_all, self.brokers.values()))
 
     def list_queues(self) -> None:
         now = self.world.seconds
@@ -184,6 +199,10 @@ class Group:
             if node.role is not None and not node.failover.unsure:
                 self.world.note(QueueListed(name, _listed(node.log.data[: node.log.confirm]), now))
         self.world.note(TopicDrained(CONSUMERS, TOPIC, now))
+
+
+def _shows_all(node: Node) -> bool:
+    return node.log.confirm == node.log.max_phy and not node.failover.unsure
 
 
 @lru_cache(1)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import random
+from functools import partial
 
-from trmq_lab.election_sim.faults import KINDS, Faults
+from trmq_lab.election_sim.faults import DEPOSING, KINDS, Faults
 from trmq_lab.election_sim.group import Group
 from trmq_lab.election_sim.world import Task, World
 from trmq_lab.elections.plan import Plan
@@ -15,9 +16,9 @@ RETRY_S = 0.6
 
 
 def draw(seed: int) -> Plan:
-    """A run has only some kinds of fault."""
+    """A run has only some kinds of fault. Its first fault has the first kind."""
     rng = random.Random(seed)
-    sync_flush, kinds = rng.random() < 0.55, tuple(rng.choices(KINDS, k=3))
+    sync_flush, kinds = rng.random() < 0.55, (rng.choice(DEPOSING), *rng.choices(KINDS, k=2))
     return Plan(
         seed,
         brokers=rng.choice((2, 2, *(3,) * 17, 5)),
@@ -26,7 +27,7 @@ def draw(seed: int) -> Plan:
         network_s=rng.choice((0.0002, 0.002, 0.02)),
         disk_s=rng.choice((0.0005, 0.005, 0.04)),
         kinds=kinds,
-        faults=rng.choice((1, 2, 2, 3, 3, 4)),
+        faults=rng.choice((1, 1, 2, 2, 3, 4)),
         reckless=rng.random() < 0.3 and not sync_flush and "disk" not in kinds,
         preferred=rng.random() < 0.1,
     )
@@ -47,15 +48,11 @@ async def _story(group: Group, faults: Faults) -> None:
     world = group.world
     await faults.run()
     faults.heal()
-    healed, settled = world.seconds, False
-    deadline = healed + world.plan.patience_s
-    while await faults.whole(deadline - world.seconds):
+    healed = world.seconds
+    while await faults.whole(healed + world.plan.patience_s - world.seconds):
         if group.last_success < healed:
             group.produce()
-        until = world.seconds + RETRY_S
-        while world.seconds < until and not (settled := group.last_success >= healed and group.shows_all() and group.whole_in() > 0):
-            await group.progress.wait(until - world.seconds)
-        if settled:
+        if await group.until(partial(group.is_settled, healed), RETRY_S) or world.seconds > healed + world.plan.patience_s:
             break
     group.look()
     group.list_queues()

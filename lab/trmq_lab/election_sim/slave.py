@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -54,10 +55,8 @@ class SlaveRound:
                 await self._retry.wait()
                 backoff = Backoff()
                 continue
-            try:
+            with suppress(CannotFollow):
                 await self._follow(mandate)
-            except CannotFollow:
-                node.wake.set()
             self._close()
             await self._retry.wait(backoff.pause_s(node.world.seconds - since, log_grew=self._log.max_phy != before))
 
@@ -68,6 +67,8 @@ class SlaveRound:
             await log.flush()
         server = node.group.brokers[mandate.master]
         if not isinstance(master := server.role, MasterRound):
+            if server.role is None:
+                node.wake.set()
             raise CannotFollow("no master listens there")
         line = self.line = Line(world, node, server, master.serve, self._close)
         master.lines[line] = None
@@ -93,6 +94,7 @@ class SlaveRound:
     async def _ask(self, line: Line, request: object) -> Any:
         line.send(request)
         if (answer := await line.answer(ASK_S)) is None:
+            self._node.wake.set()
             raise CannotFollow("the master does not answer")
         return answer
 

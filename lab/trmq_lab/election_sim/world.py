@@ -11,20 +11,26 @@ from trmq_lab.elections.plan import Plan
 from trmq_lab.event_sim.world import RESET, Conn, EventWorld, Machine, S
 
 Waiting = Generator[tuple["Wake | None", float | None], None, None]
+NEVER = 1 << 62
+
+
+def _cancelled(_: None) -> Any:
+    raise StopIteration
 
 
 class Task:
-    """`turn` numbers its waits. A wake-up for an earlier wait does nothing."""
+    """`turn` numbers its waits. A wake-up for an earlier wait does nothing. Most waits end early, so one timer serves many."""
 
-    __slots__ = ("_host", "_send", "_world", "turn")
+    __slots__ = ("_due", "_host", "_send", "_timer", "_world", "turn")
 
     def __init__(self, world: World, host: Machine, coroutine: Coroutine[Any, None, object]) -> None:
         self._world, self._host, self._send, self.turn = world, host, coroutine.send, 0
+        self._due = self._timer = NEVER
         self.resume(0)
 
     def resume(self, turn: int) -> None:
         if turn == self.turn:
-            self.turn = turn = turn + 1
+            self.turn, self._due = turn + 1, NEVER
             try:
                 wake, seconds = self._send(None)
             except StopIteration:
@@ -32,13 +38,27 @@ class Task:
             if wake is not None:
                 wake.task = self
             if seconds is not None:
-                self._world.after(int(seconds * S) + 1, self._host, self.resume, turn)
+                self._due = self._world.now + int(seconds * S) + 1
+                if self._due < self._timer:
+                    self._set_timer()
+
+    def _set_timer(self) -> None:
+        self._timer = self._due
+        self._world.after(self._due - self._world.now, self._host, self._ring, self._due)
+
+    def _ring(self, timer: int) -> None:
+        if timer == self._timer:
+            self._timer = NEVER
+            if self._due <= self._world.now:
+                self.resume(self.turn)
+            elif self._due != NEVER:
+                self._set_timer()
 
     def resume_soon(self) -> None:
         self._world.after(0, self._host, self.resume, self.turn)
 
     def cancel(self) -> None:
-        self.turn = -1
+        self.turn, self._due, self._send = -1, NEVER, _cancelled
 
 
 class Wake:
