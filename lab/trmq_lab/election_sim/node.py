@@ -18,7 +18,7 @@ from trmq_lab.event_sim.world import Machine, S
 
 CLUSTER, GROUP = "C", "a"
 WRITES = {VOTE: "a vote", EPOCHS: "a change of epochs"}
-RARE_TIMERS = {"broker_heartbeat_interval": 900, "sync_broker_metadata_period": 1200}
+RARE_TIMERS: dict[str, Any] = {"broker_heartbeat_interval": 900, "sync_broker_metadata_period": 1200}
 """Idle heartbeats and queries would take most of the time of a run. The timeouts have their default values."""
 
 

@@ -50,8 +50,11 @@ def search(seeds: Sequence[int]) -> Tally:
 
 
 def search_all(seeds: range, jobs: int) -> Iterator[Tally]:
-    with ProcessPoolExecutor(jobs, initializer=collect_less_often) as pool:
+    pool = ProcessPoolExecutor(jobs, initializer=collect_less_often)
+    try:
         yield from pool.map(search, [seeds[at : at + CHUNK] for at in range(0, len(seeds), CHUNK)])
+    finally:
+        pool.shutdown(cancel_futures=True)
 
 
 def show(seed: int) -> None:

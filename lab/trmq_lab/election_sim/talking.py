@@ -40,12 +40,11 @@ class Calls:
             raise ConnectionLost("the controller is down")
         self._opaque, deadline = self._opaque + 1, world.seconds + ASK_S
         line.send((self._opaque, code, fields, body))
-        answer: Answer | None
         while (answer := await line.answer(max(0.0, deadline - world.seconds))) is not None:
             if answer.opaque == self._opaque:
                 if answer.code and answer.code not in also:
                     raise RemoteRefused(answer.code, None)
-                return answer
+                return cast(Answer, answer)
         world.sometimes["a proposal got no answer"] += bool(body)
         raise RequestTimeout("the controller does not answer")
 

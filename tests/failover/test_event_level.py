@@ -1,0 +1,70 @@
+"""The event simulator for elections finds the seeded bugs, and finds nothing without them."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from failover.mutants import MUTANTS
+from trmq_lab.coverage_goals import ENOUGH, never
+from trmq_lab.election_sim import master, search
+from trmq_lab.election_sim.play import draw, play
+from trmq_lab.reports.merge_runs import join
+from trmq_specs import ELECTIONS
+from trmq_specs.clause import checks
+
+IN_A_TASK = {"a_former_master_waits_for_the_operator"}
+"""These bugs are seeded in code that only the whole broker runs."""
+ALSO_HERE = {
+    "a_timeout_is_a_success": (master, "committed_frames", lambda rule, batch, flushed, held: batch.frames(flushed, held)),
+    "old_records_are_committed_by_count": (master.MasterRound, "begin_epoch", lambda self: None),
+}
+"""These bugs change a call that the simulator makes itself."""
+RARE = {"old_records_are_committed_by_count": 0, "a_wiped_voter_votes_at_once": 0, "an_unanswered_proposal_is_forgotten": 0}
+"""Seeded bug -> a seed that shows it. If the runs change, the test goes on with the next seeds, and takes longer."""
+TRIES = 20_000
+
+
+@pytest.mark.parametrize("name", [name for name in MUTANTS if name not in IN_A_TASK])
+def test_a_seeded_bug_breaks_a_clause_that_lists_it(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    mutant, first = MUTANTS[name], RARE.get(name, 0)
+    seeds = (seed for seed in range(first, first + TRIES) if mutant.scenarios[0].endswith(draw(seed).mode))
+    with monkeypatch.context() as patch:
+        mutant.seed(patch)
+        if name in ALSO_HERE:
+            patch.setattr(*ALSO_HERE[name])
+        found = next((one for seed in seeds for one in search.search([seed]).violations if one["clause"] in mutant.kills), None)
+    assert found is not None
+    assert search.search([found["seed"]]).violations == []
+
+
+@checks(*ELECTIONS)
+def test_random_faults_break_no_clause(profile: str, seed: int) -> None:
+    """The long profile uses fresh seeds and requires every coverage goal."""
+    tally = search.search(range(seed, seed + ENOUGH[search.LEVEL]) if profile == "long" else range(150))
+    assert tally.violations == []
+    assert {id for id in ELECTIONS if "-R" not in id} <= set(tally.witnesses)
+    assert tally.sometimes["a run with a failover"] > 0.8 * tally.seeds
+    assert profile != "long" or never(search.LEVEL, tally.sometimes) == []
+
+
+def test_a_seed_is_one_run() -> None:
+    for plan in map(draw, range(4)):
+        assert play(plan).history == play(plan).history
+
+
+def test_the_parts_of_a_search_merge_and_a_violation_names_its_seed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(search, "search_all", lambda seeds, jobs: [search.search(seeds)])
+    for first in ("0", "3"):
+        assert search.main(["--first", first, "--seeds", "3", "--out", str(tmp_path / first)]) == 0
+    whole = join([json.loads((tmp_path / first).read_text()) for first in ("0", "3")])
+    assert (whole["seeds"], whole["witnesses"]) == (6, search.search(range(6)).witnesses)
+    MUTANTS["epochs_are_not_saved"].seed(monkeypatch)
+    assert search.main(["--first", "5", "--seeds", "1", "--show"]) == search.VIOLATED
+    printed = capsys.readouterr().out
+    assert "VIOLATION of P-EL-2 by seed 5" in printed
+    assert "MasterBegan(" in printed
