@@ -46,16 +46,32 @@ class Faults:
         await self._send_some()
         kind = plan.kinds[0]
         await self._strike(kind, self._target(0.95), world.pick(*LASTS_S) if kind in CRASHES else FAILOVER_S)
+        hunts = plan.faults > 2 and world.random() < 0.4
         for _ in range(plan.faults - 1):
-            found = await self._until((world.pick(*MOMENTS), world.pick(*MOMENTS), world.pick("a truncation", "a join")))
-            await self._send_some()
-            if found is not None:
-                world.sometimes[f"a fault during {found[0]}"] += 1
-            node = found[1] if found is not None and world.random() < 0.5 else self._target(0.5)
-            assert isinstance(node, Server)
-            await self._strike(world.pick(*plan.kinds), node, world.pick(*LASTS_S))
+            await (self._hunt_the_master() if hunts else self._strike_at_a_moment())
         if await self._until((world.pick("a new master", "a join", "a join"),)) or group.masters():
             await self._send_some()
+
+    async def _strike_at_a_moment(self) -> None:
+        world = self._world
+        found = await self._until((world.pick(*MOMENTS), world.pick(*MOMENTS), world.pick("a truncation", "a join")))
+        await self._send_some()
+        if found is not None:
+            world.sometimes[f"a fault during {found[0]}"] += 1
+        node = found[1] if found is not None and world.random() < 0.5 else self._target(0.5)
+        assert isinstance(node, Server)
+        await self._strike(world.pick(*self._plan.kinds), node, world.pick(*LASTS_S))
+
+    async def _hunt_the_master(self) -> None:
+        """End an epoch before or just after its first commit. The logs then have tails of different epochs."""
+        world = self._world
+        await self._until(("a new master",))
+        if world.random() < 0.5:
+            self._group.produce()
+        else:
+            await self._until(("a join",))
+            await sleep(world.random() * 4 * (self._plan.network_s + self._plan.disk_s))
+        await self._strike("kill", self._target(1.0), world.pick(0.05, 0.3, 0.3, 1.2))
 
     async def _send_some(self) -> None:
         """So that the next step finds records on their way."""
