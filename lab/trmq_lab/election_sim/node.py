@@ -8,6 +8,7 @@ from typing import Any, Protocol, cast
 from trmq.broker.failover.mandate import PATH as EPOCHS
 from trmq.broker.failover.mandate import Failover
 from trmq.broker.failover.vote import PATH as VOTE
+from trmq.broker.lost_tail import LostTail
 from trmq.config import BrokerConfig
 from trmq.host import Disk
 from trmq.log import Store
@@ -73,7 +74,7 @@ class Node(Machine):
         self.log.end_at(self.log.max_phy)
         self.files.durable = dict(self.files.now)
         self.wake, self.leaving, self.truncate_at, self._flushing = Wake(), Wake(), None, False
-        self.failover = Failover(self.store, self.leaving.set)
+        self.failover = Failover(self.store, LostTail(self.disk), self.leaving.set)
         self.failover.wake = cast(Signal, self.wake)
 
     def config(self, broker_id: int) -> BrokerConfig:
