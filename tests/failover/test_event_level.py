@@ -15,14 +15,14 @@ from trmq_lab.reports.merge_runs import join
 from trmq_specs import ELECTIONS
 from trmq_specs.clause import checks
 
-IN_A_TASK = {"a_former_master_waits_for_the_operator"}
-"""These bugs are seeded in code that only the whole broker runs."""
+IN_A_TASK = {"a_former_master_waits_for_the_operator", "a_voter_ignores_its_lost_tail", "a_lost_tail_is_not_saved"}
+"""These bugs are seeded in code that only the whole broker runs, or need a damaged log."""
 ALSO_HERE = {
     "a_timeout_is_a_success": (master, "committed_frames", lambda rule, batch, flushed, held: batch.frames(flushed, held)),
     "old_records_are_committed_by_count": (master.MasterRound, "begin_epoch", lambda self: None),
 }
 """These bugs change a call that the simulator makes itself."""
-RARE = {"old_records_are_committed_by_count": 0, "a_wiped_voter_votes_at_once": 0, "an_unanswered_proposal_is_forgotten": 0}
+RARE = {"old_records_are_committed_by_count": 0, "a_wiped_voter_votes_at_once": 0}
 """Seeded bug -> a seed that shows it. If the runs change, the test goes on with the next seeds, and takes longer."""
 TRIES = 20_000
 

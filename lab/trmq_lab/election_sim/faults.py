@@ -39,18 +39,21 @@ class Faults:
         group.on_moment = self._on_moment
 
     async def run(self) -> None:
-        """The first fault mostly costs the master its role."""
         world, group, plan = self._world, self._group, self._plan
-        if world.random() < 0.95:
-            await self._until(world.pick((), (), ("a join",)))
-        await self._send_some()
-        kind = plan.kinds[0]
-        await self._strike(kind, self._target(0.95), world.pick(*LASTS_S) if kind in CRASHES else FAILOVER_S)
         hunts = plan.faults > 2 and world.random() < 0.4
+        await (self._hunt_the_master() if hunts else self._depose())
         for _ in range(plan.faults - 1):
             await (self._hunt_the_master() if hunts else self._strike_at_a_moment())
         if await self._until((world.pick("a new master", "a join", "a join"),)) or group.masters():
             await self._send_some()
+
+    async def _depose(self) -> None:
+        """The first fault mostly costs the master its role."""
+        world, kind = self._world, self._plan.kinds[0]
+        if world.random() < 0.95:
+            await self._until(world.pick((), (), ("a join",)))
+        await self._send_some()
+        await self._strike(kind, self._target(0.95), world.pick(*LASTS_S) if kind in CRASHES else FAILOVER_S)
 
     async def _strike_at_a_moment(self) -> None:
         world = self._world

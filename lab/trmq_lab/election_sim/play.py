@@ -11,7 +11,7 @@ from trmq_lab.election_sim.world import Task, World
 from trmq_lab.elections.plan import Plan
 from trmq_lab.event_sim.world import Machine, S
 
-END_S = 1000
+END_S, EVENTS_MAX = 1000, 50_000
 RETRY_S = 0.6
 
 
@@ -34,13 +34,15 @@ def draw(seed: int) -> Plan:
 
 
 def play(plan: Plan) -> World:
-    """Returns the world at its end. It has the history and the counts."""
+    """Returns the world at its end. It has the history and the counts. Raises `TimeoutError` for a run that does not end."""
     world, host = World(plan), Machine("faults", 10)
     group = Group(world)
     for server in group.servers:
         server.start()
     Task(world, host, _story(group, Faults(group, host)))
-    world.run(END_S * S)
+    world.run(END_S * S, lambda: world.events > EVENTS_MAX)
+    if not world.simulated_s:
+        raise TimeoutError(f"the run has not ended after {world.events} events and {world.seconds:.0f} s")
     return world
 
 

@@ -89,7 +89,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             say(violation_line(found))
         if tally.distinct() >= DISTINCT_MAX:
             break
-        if not tally.seeds % 20_000:
+        if not tally.seeds % 5_000:
             say(f"{tally.seeds} of {given.seeds} seeds, {tally.distinct()} violations")
     content = record(given, tally, time.monotonic() - began)
     say(f"{tally.seeds} seeds, {tally.events} events, {tally.simulated_s:.0f} simulated s, {tally.busy_s:.1f} s of processor time")
