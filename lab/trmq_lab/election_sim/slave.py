@@ -72,9 +72,9 @@ class SlaveRound:
             raise CannotFollow("no master listens there")
         line = self.line = Line(world, node, server, master.serve, self._close)
         master.lines[line] = None
+        common = failover.shared_end(mandate.master, mandate.epoch, *await self._ask(line, EPOCHS), serves=True) if log.max_phy else None
         told = await self._ask(line, join_request(self._config, node.store.log, node.name, node.store_id))
-        if told.verdict != "follow":
-            common = failover.shared_end(mandate.master, mandate.epoch, *await self._ask(line, EPOCHS), serves=True)
+        if told.verdict != "follow" or common not in (None, log.max_phy):
             node.truncate_at = truncation_for(log.max_phy, mandate.master, told.max_offset, common, was_master=True).at
             node.leaving.set()
             return
