@@ -22,7 +22,7 @@ ALSO_HERE = {
     "old_records_are_committed_by_count": (master.MasterRound, "begin_epoch", lambda self: None),
 }
 """These bugs change a call that the simulator makes itself."""
-RARE = {"old_records_are_committed_by_count": 222, "a_wiped_voter_votes_at_once": 696}
+RARE = {"old_records_are_committed_by_count": 222, "a_wiped_voter_votes_at_once": 696, "an_unanswered_proposal_is_forgotten": 351}
 """Seeded bug -> a seed that shows it. If the runs change, the test goes on with the next seeds, and takes longer."""
 TRIES = 20_000
 
