@@ -80,6 +80,11 @@ class Commits:
         self._wake()
         return ()
 
+    def commit_soon(self) -> None:
+        """Write all appended records with the next group. Nobody learns the result."""
+        self._gathered.append(Outcome())
+        self._wake()
+
     async def commit(self) -> None:
         """Write all appended records. Raises `DiskFull`: then none is stored. There is no checkpoint unless the write must wait."""
         if self._end is not None:

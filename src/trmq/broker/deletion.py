@@ -52,11 +52,14 @@ class DeletedTopics:
         self.turn = trio.Lock()
         """Allows one deletion at a time. Otherwise one could clear a name from `OffsetTable.unwritten` while another needs it."""
         self._changed = changed
+        self.on_deletion: Callable[[str, int], None] | None = None
 
     def note(self, topic: str, log_end: int) -> None:
         self.table.pop(topic, None)
         self.table[topic] = log_end
         self._changed()
+        if self.on_deletion is not None:
+            self.on_deletion(topic, log_end)
 
     def heard(self, topic: str, log_end: int, now_ms: int) -> None:
         """Record a deletion that running consumers may not know yet."""

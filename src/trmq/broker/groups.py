@@ -9,7 +9,7 @@ Source: ref:store#9; `SubscriptionGroupManager`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from itertools import islice
 
 from trmq.wire.bodies import body_pieces, decode_body
@@ -44,6 +44,8 @@ class GroupTable:
         self._in_use = in_use
         self._now_ms = now_ms
         self._changed = changed
+        self.on_entry: Callable[[str, Collection[str]], None] | None = None
+        """Called with each group that was created, changed or deleted, and the topics whose `forbidden` bits changed."""
         self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
         self.forbidden: dict[str, dict[str, int]] = {}
         self.table: dict[str, SubscriptionGroupConfig] = {}
@@ -84,14 +86,14 @@ class GroupTable:
     def update(self, config: SubscriptionGroupConfig) -> None:
         self.table[config.group_name] = config
         self._made.pop(config.group_name, None)
-        self._next()
+        self._next(config.group_name)
 
     def delete(self, group: str) -> bool:
         known = self.table.pop(group, None) is not None
-        self.forbidden.pop(group, None)
+        forbidden = self.forbidden.pop(group, {})
         self._made.pop(group, None)
         if known:
-            self._next()
+            self._next(group, forbidden)
         return known
 
     def forbids_reading(self, group: str, topic: str) -> bool:
@@ -101,7 +103,7 @@ class GroupTable:
     def forbid_reading(self, group: str, topic: str, forbidden: bool) -> None:
         bits = self.forbidden.get(group, {}).get(topic, 0)
         self.forbidden.setdefault(group, {})[topic] = bits | READ_BIT if forbidden else bits & ~READ_BIT
-        self._next()
+        self._next(group, (topic,))
 
     def load(self, data: bytes | None) -> None:
         """Load the file's text (None if there is no file). Raises `RemoteProtocolError` if it is invalid."""
@@ -131,6 +133,8 @@ class GroupTable:
     def wrapper(self) -> SubscriptionGroupWrapper:
         return SubscriptionGroupWrapper(data_version=self.version, subscription_group_table=self.table, forbidden_table=self.forbidden)
 
-    def _next(self) -> None:
+    def _next(self, group: str, forbidden: Collection[str] = ()) -> None:
         self.version = next_version(self.version, self._now_ms())
         self._changed()
+        if self.on_entry is not None:
+            self.on_entry(group, forbidden)

@@ -103,6 +103,8 @@ class MasterRole:
             return
         broker.handlers = handlers(while_leaving)
         await broker.delay.worker.stopped()
+        if broker.changes is not None:
+            await broker.changes.write()
         deadline = trio.current_time() + HAND_OVER_S
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._log_copied, deadline)

@@ -16,7 +16,7 @@ Source: ref:store#9, ref:client#13; `ConsumerOffsetManager`.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Container, Generator, Iterator
+from collections.abc import Callable, Container, Generator, Iterable, Iterator
 from typing import Any, TypeVar
 
 import msgspec
@@ -70,6 +70,11 @@ class OffsetTable:
         self._make_room = make_room
         """Called when the table reaches `QUEUES_MAX`; see `spare_offsets`."""
         self.may_make_room = True
+        self.on_offsets: Callable[[str, Iterable[int], bool], None] | None = None
+        """Called with the key and the queue ids of changed offsets or resets, and whether the change must not wait."""
+        self.on_began: Callable[[str], None] | None = None
+        self.keeps_resets = False
+        """A slave keeps the pending resets while it has no master, because an election may make it the master."""
         self._soon = soon
         """Called when something changed that should not wait for the next regular write."""
         self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
@@ -106,9 +111,11 @@ class OffsetTable:
                 self.begin(group, topic)  # a deleted group may commit before its next heartbeat
                 queues = self.table[key] = {}
             self._soon()
-        if queues.get(queue_id) != offset:
+        if (before := queues.get(queue_id)) != offset:
             queues[queue_id] = offset
             self.dirty = True
+            if self.on_offsets is not None:
+                self.on_offsets(key, (queue_id,), before is None)
             if self.slave_commits is not None and hand_back:
                 self.slave_commits.kept.setdefault(key, {})[queue_id] = offset
         return True
@@ -123,9 +130,11 @@ class OffsetTable:
         messages after the clock is set back."""
         ms, known = self._now_ms() if ms is None else ms, self.since_ms(group, topic)
         if len(self.began) < BEGAN_MAX if known is None else ms < known:
-            self.began[f"{topic}@{group}"] = ms
+            self.began[key := f"{topic}@{group}"] = ms
             self.dirty = True
             self._soon()
+            if self.on_began is not None:
+                self.on_began(key)
 
     def _has_room(self, count: int = 1) -> bool:
         """Reserve room for `count` more offsets. The table is recounted at intervals, because many operations remove offsets."""
@@ -172,14 +181,25 @@ class OffsetTable:
     def become_slave(self) -> SlaveCommits:
         if self.slave_commits is None:
             self.slave_commits = SlaveCommits(self._changed)
-            self.guard, self.resets, self._resets_told = OffsetGuard(), {}, {}
+            self.guard, self._resets_told = OffsetGuard(), {}
+            self.lose_master()
         return self.slave_commits
+
+    def lose_master(self) -> None:
+        """Only a master tells consumers of resets, so a slave's would hold them up."""
+        if not self.keeps_resets:
+            self.resets = {}
 
     def become_master(self) -> None:
         self.slave_commits, self.heard, self.guard = None, {}, OffsetGuard()
 
     def _changed(self) -> None:
         self.dirty = True
+
+    def _moved(self, key: str, queue_ids: Iterable[int]) -> None:
+        self.dirty = True
+        if self.on_offsets is not None:
+            self.on_offsets(key, queue_ids, True)
 
     def end_with(self, end_of: Callable[[str, int], int | None]) -> Generator[None, None, int]:
         """Lower each offset to at most `end_of(topic, queue_id)`, which returns None for an unknown end. Works in steps, and returns how
@@ -233,7 +253,7 @@ class OffsetTable:
             del told[queue_id]
         for table in (self.table, self.pulled, self.resets):
             table.setdefault(key, {}).update(moved)
-        self.dirty = True
+        self._moved(key, moved)
         self._soon()
 
     def takes(self, group: str, topic: str, queues: dict[int, int]) -> bool:
@@ -286,7 +306,7 @@ class OffsetTable:
             del self.resets[key]
             self._resets_told.pop(key, None)
         if offset is not None:
-            self.dirty = True  # slaves need not send the consumer here any more
+            self._moved(key, (queue_id,))  # slaves need not send the consumer here any more
             self._soon()
         return offset
 
@@ -327,8 +347,9 @@ class OffsetTable:
         """Give `target` the offsets `source` has committed of `topic`; False if there is no room for them."""
         queues = self.table.get(f"{topic}@{source}")
         if queues and self.takes(target, topic, queues):
-            self.table[f"{topic}@{target}"] = dict(queues)
-            self.dirty = True
+            key, former = f"{topic}@{target}", self.queues_of(target, topic)
+            self.table[key] = dict(queues)
+            self._moved(key, former | queues)
             return True
         return not queues
 

@@ -44,12 +44,19 @@ class ProgressCopy:
     def link_began(self) -> None:
         """Forget the tables of the previous master: they mean nothing in the next master's log."""
         self._first = True
-        self._early_offsets, self._early_delay = [], []
+        self.forget_early()
         self._broker.offsets.heard = {}
 
     def link_ended(self) -> None:
         self._first = True
-        self._broker.offsets.follow_resets({})  # only a master tells consumers of resets
+        self._broker.offsets.lose_master()
+
+    def forget_early(self) -> None:
+        self._early_offsets, self._early_delay = [], []
+
+    def follows_log(self, end: int) -> None:
+        """The offsets have the changes and deletions that the log records below `end`."""
+        self._offsets_end = max(self._offsets_end, end)
 
     def deleted(self, names: Iterable[str]) -> None:
         self._early_offsets.clear()
@@ -95,7 +102,9 @@ class ProgressCopy:
             return
         await finished(self._note_consumed(found.offset_table))
         ahead: dict[str, dict[int, int]] = {}
-        broker.offsets.follow_resets(found.resets if broker.replication.link_is_up else {})  # the master may be gone by now
+        broker.offsets.follow_resets(found.resets)
+        if not broker.replication.link_is_up:  # the master may be gone by now
+            broker.offsets.lose_master()
         for part in self._commits.merge(broker.offsets.table, found.offset_table, first=first):
             ahead |= part
             await trio.lowlevel.checkpoint()

@@ -100,6 +100,7 @@ class QueueWorker(Generic[C]):
         self.skipped = Skipped()
         self.handled = 0
         self.lost = 0
+        self.on_moved: Callable[[], None] | None = None
         self._work = work
         self._service, self._store = service, service.store
         self._commit = commit
@@ -279,7 +280,12 @@ class QueueWorker(Generic[C]):
     def _count(self, batch: _Batch) -> None:
         self.handled += batch.handled
         self.lost += batch.lost
+        self._note_progress()
+
+    def _note_progress(self) -> None:
         self._moved.set()
+        if self.on_moved is not None:
+            self.on_moved()
 
     # --- faults of the disk
 
@@ -299,7 +305,7 @@ class QueueWorker(Generic[C]):
         logger.error("a message of %s is passed over until the disk can read it: %s", cursor, error)
         self.skipped.add(cursor.queue_id, offset)
         cursor.offset += 1
-        self._moved.set()
+        self._note_progress()
         return now
 
     async def _retry(self, queue_id: int, offset: int, skipped_s: float) -> None:

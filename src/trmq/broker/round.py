@@ -90,6 +90,8 @@ class Rounds:
                 if not broker.rounds.closes_store:
                     await self._round(change)
                 first = False
+            if self._elected is not None and broker.rounds.failure is None:
+                await self._elected.changes.save()
         if broker.rounds.failure is not None:  # it came while the round was ending
             raise broker.rounds.failure
 
@@ -106,6 +108,8 @@ class Rounds:
             await truncate_log(broker, truncation)
         if truncation is not None and broker.store.follows and not broker.is_slave:  # records without indexes are left
             requests.repair()
+        if self._elected is not None and not requests.closes_store:
+            await self._elected.fit_tables()
         if (change or truncation or not first) and not requests.closes_store:
             await refit_tables(broker)
         return change

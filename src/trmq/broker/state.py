@@ -49,6 +49,7 @@ from .departures import Departures
 from .detours import Detour, Draft, RealTopics, refuse_timers, refuse_transactions, take_detour
 from .duplicates import Duplicates
 from .failover.answers import committed_frames
+from .failover.change_writer import ChangeWriter
 from .failover.mandate import Failover
 from .groups import GroupTable
 from .holds import HoldDriver, Holds
@@ -117,6 +118,7 @@ class BrokerState:
             in_use=lambda group: group in self.clients.consumers,
         )
         self.offsets: OffsetTable = OffsetTable(self.now_ms, lambda: self.offset_writer.soon(), self._make_room_for_offsets)
+        self.offsets.keeps_resets = config.elects
         self.deleted = DeletedTopics(lambda: self.metadata.mark(deletion.PATH))
         self.metadata.register(topics.PATH, self.topics.encode)
         self.metadata.register(groups.PATH, self.groups.encode)
@@ -186,6 +188,8 @@ class BrokerState:
         """Replace the parts that must not outlive a role."""
         rule = None if self.failover is None else self.failover.serving.rule
         self.replication = Replication(self.config, self.store, self.holds, rule)
+        self.changes: ChangeWriter | None = None
+        """An elected master writes the changes of its tables into the log."""
         self.clean_as_slave: Callable[[], Awaitable[None]] | None = None
         """A slave removes unused topics with this, since only its master knows which they are."""
         self.registration.begin_round(self.config)

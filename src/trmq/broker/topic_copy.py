@@ -24,45 +24,14 @@ from .turns import finished
 DELETIONS_A_STEP = 1_000
 
 
-class TopicCopy:
+class DeletionCopy:
     """`on_deleted` gets the names of deleted topics and groups, in the step that removes their offsets."""
 
-    def __init__(self, broker: BrokerState, source: TableSource, on_deleted: Callable[[Iterable[str]], None]) -> None:
+    def __init__(self, broker: BrokerState, on_deleted: Callable[[Iterable[str]], None] = lambda names: None) -> None:
         self._broker = broker
-        self._source = source
         self._on_deleted = on_deleted
-        self._swept = False
         self._former: set[str] = set()
         """Deleted topics whose queues are not removed yet, for example because no file descriptor was free."""
-        self.applying = trio.Lock()
-        """Held from the master's answer until its deletions are noted. The slave follows no other master in between."""
-
-    async def copy(self) -> int:
-        """Copy the table. Returns a log offset below which every record belongs to a listed or a deleted topic."""
-        end = self._broker.store.max_phy
-        answer = await self._source.ask(RequestCode.GET_ALL_TOPIC_CONFIG, {WITH_DELETED: "true"})
-        async with self.applying:
-            forgotten = await self._apply(answer, end)
-        if forgotten:
-            await self._broker.metadata.saved()  # the master waits for it
-        return end
-
-    async def _apply(self, answer: Command, end: int) -> bool:
-        """Returns whether the answer had a new deletion. `end` is the end of the local log before the request."""
-        broker = self._broker
-        found = await finished(decode_table(answer.body, TopicsAndDeleted))
-        known = {topic for topic in broker.topics.table if topic not in found.topic_config_table}
-        if known and not self._source.is_apache:  # a killed master may have lost the entry of a topic with only delayed messages
-            known = set(broker.store.indexes.of_topics(known))
-        if not self._swept and not self._source.is_apache:  # old versions deleted topics without recording it
-            known.update(broker.store.indexes.topics())
-            self._swept = True
-        known -= broker.topics.system
-        deleted = dict.fromkeys(known.difference(found.topic_config_table), end)  # an Apache master sends no deletion offsets
-        forgotten = await self.forget(deleted | found.deleted_topics)
-        for _ in broker.topics.replace(found):
-            await trio.lowlevel.checkpoint()
-        return forgotten
 
     async def forget(self, deleted: Mapping[str, int]) -> bool:
         """Delete these topics and groups at the given log offsets. Returns whether any deletion is new. A later local deletion stays: this
@@ -111,6 +80,42 @@ class TopicCopy:
             remove_offsets()
             self._former |= some.keys()
             self._on_deleted(some)
+
+
+class TopicCopy(DeletionCopy):
+    def __init__(self, broker: BrokerState, source: TableSource, on_deleted: Callable[[Iterable[str]], None]) -> None:
+        super().__init__(broker, on_deleted)
+        self._source = source
+        self._swept = False
+        self.applying = trio.Lock()
+        """Held from the master's answer until its deletions are noted. The slave follows no other master in between."""
+
+    async def copy(self) -> int:
+        """Copy the table. Returns a log offset below which every record belongs to a listed or a deleted topic."""
+        end = self._broker.store.max_phy
+        answer = await self._source.ask(RequestCode.GET_ALL_TOPIC_CONFIG, {WITH_DELETED: "true"})
+        async with self.applying:
+            forgotten = await self._apply(answer, end)
+        if forgotten:
+            await self._broker.metadata.saved()  # the master waits for it
+        return end
+
+    async def _apply(self, answer: Command, end: int) -> bool:
+        """Returns whether the answer had a new deletion. `end` is the end of the local log before the request."""
+        broker = self._broker
+        found = await finished(decode_table(answer.body, TopicsAndDeleted))
+        known = {topic for topic in broker.topics.table if topic not in found.topic_config_table}
+        if known and not self._source.is_apache:  # a killed master may have lost the entry of a topic with only delayed messages
+            known = set(broker.store.indexes.of_topics(known))
+        if not self._swept and not self._source.is_apache:  # old versions deleted topics without recording it
+            known.update(broker.store.indexes.topics())
+            self._swept = True
+        known -= broker.topics.system
+        deleted = dict.fromkeys(known.difference(found.topic_config_table), end)  # an Apache master sends no deletion offsets
+        forgotten = await self.forget(deleted | found.deleted_topics)
+        for _ in broker.topics.replace(found):
+            await trio.lowlevel.checkpoint()
+        return forgotten
 
     async def clean_unused(self) -> None:
         end, broker = await self.copy(), self._broker

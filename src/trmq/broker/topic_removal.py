@@ -23,6 +23,8 @@ FORGET_S = 15.0
 async def delete_topics(broker: BrokerState, names: Iterable[str], *, unused: bool = False) -> None:
     """Delete topics with their queues and offsets, durably, here and on the slaves. `unused` keeps topics that are created again meanwhile.
     Raises `RemoteProtocolError`, and deletes nothing, if the offset file cannot be written."""
+    if broker.changes is not None and not unused:
+        await broker.changes.check()
     async with broker.deleted.turn:
         await _delete_all(broker, list(names), unused)
     with trio.CancelScope(shield=True):

@@ -10,7 +10,7 @@ Source: ref:protocol#7, ref:name-server#2; `TopicConfigManager`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 
 import msgspec
 
@@ -87,6 +87,8 @@ class TopicTable:
         self._config = config
         self._now_ms = now_ms
         self._changed = changed
+        self.on_entry: Callable[[str], None] | None = None
+        """Called with each topic that was created, changed or deleted."""
         self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
         self.table: dict[str, TopicConfig] = {}
         self.system: frozenset[str] = frozenset()
@@ -145,12 +147,12 @@ class TopicTable:
     def update(self, config: TopicConfig) -> None:
         """Create or replace a topic."""
         self.table[config.topic_name] = config
-        self._next((config.topic_name,))
+        self._entries_changed((config.topic_name,))
 
     def delete(self, topic: str) -> bool:
         if self.table.pop(topic, None) is None:
             return False
-        self._next((topic,))
+        self._entries_changed((topic,))
         return True
 
     def set_order(self, ordered: Iterable[str]) -> None:
@@ -162,7 +164,7 @@ class TopicTable:
         for name in touched:
             self.table[name] = msgspec.structs.replace(self.table[name], order=True)
         if touched:
-            self._next(touched)
+            self._entries_changed(touched)
 
     def reconfigure(self, config: BrokerConfig) -> None:
         """Apply a new configuration. All topics are registered again, because permissions may have changed."""
@@ -220,6 +222,12 @@ class TopicTable:
         self.system = frozenset(topic.topic_name for topic in topics)
         for config in topics:
             self.table.setdefault(config.topic_name, config)
+
+    def _entries_changed(self, names: Collection[str]) -> None:
+        self._next(names)
+        if self.on_entry is not None:
+            for name in names:
+                self.on_entry(name)
 
     def _next(self, touched: Iterable[str]) -> None:
         self.version = next_version(self.version, self._now_ms())

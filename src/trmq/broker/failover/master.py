@@ -11,11 +11,13 @@ from trmq.broker.detours import Draft
 from trmq.broker.master_role import MasterRole
 from trmq.broker.state import BrokerState
 from trmq.errors import DiskFull
-from trmq.message import MEMBER_TOPIC_PREFIX
 from trmq.replica.commit import CommitRule
 from trmq.replica.epoch_transfer import EpochMasterEnd
 from trmq.replica.sync_state_set import SyncStateSet
 
+from .change_reader import ChangeReader
+from .change_writer import ChangeWriter
+from .confirming import confirming
 from .mandate import Failover
 
 logger = logging.getLogger("trmq.replica")
@@ -27,9 +29,12 @@ FULL_DISK_S = 1.0
 class ElectedMaster(MasterRole):
     """One round as the master of `failover.serving`. `round.Role` describes the methods."""
 
-    def __init__(self, broker: BrokerState, failover: Failover, rule: CommitRule) -> None:
+    def __init__(self, broker: BrokerState, failover: Failover, rule: CommitRule, reader: ChangeReader) -> None:
         super().__init__(broker)
-        self._failover, self._rule = failover, rule
+        self._failover, self._rule, self._reader = failover, rule, reader
+        self._writer = ChangeWriter(broker.config, broker.store_service, broker.commits, rule, reader.tables, broker.deleted)
+        broker.changes, broker.handlers = self._writer, confirming(broker.handlers, self._writer)
+        broker.system_queues[reader.topic] = self._changes_committed
         sessions = self.master.sessions
         sessions.new_end = partial(EpochMasterEnd, failover.epochs, lambda: rule.committed)
         sessions.on_members = failover.wake.set
@@ -38,7 +43,12 @@ class ElectedMaster(MasterRole):
 
     async def start(self, nursery: trio.Nursery) -> None:
         await nursery.start(self._count_own_copy)
+        await nursery.start(self._writer.run)
         await super().start(nursery)
+
+    def _changes_committed(self, queue_id: int, max_offset: int) -> None:
+        self._writer.arrived(queue_id, max_offset)
+        self._reader.move_to(self._broker.store.confirm)
 
     async def _count_own_copy(self, *, task_status: trio.TaskStatus[None]) -> None:
         """The master's own copy may be the last one that a record needs."""
@@ -67,8 +77,7 @@ class ElectedMaster(MasterRole):
         self._failover.wake.set()  # a notice may have come while the ports were closed
         if broker.config.enable_dleger_commit_log:
             try:
-                topic, text = MEMBER_TOPIC_PREFIX + broker.config.broker_name, f"epoch {self._failover.serving.epoch}"
-                broker.put(Draft(topic, 0, text.encode(), {}))
+                broker.put(Draft(self._reader.topic, 0, b"epoch %d" % self._failover.serving.epoch, {}))
                 await broker.commit()
                 broker.store_service.request_flush(broker.store.max_phy)
             except DiskFull as error:

@@ -9,10 +9,12 @@ import attrs
 import trio
 
 from trmq.broker.state import BrokerState
+from trmq.broker.topic_copy import DeletionCopy
 from trmq.broker.version import next_version
 from trmq.errors import DiskFull
 from trmq.nursery import unless
 
+from .change_reader import ChangeReader, forget_position
 from .controller_link import ControllerLink
 from .mandate import Failover, Mandate, forget_epochs
 from .master import ElectedMaster, give_up
@@ -38,6 +40,8 @@ class ElectedRoles:
         voting = broker.config.enable_dleger_commit_log
         self._elector: Elector = GroupVote(broker, failover) if voting else ControllerLink(broker, failover, nursery)
         self._running = False
+        self.changes = ChangeReader(broker)
+        nursery.start_soon(self.changes.run)
 
     async def take_role(self, *, damaged: bool) -> None:
         """Call this between two rounds. A broker that is about to truncate a `damaged` log lacks what it was elected for."""
@@ -57,9 +61,18 @@ class ElectedRoles:
         failover.serving = mandate
         _use_role(broker, 0 if mandate.rule is not None else failover.own_id or 1)
 
+    async def fit_tables(self) -> None:
+        """Call this when the log is ready for the next round. A new master applies all changes, because it will commit its whole log."""
+        broker, changes = self._broker, self.changes
+        await changes.fit_to_log()
+        if not broker.is_slave:
+            await changes.apply(broker.store.max_phy, DeletionCopy(broker).forget)
+            if broker.offsets.log_end is not None:
+                broker.offsets.log_end = max(broker.offsets.log_end, changes.applied_end)
+
     def role(self) -> ElectedMaster | ElectedSlave:
-        rule = self._failover.serving.rule
-        return ElectedSlave(self._broker, self._failover) if rule is None else ElectedMaster(self._broker, self._failover, rule)
+        broker, failover, rule = self._broker, self._failover, self._failover.serving.rule
+        return ElectedSlave(broker, failover, self.changes) if rule is None else ElectedMaster(broker, failover, rule, self.changes)
 
     async def listening(self) -> None:
         """The broker's address is known now."""
@@ -75,6 +88,7 @@ async def prepare_store(broker: BrokerState) -> None:
         _use_role(broker, 1)
     else:
         await forget_epochs(broker.host.disk)
+        await forget_position(broker.host.disk)
 
 
 def _use_role(broker: BrokerState, broker_id: int) -> None:

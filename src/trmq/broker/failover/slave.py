@@ -32,6 +32,7 @@ from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.replica import JoinResponse
 
+from .change_reader import ChangeReader
 from .mandate import Failover, Mandate
 
 
@@ -116,9 +117,10 @@ class ElectedSlave(SlaveRole):
 
     slave: EpochSlave
 
-    def __init__(self, broker: BrokerState, failover: Failover) -> None:
-        self._failover = failover
+    def __init__(self, broker: BrokerState, failover: Failover, reader: ChangeReader) -> None:
+        self._failover, self._reader = failover, reader
         super().__init__(broker)
+        broker.system_queues[reader.topic] = lambda queue_id, max_offset: reader.arrival.set()
 
     def _new_joining(self) -> Joining:
         return ElectedJoining(self._broker, self.follower, self._failover)
@@ -130,6 +132,35 @@ class ElectedSlave(SlaveRole):
     async def prepare(self) -> None:
         await super().prepare()
         await self._trim()
+
+    async def start(self, nursery: trio.Nursery) -> None:
+        nursery.start_soon(self._apply_changes)
+
+    async def _apply_changes(self) -> None:
+        """Apache's master writes no changes, and ignores those of earlier masters. So its tables count."""
+        reader = self._reader
+        while True:
+            await reader.arrival.wait()
+            async with reader.turn:
+                end = min(self._broker.store.confirm, self._failover.committed)
+                if not (self._joining.apache and self.slave.master is not None):
+                    await reader.apply(end, self.topics.forget)
+                    self._progress.follows_log(reader.applied_end)
+                elif end > reader.position:
+                    reader.move_to(end)
+
+    async def copy_table(self, path: str) -> None:
+        async with self._reader.turn:
+            try:
+                await super().copy_table(path)
+            finally:
+                if not self._joining.apache:  # the log brings their changes, and newer ones
+                    self._progress.forget_early()
+                self._reader.arrival.set()  # a start dispatches records before they are known to be committed
+
+    async def clean_unused(self) -> None:
+        async with self._reader.turn:
+            await super().clean_unused()
 
     def _connect_client(self, nursery: trio.Nursery) -> None:
         super()._connect_client(nursery)

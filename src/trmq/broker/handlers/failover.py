@@ -45,6 +45,8 @@ def transfer(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     broker_id, failover = command.header(TransferMaster).broker_id, _failover(broker)
 
     async def hand_over() -> bytes:
+        if broker.changes is not None:
+            await broker.changes.write()
         await broker.replication.tables_copied((offsets.PATH, delay.PATH), TELL_S)
         try:
             await failover.transfer(broker_id)

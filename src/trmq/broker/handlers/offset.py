@@ -292,7 +292,18 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
     offset = header.commit_offset if chosen else _offset_to_store(broker, conn, header, handed_back)
     if not store_commit(broker, conn, header, offset):
         remark = "Offset has been previously reset"
-    return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS, remark=remark)
+    return None if command.is_oneway else _confirmed(broker, command, header, remark)
+
+
+def _confirmed(broker: BrokerState, command: Command, header: UpdateConsumerOffset, remark: str | None) -> Answer:
+    """Under elections, a success code means that every later master has the offset (P-EL-12)."""
+    if broker.failover is not None and broker.is_slave:
+        remark = "this slave keeps the offset for its master, but a failover may lose it: commit it again at the master"
+        raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
+    answer = encode_response(command, ResponseCode.SUCCESS, remark=remark)
+    if broker.changes is None:
+        return answer
+    return broker.changes.answer_commit(command, answer, f"{header.topic}@{header.consumer_group}", header.queue_id)
 
 
 @waits_for_the_disk

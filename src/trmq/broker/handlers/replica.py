@@ -29,6 +29,8 @@ def join(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     master = broker.replication.master
     if master is None:
         raise RemoteProtocolError(f"the broker at {broker.public_address} is no master", ResponseCode.NO_PERMISSION)
+    if broker.changes is not None and header.max_offset == header.min_offset:
+        broker.changes.admit_empty_slave(from_last_file=header.sync_from_last_file)
     answer = answer_join(master.sessions, header, conn.peer[0], master.refuse)
     if answer.token:
         broker.replication.slave_joined(conn, identity_of(header))

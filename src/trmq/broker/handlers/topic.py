@@ -65,7 +65,7 @@ def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Ans
         attributes=attributes.changed(known.attributes if known else {}, attributes.parse(header.attributes), attributes.TOPIC_VALUES),
     )
     check_config(broker, config)
-    if config == known:
+    if config == known and broker.changes is None:  # under elections, no committed record may have it yet
         return encode_response(command, ResponseCode.SUCCESS)
     broker.topics.update(config)
     return answer_when_published(broker, command)
@@ -82,7 +82,7 @@ def update_topics(broker: BrokerState, conn: Connection, command: Command) -> St
         kept = attributes.changed(known.attributes if known else {}, config.attributes, attributes.TOPIC_VALUES)
         config = msgspec.structs.replace(config, attributes=kept)
         check_config(broker, config)
-        if config != known:
+        if config != known or broker.changes is not None:
             wanted.append(config)
     for number, config in enumerate(wanted, 1):
         broker.topics.update(config)

@@ -1,0 +1,164 @@
+"""A broker applies the changes in its log (`changes`) to its tables: a slave the committed ones, and a new master all of them.
+
+**The tables have every change below `position`.** A slave also copies whole tables from its master, as in a manual group. Such a copy keeps
+the rule, because `position` does not move between the request and the use of its answer (`turn`). A truncation lowers `position`. The
+tables may then keep a change that got no answer, until the next copy.
+
+The file has a position for the tables on the disk, and a start goes on from there. A store that ran without elections, or under Apache's
+broker, may have newer tables than its log. It goes on at the log's end. Upholds P-EL-12.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from functools import partial
+
+import msgspec
+import trio
+
+from trmq.broker import delay, offsets
+from trmq.broker.offset_keys import of_any
+from trmq.broker.queue_cursor import unit_at
+from trmq.broker.state import BrokerState
+from trmq.broker.turns import finished
+from trmq.durable_file import read_file, replace_file
+from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, Unreadable
+from trmq.host import Disk
+from trmq.log.cold_reads import loaded
+from trmq.log.index_files import UNUSABLE
+from trmq.record import decode_record
+from trmq.signals import Signal
+
+from .changes import Change, Deletion, Tables, decode_changes, log_topic
+
+logger = logging.getLogger("trmq.replica")
+
+PATH = "trmq/tables-position"
+SAVE_S = 30.0
+"""A start applies the changes of about this time again."""
+BYTES_A_STEP = 16 << 10
+Forget = Callable[[Mapping[str, int]], Awaitable[object]]
+"""Deletes topics and groups at the given log offsets."""
+
+
+class ChangeReader:
+    """Lives as long as the store is open."""
+
+    def __init__(self, broker: BrokerState) -> None:
+        self._broker = broker
+        self.tables = Tables(broker.topics, broker.groups, broker.offsets, broker.delay)
+        self.topic = log_topic(broker.config)
+        self.turn = trio.Lock()
+        self.arrival = Signal()
+        self.applied_end = 0
+        """The end of the last record that was applied."""
+        self._saved = None if broker.last_stop.startswith("apache") else _load(broker.host.disk)
+        self.position = broker.store.max_phy if self._saved is None else self._saved
+        self._saving = 0
+        """The most that `save` may write. A truncation lowers it."""
+        self._moved, self._writing = Signal(), trio.Lock()
+
+    def move_to(self, end: int) -> None:
+        """The tables have every change below `end`, and one of them is new."""
+        self.position = end
+        self._moved.set()
+
+    async def fit_to_log(self) -> None:
+        """Call this between two rounds. A position beyond the log would skip the next records. Raises `DiskFailed`."""
+        end = self._broker.store.max_phy
+        self.position, self.applied_end = min(self.position, end), min(self.applied_end, end)
+        self._saving = min(self._saving, end)
+        async with self._writing:
+            if self._saved is None or self._saved > end:
+                try:
+                    await self._write(self.position if self._saved is None else end)
+                except DiskFull:
+                    await forget_position(self._broker.host.disk)
+                    self._saved = None
+
+    # --- applying
+
+    async def apply(self, end: int, forget: Forget) -> None:
+        """Apply the dispatched records below `end`. It stops at a record that the disk cannot read."""
+        store, size = self._broker.store, 0
+        try:
+            queue = await loaded(store.disk, partial(store.queue, self.topic, 0))
+            if queue is None:
+                return
+            offset = await loaded(store.disk, partial(queue.find, self.position))
+            while offset < queue.max_offset:
+                unit = await loaded(store.disk, partial(unit_at, queue, max(offset, queue.min_offset)))
+                if unit.phy >= end:
+                    return
+                await self._apply_all(_changes(await loaded(store.disk, partial(store.stored, unit.phy, unit.size)), unit.phy), forget)
+                self.applied_end, offset, size = unit.phy + unit.size, unit.offset + 1, size + unit.size
+                self.move_to(self.applied_end)
+                if size > BYTES_A_STEP:
+                    size = 0
+                    await trio.lowlevel.checkpoint()
+        except (DiskFull, *UNUSABLE) as error:
+            logger.error("the changes of topics, groups and offsets from log offset %d on cannot be applied: %s", self.position, error)
+
+    async def _apply_all(self, changes: list[Change], forget: Forget) -> None:
+        deleted = {change.name: change.end for change in changes if isinstance(change, Deletion)}
+        if deleted:  # they come first in their record
+            await forget(deleted)
+            remove_offsets = await finished(self.tables.offsets.removal(of_any(deleted)))
+            remove_offsets()  # if the deletion was known, older changes may have brought some back
+        for change in changes:
+            if not isinstance(change, Deletion):
+                with suppress(RemoteProtocolError):
+                    change.apply(self.tables)
+
+    # --- the file
+
+    async def run(self) -> None:
+        """Never returns."""
+        while True:
+            await self._moved.wait()
+            await trio.sleep(SAVE_S)
+            await self.save()
+
+    async def save(self) -> None:
+        """Write the tables, and then their position. On a full disk the old position stays, which is still right."""
+        position, metadata = self.position, self._broker.metadata
+        self._saving = position
+        if position == self._saved:
+            return
+        if self.tables.offsets.dirty:
+            metadata.mark(offsets.PATH)
+        metadata.mark(delay.PATH)
+        with suppress(DiskFull):
+            await metadata.write()
+            async with self._writing:
+                await self._write(min(position, self._saving))
+
+    async def _write(self, position: int) -> None:
+        await replace_file(self._broker.host.disk, PATH, b"%d\n" % position)
+        self._saved = position
+
+
+async def forget_position(disk: Disk) -> None:
+    """Remove the file from a store whose tables will change without records."""
+    if disk.exists(PATH):
+        disk.remove(PATH)
+        await disk.sync_directory(PATH.rpartition("/")[0])
+
+
+def _load(disk: Disk) -> int | None:
+    """A damaged file counts as position 0."""
+    try:
+        text = read_file(disk, PATH)
+        return None if text is None else max(0, int(text))
+    except (ValueError, Unreadable):
+        return 0
+
+
+def _changes(record: memoryview | None, phy: int) -> list[Change]:
+    try:
+        return [] if record is None else decode_changes(decode_record(record).body)
+    except (CorruptRecord, msgspec.DecodeError) as error:
+        logger.error("the changes of topics, groups or offsets at log offset %d are damaged, and are left out: %s", phy, error)
+        return []
