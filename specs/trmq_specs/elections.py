@@ -26,6 +26,7 @@ must take 5 s to restart after a power cut. The others have then elected a maste
   slave has caught up. This holds even if it died just before the controller elected it.
 - A new master while the old one runs with a full disk.
 - That a send without a success code was not stored (P-EL-R1).
+- A change of a topic, a group or an offset at a master of Apache's, or what such a master knows of earlier changes.
 """
 
 from __future__ import annotations
@@ -38,6 +39,8 @@ from itertools import combinations
 
 from .clause import ELECTED, STOPS, Witnesses, clause, once_per_history, reachable
 from .history import (
+    EntryChanged,
+    EntryRead,
     EpochsSeen,
     FaultBegan,
     FaultsHealed,
@@ -364,6 +367,41 @@ def the_consumers_get_everything(history: History) -> Witnesses:
         for drained in history.all(TopicDrained):
             for ack in history.all(SendAcknowledged):
                 yield ack, (drained.consumer_group, ack.id) in handled
+
+
+# --- tables
+
+
+@clause(
+    "P-EL-12",
+    "After a change of a topic, a group or a consumer offset got a success code, the newest master never shows an older value, if the group"
+    " survives the later faults. A change without a success code may take effect at any time.",
+    source="ref:ha#3",
+    upstream="slaves copy these tables every few seconds, so a new master may lack the last changes",
+    modes=ELECTED,
+    faults=FAULTS,
+    visible="client",
+    mutants=(
+        "a_new_master_applies_no_changes",
+        "changes_are_answered_before_their_commit",
+        "offsets_are_answered_before_their_commit",
+        "a_start_skips_the_changes_in_its_log",
+        "slaves_confirm_offsets",
+    ),
+)
+def answered_changes_are_kept(history: History) -> Witnesses:
+    last: dict[str, EntryChanged] = {}
+    unanswered: list[EntryChanged] = []
+    for event in history.of(EntryChanged, EntryRead):
+        if isinstance(event, EntryChanged) and event.answered:
+            last[event.entry] = event
+            unanswered = [one for one in unanswered if (one.entry, one.began) != (event.entry, event.began)]
+        elif isinstance(event, EntryChanged):
+            unanswered.append(event)
+        elif isinstance(event, EntryRead) and (change := last.get(event.entry)) is not None:
+            newest = max(master.epoch for master in history.all(MasterBegan) if master.at <= event.began)
+            if promised_from(history) < change.began and change.at <= event.began and event.epoch == newest:
+                yield (event, change), event.value in [one.value for one in (change, *unanswered) if one.entry == event.entry]
 
 
 # --- what may happen

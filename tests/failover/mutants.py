@@ -10,10 +10,13 @@ from msgspec.structs import replace
 
 from property.mutants import Mutant, Seed
 from trmq.broker import join_protocol, state
-from trmq.broker.failover import mandate
+from trmq.broker.failover import change_reader, mandate
+from trmq.broker.failover.change_reader import ChangeReader
+from trmq.broker.failover.change_writer import ChangeWriter
 from trmq.broker.failover.mandate import Failover
 from trmq.broker.failover.master import ElectedMaster
 from trmq.broker.failover.slave import ElectedJoining
+from trmq.broker.handlers import offset
 from trmq.controller.elect import Elector
 from trmq.raft.election import Election
 from trmq.raft.messages import Position, Vote
@@ -26,11 +29,13 @@ from trmq.replica.quorum import EVERYTHING, Quorum
 from trmq.replica.slave_session import CannotFollow
 from trmq.replica.sync_state_set import SyncStateSet
 from trmq.replica.write_policy import ElectedPolicy
+from trmq.wire.command import Command, encode_response
 
 Patch = pytest.MonkeyPatch
 MUTANTS: dict[str, Mutant] = {}
 CUT_OFF, ONE_SLAVE = "the_master_is_cut_off/controller", "a_record_reaches_one_of_two_slaves/controller"
 EMPTY_EPOCH, ADDED = "the_master_dies_in_an_empty_epoch/controller", "the_master_misses_that_a_slave_was_added/controller"
+CHANGED = "the_tables_change_before_a_failover/vote"
 BLACKOUT = "the_power_fails_at_an_election/vote"
 
 
@@ -166,6 +171,39 @@ def half_is_a_majority(patch: Patch) -> None:
 def slaves_report_before_the_flush(patch: Patch) -> None:
     """Apache's trap H28."""
     pin(patch, EpochSession, "sync_flush", False)
+
+
+# --- tables
+
+
+@mutant("P-EL-12", story=CHANGED)
+def a_new_master_applies_no_changes(patch: Patch) -> None:
+    patch.setattr(ChangeReader, "apply", nothing)
+
+
+@mutant("P-EL-12", story=CHANGED)
+def a_start_skips_the_changes_in_its_log(patch: Patch) -> None:
+    patch.setattr(change_reader, "_load", lambda disk: None)
+
+
+@mutant("P-EL-12", story=CHANGED)
+def changes_are_answered_before_their_commit(patch: Patch) -> None:
+    patch.setattr(ChangeWriter, "_commit_all", lambda self, probe=False: self.write())
+
+
+@mutant("P-EL-12", story=CHANGED)
+def offsets_are_answered_before_their_commit(patch: Patch) -> None:
+    patch.setattr(ChangeWriter, "answer_commit", lambda self, command, answer, key, queue_id: answer)
+
+
+@mutant("P-EL-12", story=CHANGED)
+def slaves_confirm_offsets(patch: Patch) -> None:
+    confirmed = offset._confirmed
+
+    def anywhere(broker: state.BrokerState, command: Command, *rest: Any) -> object:
+        return encode_response(command, 0) if broker.is_slave else confirmed(broker, command, *rest)
+
+    patch.setattr(offset, "_confirmed", anywhere)
 
 
 # --- votes

@@ -10,6 +10,7 @@ import trio
 from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.play import Run, Story, play
 from trmq_lab.elections.servers import Stop, until
+from trmq_lab.elections.tables import ENTRIES, Operator
 from trmq_specs.history import History
 
 SCENARIOS: dict[str, Callable[[str, bool], Iterator[History]]] = {}
@@ -231,3 +232,26 @@ async def the_master_misses_that_a_slave_was_added(run: Run) -> None:
         await added.wait()
     servers.crash(slave)
     await run.clients.send(master)
+
+
+@story("vote", config={"slave_timeout": 100})
+async def the_tables_change_before_a_failover(run: Run) -> None:
+    """The master answers changes, and gets more while it is cut off. Then all brokers are killed before they save their offsets."""
+    servers, operator, (old, *slaves) = run.servers, Operator(run.servers, run.clients), roles(run)
+    for value in (1, 2):
+        await run.clients.send(old)
+        await operator.change(old, "commit", value)
+        await trio.sleep(0.1)
+    await run.clients.send(old)
+    await operator.change(old, "group", 2)
+    run.faults.cut(old)
+    await operator.change(slaves[0], "commit", 0)
+    async with trio.open_nursery() as nursery:
+        for entry in ("group", "commit"):
+            nursery.start_soon(operator.change, old, entry, 3)
+    for name in servers.brokers:
+        servers.crash(name)
+    servers.start(*slaves)
+    new = await new_master(run, old)
+    for entry in ENTRIES:
+        await operator.read(new, entry)

@@ -59,7 +59,7 @@ class Clients:
         self._rng = servers.world.rng("clients")
         self._numbers = count(1)
 
-    async def ask(self, node: str, code: int, fields: Header, body: bytes = b"", port: int = PORT) -> Command | None:
+    async def ask(self, node: str, code: int, fields: Header | None, body: bytes = b"", port: int = PORT) -> Command | None:
         """None if no answer came."""
         with suppress(TrmqError):
             return await self._remoting.request((self._servers.ips[node], port), code, fields, body, timeout=ASK_S)

@@ -14,6 +14,7 @@ from trmq_lab.elections.clients import Clients
 from trmq_lab.elections.faults import Faults
 from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.servers import Servers
+from trmq_lab.elections.tables import Operator
 from trmq_specs.history import History
 
 END_S = 2000.0
@@ -43,6 +44,7 @@ Story = Callable[[Run], Awaitable[None]]
 async def random_faults(run: Run) -> None:
     nursery = run.servers.nursery
     nursery.start_soon(run.clients.keep_sending)
+    nursery.start_soon(Operator(run.servers, run.clients).keep_changing)
     for node in run.servers.brokers:
         nursery.start_soon(run.clients.keep_reading, node)
     await run.faults.run()

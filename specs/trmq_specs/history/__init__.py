@@ -35,6 +35,8 @@ from .consumers import (
 )
 from .elections import (
     ElectionEvent,
+    EntryChanged,
+    EntryRead,
     EpochsSeen,
     GroupFormed,
     GroupWhole,
@@ -43,6 +45,7 @@ from .elections import (
     RecordRead,
     SendAcknowledged,
     SyncStateSetChanged,
+    TableEvent,
 )
 from .nodes import (
     BadInputReceived,
@@ -158,6 +161,8 @@ __all__ = [
     "DelayRequested",
     "Disconnected",
     "DiskRecord",
+    "EntryChanged",
+    "EntryRead",
     "EpochsSeen",
     "ErrorAnswered",
     "Event",
@@ -240,7 +245,7 @@ __all__ = [
 ]
 
 ClusterEvent = NodeEvent | ReplicationEvent | SendEvent | RouteEvent | ConsumerEvent | WindowEvent
-Event = StoreEvent | ClusterEvent | ElectionEvent
+Event = StoreEvent | ClusterEvent | ElectionEvent | TableEvent
 E = TypeVar("E")
 
 

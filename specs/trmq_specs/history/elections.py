@@ -92,4 +92,28 @@ class QueueListed:
     at: float = 0.0
 
 
+@event
+class EntryChanged:
+    """A client asked a broker to give an entry of its tables this value. If a success code comes, the event is repeated as `answered`."""
+
+    entry: str
+    value: int
+    answered: bool
+    began: float
+    at: float = 0.0
+
+
+@event
+class EntryRead:
+    """The master of `epoch` gave this value to a client that asked at `began`."""
+
+    entry: str
+    value: int
+    node: str
+    epoch: int
+    began: float
+    at: float = 0.0
+
+
 ElectionEvent = GroupFormed | GroupWhole | MasterBegan | SyncStateSetChanged | SendAcknowledged | RecordRead | EpochsSeen | QueueListed
+TableEvent = EntryChanged | EntryRead
