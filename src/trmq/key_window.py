@@ -9,10 +9,12 @@ Times are seconds of a clock that does not jump.
 
 from __future__ import annotations
 
+from array import array
 from collections import deque
+from collections.abc import Iterable
 
 KEYS_MAX = 20_000_000
-ABSENT = -1
+ABSENT, NEVER = -1, 1 << 63
 REMOVED_AT_ONCE = 5_000
 
 
@@ -57,6 +59,29 @@ class KeyWindow:
         self._next = number + 1
         if number - self._oldest == self.size:
             self._oldest += 1
+
+    def extend(self, hashes: Iterable[int], values: Iterable[int], *, new: bool) -> None:
+        """`remove` and `add` for many entries. With `new`, no hash is in the window or occurs twice."""
+        rest_hashes, rest_values = memoryview(array("q", hashes)), memoryview(array("q", values))
+        while rest_hashes:
+            start = self._next % self.size
+            count = min(len(rest_hashes), self.size - start)
+            self._hashes[start : start + count], self._values[start : start + count] = rest_hashes[:count], rest_values[:count]
+            self._oldest = max(self._oldest, self._next + count - self.size)
+            self._link(rest_hashes[:count], start, NEVER if new else self._oldest)
+            self._next += count
+            rest_hashes, rest_values = rest_hashes[count:], rest_values[count:]
+
+    def _link(self, hashes: memoryview, start: int, search_from: int) -> None:
+        """Put the next entries into their chains. A chain with an entry from `search_from` on first loses the equal hash."""
+        slots, previous, mask, first = self._slots, self._previous, self._mask, self._next - start
+        for at, hashed in enumerate(hashes, start):
+            slot = hashed & mask
+            if (before := slots[slot]) >= search_from:
+                self.remove(hashed)
+                before = slots[slot]
+            previous[at] = before
+            slots[slot] = first + at
 
     def remove(self, hashed: int) -> None:
         """Take the entry with this hash out of its chain, if there is one. It still counts for the size."""

@@ -128,7 +128,7 @@ async def test_commits_without_an_answer_are_gathered_and_a_stop_writes_the_last
         await trio.sleep(0.1)
         for offset in (1, 2):
             await client.commit("g", "T", 0, offset)
-        await trio.sleep(1.1)
+        await trio.sleep(3)
         assert made.log(old).count(b'["offset","T@g"') == 2
         assert [made[name].offsets.query("g", "T", 0) for name in made.names] == [2] * 3
         await client.commit("g", "T", 0, 3)

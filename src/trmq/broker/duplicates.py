@@ -30,30 +30,42 @@ class Duplicates:
 
     def __init__(self, config: BrokerConfig, service: StoreService) -> None:
         self.window = KeyWindow(config.duplicate_window_keys, config.duplicate_window_ms / 1000)
+        self.fresh: dict[int, int] = {}
+        """The newest entries. They move into the window together, because a dict takes a single one much faster."""
         self.answered = 0
         """The number of sends that got the answer of their first copy."""
         self._service = service
         self._read_to = 0
+        self._started = False
         self._appends = False
         """The broker is the master, and adds its messages itself."""
 
     async def begin(self, *, master: bool) -> None:
-        """Fit the window to the log. A slave does not wait for missing keys."""
+        """Fit the window to the log. A start reads the whole window first, so that no promotion has to wait for that."""
+        self.settle()
         end = self._service.store.max_phy
         while self.window.take_back(end):
             await trio.lowlevel.checkpoint()
         self._read_to = end if self._appends else min(self._read_to, end)
-        if master:
+        if master or not self._started:
             await self._read()
-        self._appends = master
+        self._appends, self._started = master, True
+
+    def settle(self) -> None:
+        """Move the `fresh` entries into the window."""
+        if self.fresh:
+            self.window.extend(list(self.fresh), list(self.fresh.values()), new=True)
+            self.fresh.clear()
 
     def refused(self) -> None:
         """The disk had no room for the appended records."""
+        self.settle()
         while self.window.take_back(self._service.store.max_phy):
             pass  # the records of one commit
 
     def report(self) -> dict[str, str]:
         """The keys that the window adds to GET_BROKER_RUNTIME_INFO."""
+        self.settle()
         self.window.expire(trio.current_time())
         return {"duplicateWindowUsed": str(len(self.window)), "duplicatesAnswered": str(self.answered)}
 
@@ -64,6 +76,7 @@ class Duplicates:
             seen = written.value
             if not self._appends:
                 await self._read()
+            self.settle()
             self.window.stamp(trio.current_time())
             await written.reach(seen + 1)
             await trio.sleep(GATHER_S)

@@ -9,9 +9,12 @@ be a jump of the clock. A step back counts as no time. So a jump makes the windo
 
 from __future__ import annotations
 
+import struct
 from array import array
-from collections.abc import Iterator
 from functools import partial
+from itertools import compress, groupby, islice, repeat
+from operator import is_not
+from typing import NamedTuple
 
 import trio
 
@@ -20,9 +23,9 @@ from trmq.key_window import KeyWindow
 from trmq.log import Store
 from trmq.log.cold_reads import loaded
 from trmq.log.flush_schedule import SPACE_RETRY_S
-from trmq.log.scan import Scanned, parse_record
-from trmq.message import REAL_TOPIC, SCHEDULE_TOPIC, UNIQ_KEY, decode_properties, split_unique
-from trmq.record import BLANK_SIZE_MIN, MAGIC_V1, decode_record
+from trmq.log.scan import HEAD_SIZE, Scanned, parse_record
+from trmq.message import HOSTS_V6, REAL_TOPIC, SCHEDULE_TOPIC, UNIQ_KEY, decode_properties, split_unique
+from trmq.record import BLANK_SIZE_MIN, FIXED_SIZE, MAGIC_V1, decode_record
 from trmq.wire.fastjson import Steps
 
 from .turns import finished
@@ -34,8 +37,17 @@ MAGIC_AT, MAGIC_START = 4, MAGIC_V1.to_bytes(4)[:3]
 REAL_MARK = REAL_TOPIC.encode()
 key_hash = hash
 """Of (topic, UNIQ_KEY). Each process has a secret seed, so no peer can fill one chain of the window."""
-Piece = list[tuple[int | None, int, int]]
-"""The hash (None without a key), log offset and store time of records, in the order of the log."""
+_HEAD = struct.Struct(">II20xqi16xq20xI")
+"""Size, magic, log offset, sysFlag, store time and body size, if both hosts are IPv4."""
+assert _HEAD.size == HEAD_SIZE
+
+
+class Piece(NamedTuple):
+    """The hash (None without a key), log offset and store time of records, in the order of the log."""
+
+    hashes: list[int | None]
+    offsets: list[int]
+    times: list[int]
 
 
 def has_window(topic: str) -> bool:
@@ -54,28 +66,30 @@ class RecentKeys:
 
     def take(self, piece: Piece) -> Steps[None]:
         """Take the records before those so far. One without a key counts for the age, or a log of such records would be read whole."""
-        for count, (hashed, phy, store_ms) in enumerate(reversed(piece), 1):
+        young = len(piece.times)
+        for count, (store_ms, same) in enumerate(groupby(reversed(piece.times)), 1):
             if (pause := self._later_ms - store_ms) > 0:
                 self._age_ms += min(pause, self._longest_ms)
                 self._longest_ms = max(pause, self._longest_ms)
             self._later_ms = store_ms
-            if len(self._hashes) == self._window.size or self._age_ms > self._window.seconds * 1000:
+            if self._age_ms > self._window.seconds * 1000:
                 self.full = True
-                return
-            if hashed is not None:
-                self._hashes.append(hashed)
-                self._offsets.append(phy)
+                break
+            young -= len(list(same))
             if not count % (4 * RECORDS_A_STEP):
                 yield
+        keyed = list(map(is_not, piece.hashes[young:], repeat(None)))[::-1]
+        room = self._window.size - len(self._hashes)
+        self._hashes.extend(islice(compress(reversed(piece.hashes), keyed), room))  # type: ignore[arg-type]  # None is left out
+        self._offsets.extend(islice(compress(reversed(piece.offsets), keyed), room))
+        self.full = self.full or len(self._hashes) == self._window.size
 
     def enter(self) -> Steps[None]:
         """Add the entries to the window, the oldest first."""
-        remove, add = self._window.remove, self._window.add
-        for count, (hashed, phy) in enumerate(zip(reversed(self._hashes), reversed(self._offsets), strict=True), 1):
-            remove(hashed)
-            add(hashed, phy)
-            if not count % RECORDS_A_STEP:
-                yield
+        for end in range(len(self._hashes), 0, -4 * RECORDS_A_STEP):
+            part = slice(max(0, end - 4 * RECORDS_A_STEP), end)
+            self._window.extend(self._hashes[part][::-1], self._offsets[part][::-1], new=False)
+            yield
 
 
 async def read_keys(store: Store, window: KeyWindow, start: int, end: int) -> None:
@@ -92,39 +106,57 @@ async def read_keys(store: Store, window: KeyWindow, start: int, end: int) -> No
         except TooManyFiles:
             await trio.sleep(SPACE_RETRY_S)  # no event reports a free descriptor
             continue
-        first, piece = await finished(_keys(bytes(view or b""), low))
-        if first is None and view is not None and low > lowest and size <= store.config.record_bytes_max:
+        piece = await finished(_keys(bytes(view or b""), low))
+        if not piece.offsets and view is not None and low > lowest and size <= store.config.record_bytes_max:
             size *= 2  # the piece lies within one record, or within the blank at a segment's end
             continue
         await finished(found.take(piece))
-        end, size = low if first is None else first, PIECE_BYTES
+        end, size = piece.offsets[0] if piece.offsets else low, PIECE_BYTES
     await finished(found.enter())
 
 
-def _keys(data: bytes, base: int) -> Steps[tuple[int | None, Piece]]:
-    """The log offset of the first record in `data`, and the entries for `RecentKeys.take`. `data` begins at log offset `base`."""
-    view, first, piece = memoryview(data), None, Piece()
-    for count, record in enumerate(_records(data, base), 1):
-        if not count % RECORDS_A_STEP:
-            yield
-        if record is not None:
-            first = record.phy if first is None else first
-            topic, unique = _key_of(record, view, base)
-            piece.append((key_hash((topic, unique)) if unique and has_window(topic) else None, record.phy, record.store_ms))
-    return first, piece
-
-
-def _records(data: bytes, base: int) -> Iterator[Scanned | None]:
-    """The whole records in `data`, and None for each place that only looked like one."""
-    view, at, room = memoryview(data), 0, len(data) + BLANK_SIZE_MIN
+def _keys(data: bytes, base: int) -> Steps[Piece]:
+    """The whole records in `data`, which begins at log offset `base`."""
+    view, text, piece, at, room = memoryview(data), data.decode("latin-1"), Piece([], [], []), 0, len(data) + BLANK_SIZE_MIN
+    work = 0
     while (at := data.find(MAGIC_START, at + MAGIC_AT) - MAGIC_AT) >= 0:
         record = parse_record(view, at, room - at, base + at, check_body=False)
-        if isinstance(record, str):
+        if isinstance(record, str):  # it only looked like one
             at += 1
-            yield None
         else:
-            at += record.size
-            yield record
+            topic, unique = _key_of(record, view, base)
+            piece.hashes.append(key_hash((topic, unique)) if unique and has_window(topic) else None)
+            piece.offsets.append(record.phy)
+            piece.times.append(record.store_ms)
+            work -= len(piece.times)
+            at = _plain_keys(data, text, base, at + record.size, piece)
+            work += len(piece.times)
+        if (work := work + 1) >= RECORDS_A_STEP:
+            work = 0
+            yield
+    return piece
+
+
+def _plain_keys(data: bytes, text: str, base: int, at: int, piece: Piece) -> int:
+    """Read the usual records that follow at `at`, for one step, and return their end. `text` has one character for each byte of `data`."""
+    (hashes, offsets, times), size, unpack = piece, len(data), _HEAD.unpack_from
+    for _ in range(RECORDS_A_STEP):
+        if at + FIXED_SIZE > size:
+            break
+        total, magic, phy, sys_flag, store_ms, body_size = unpack(data, at)
+        end, topic_at = at + total, at + HEAD_SIZE + 1 + body_size
+        if magic != MAGIC_V1 or phy != base + at or sys_flag & HOSTS_V6 or not topic_at < end <= size:
+            break
+        cut = topic_at + data[topic_at - 1]
+        topic, properties = text[topic_at:cut], text[cut + 2 : end]
+        unique = split_unique(properties)[0]
+        if not (unique and unique.isascii() and topic.isascii()) or REAL_TOPIC in properties or "%" in topic:
+            break
+        hashes.append(key_hash((topic, unique)))
+        offsets.append(phy)
+        times.append(store_ms)
+        at = end
+    return at
 
 
 def _key_of(record: Scanned, view: memoryview, base: int) -> tuple[str, str]:

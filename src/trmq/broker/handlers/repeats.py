@@ -107,6 +107,7 @@ def _compare_batch(
 
 
 def _candidate(duplicates: Duplicates, hashed: int) -> int:
+    duplicates.settle()
     duplicates.window.expire(trio.current_time())
     return duplicates.window.find(hashed)
 

@@ -190,7 +190,9 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
     sys_flag = header.sys_flag
     if config.topic_filter_type == "MULTI_TAG":
         sys_flag |= MULTI_TAGS
-    if (duplicates := broker.duplicates) is not None and duplicates.window.find(hashed := key_hash((topic, unique))) >= 0:
+    if (duplicates := broker.duplicates) is not None and (
+        (hashed := key_hash((topic, unique))) in duplicates.fresh or duplicates.window.find(hashed) >= 0
+    ):
         draft = Draft(topic, queue_id, body, decode_properties(stored), header.flag, sys_flag)
         if (again := repeated(broker, duplicates, command, draft, hashed)) is not None:
             return again
@@ -208,7 +210,7 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
         (unique, *own.keys),
     )
     if duplicates is not None:
-        duplicates.window.add(hashed, put.phy_offset)
+        duplicates.fresh[hashed] = put.phy_offset
     broker.stats.topic_puts[topic] += 1
     message_id, queue_offset = broker.message_id_prefix + put.phy_offset.to_bytes(8).hex().upper(), put.queue_offset
     answer = None if command.flag & FLAG_ONEWAY else send_ok(command, 0, message_id, queue_id, queue_offset, unique)
