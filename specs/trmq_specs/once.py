@@ -13,7 +13,7 @@ Other sources: ref:design#D6. Apache RocketMQ 5.4.0 has none of the three.
 **Not promised**:
 
 - Anything beyond a window's count or time, or at a broker that has no window.
-- That a broker recognises a batch of which a failover left only the first messages.
+- That a broker in a manual group completes a batch that a failover has cut, once its queue has later messages.
 - That a broker recognises a retry after another message with the same topic and UNIQ_KEY.
 - That a consumer recognises a message that another member, or an earlier process, has acknowledged.
 """

@@ -14,6 +14,7 @@ from trmq.broker import duplicates, recent_keys
 from trmq.broker.handlers import send
 from trmq.key_window import KeyWindow
 from trmq.log import Store
+from trmq.record import decode_records
 from trmq.sim.world import World
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -84,10 +85,23 @@ async def test_a_batch_is_a_retry_only_if_all_its_messages_are_stored(autojump_c
         first = await put_batch(client, *keys)
         assert await put_batch(client, *keys, queue_id=1) == first
         assert (await put_batch(client, *keys[:-1], "new"))[2] == "120"
-        assert (await put_batch(client, *keys[:-1], "new", "more"))[2] == "240"
+        assert (await put_batch(client, *keys[:-1], "other", "more"))[2] == "240"
         await put(client, "a", queue_id=2)
         await put(client, "b", queue_id=3)
         assert (await put_batch(client, "a", "b"))[1:3] == ("0", "361")
+
+
+async def test_a_batch_whose_first_messages_end_their_queue_is_completed_there(autojump_clock: MockClock) -> None:
+    async with running(**ON) as lab:
+        client = await lab.client()
+        begun = await put_batch(client, "a", "b")
+        await put(client, "elsewhere", queue_id=1)
+        whole = await put_batch(client, "a", "b", "c", "d")
+        assert whole[:3] == begun[:3]
+        offsets = [message.phy_offset for message in decode_records((await client.pull()).body)]
+        assert [int(id[-16:], 16) for id in str(whole[3]).split(",")] == offsets
+        assert await put_batch(client, "a", "b", "c", "d", queue_id=2) == whole
+        assert len(bodies(await client.pull())) == 4
 
 
 @pytest.mark.parametrize("full", [False, True])

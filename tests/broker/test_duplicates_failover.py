@@ -10,8 +10,9 @@ from broker.harness import bodies
 from broker.pair import LATE, NO_SLAVE, OK, pair
 from broker.test_duplicates import ON, put, put_batch
 from broker.test_role_change import members, switch
+from failover.group import group
 from trmq.broker import recent_keys
-from trmq.record import HEAD_V4, MAGIC_V1
+from trmq.record import HEAD_V4, MAGIC_V1, decode_records
 
 
 async def test_a_retry_is_not_ok_before_a_slave_has_the_first_copy(autojump_clock: MockClock) -> None:
@@ -118,3 +119,32 @@ async def test_a_new_slave_does_not_answer_a_waiting_retry_whose_first_copy_it_s
         slow.resume()
     assert first[0] == LATE
     assert again == first
+
+
+async def test_a_batch_that_an_election_has_cut_is_completed_once(autojump_clock: MockClock) -> None:
+    """The log ends with the batch "a, b". Its bytes are those that a slave keeps of "a, b, c" if the master dies in between."""
+    async with group("vote", **ON) as made:
+        old = await made.master()
+        await put(await made.client(old), "creates the topic", queue_id=3)
+        begun = await put_batch(await made.client(old), "a", "b")
+        made.crash(old)
+        second = await made.master()
+        await put(await made.client(second), "between")
+        whole = await put_batch(await made.client(second), "a", "b", "c", queue_id=1)
+        assert whole[:3] == begun[:3]
+        await made.start(old)
+        await made.settled()
+        made.crash(second)
+        client = await made.client(await made.master())
+        assert await put_batch(client, "a", "b", "c", queue_id=2) == whole
+        assert [message.properties["UNIQ_KEY"] for message in decode_records((await client.pull()).body)] == ["a", "b", "between", "c"]
+
+
+async def test_a_slave_has_its_window_before_it_can_be_promoted(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(recent_keys, "PIECE_BYTES", 300)
+    async with pair(slave=ON, **ON) as two:
+        await put_batch(await two.client(), *(f"k{number}" for number in range(100)))
+        two.lab.crash("a1")
+        slave = await two.slave(**ON)
+        assert slave.duplicates is not None
+        assert len(slave.duplicates.window) == 100

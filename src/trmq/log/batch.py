@@ -75,6 +75,12 @@ class Batch:
             self._keys.append(keys)
         return self
 
+    def continue_in(self, queue_id: int, stored: int) -> None:
+        """Leave out the first messages, which are `stored` in this queue already."""
+        self.queue_id = queue_id
+        for column in (self._sizes, self._crcs, self._flags, self._bodies, self._tails, self._tags, self._keys):
+            del column[:stored]
+
     def place(self, log: CommitLog, queue_offset: int, store_ms: int) -> tuple[bytes, list[Indexed]]:
         """Gather the records in one segment of `log`. Returns their queue units and keys. Raises the errors of `Store.append`."""
         sizes, total = self._sizes, sum(self._sizes)

@@ -4,6 +4,8 @@ A send repeats a message if topic, UNIQ_KEY, body, flag and the producer's prope
 goes to another one. The born time does not count, because each try has its own. A Java program may change one `Message` and send it again
 under the same key: that is a new message.
 
+A failover may leave only the first messages of a batch. Its retry then stores the others, in the same queue.
+
 The answer waits like that of a new record at the log's end. That covers the first copy, and keeps the pending answers in the order of the
 log. So a first copy that is not yet flushed, or not yet on a quorum, is not SEND_OK.
 
@@ -14,12 +16,14 @@ from __future__ import annotations
 
 from collections.abc import Generator, Mapping
 from functools import partial
+from typing import NamedTuple
 
 import trio
 
 from trmq.broker.detours import Draft, take_detour
 from trmq.broker.duplicates import Duplicates
 from trmq.broker.pending_acks import SendAnswer
+from trmq.broker.recent_keys import key_hash
 from trmq.broker.state import BrokerState
 from trmq.errors import CorruptRecord, DiskFailed, DiskFull, Unreadable
 from trmq.host import Buffer, Held
@@ -71,39 +75,82 @@ def first_key(command: Command) -> str:
     return decode_properties(properties).get(UNIQ_KEY, "")
 
 
+class Begun(NamedTuple):
+    """The stored first messages of a batch. `hashed` is the window's hash for the others, and it is free."""
+
+    first: StoredMessage
+    ids: list[str]
+    hashed: int
+
+
 def repeated_batch(
     broker: BrokerState, duplicates: Duplicates, command: Command, header: SendMessage, common: bytes, hashed: int
-) -> Generator[None, None, SendAnswer | None]:
-    """`repeated` for a batch whose messages get the properties `common`. All of them must follow each other in one queue."""
+) -> Generator[None, None, SendAnswer | Begun | None]:
+    """`repeated` for a batch whose messages get the properties `common`. After `Begun`, store the other messages in the same step."""
     compared = ABSENT
     while (phy := _candidate(duplicates, hashed)) != compared:  # another connection may store the batch between two steps
         compared = phy
-        if (answer := (yield from _compare_batch(broker, command, header, common, phy))) is not None:
+        if (found := (yield from _compare_batch(broker, duplicates, command, header, common, phy))) is not None:
             duplicates.answered += 1
-            return answer
+            return found
     duplicates.window.remove(hashed)
     return None
 
 
 def _compare_batch(
-    broker: BrokerState, command: Command, header: SendMessage, common: bytes, phy: int
-) -> Generator[None, None, SendAnswer | None]:
-    first, ids, size = None, list[str](), 0
+    broker: BrokerState, duplicates: Duplicates, command: Command, header: SendMessage, common: bytes, phy: int
+) -> Generator[None, None, SendAnswer | Begun | None]:
+    first, last, ids, size = None, None, list[str](), 0
     for flag, body, properties in batch_parts(command.body, PARTS_MAX):
         draft = Draft(header.topic, 0, body, decode_properties(properties + b"\x02" + common), flag, header.sys_flag)
-        stored = _read(broker, header.topic, phy)
-        if stored is None or UNIQ_KEY not in draft.properties or not _same(stored, draft):
+        if UNIQ_KEY not in draft.properties:
             return None
-        first = first or stored
-        if (stored.queue_id, stored.queue_offset) != (first.queue_id, first.queue_offset + len(ids)):
+        stored = _next_part(broker, last, draft, phy)
+        if stored is None and first is not None and last is not None:  # an earlier retry may have stored the others
+            hashed = key_hash((header.topic, draft.properties[UNIQ_KEY]))
+            stored = _next_part(broker, last, draft, _candidate(duplicates, hashed))
+            if stored is None and _can_go_on(broker, last, header.queue_id):
+                duplicates.window.remove(hashed)
+                return Begun(first, ids, hashed)
+        if stored is None:
             return None
+        first, last = first or stored, stored
         ids.append(_id(stored))
-        phy, size = phy + stored.size, size + stored.size
+        phy, size = stored.phy_offset + stored.size, size + stored.size
         if not len(ids) % PARTS_A_STEP or size > BYTES_A_STEP:
             size = 0
             yield
     assert first is not None
     return _answer(broker, command, first, ",".join(ids), "", waits=decode_properties(common).get(WAIT) != "false")
+
+
+def _next_part(broker: BrokerState, last: StoredMessage | None, draft: Draft, phy: int) -> StoredMessage | None:
+    """The record at `phy`, if it is `draft` and continues the batch after `last`."""
+    stored = _read(broker, draft.topic, phy)
+    if stored is None or not _same(stored, draft):
+        return None
+    return stored if last is None or (stored.queue_id == last.queue_id and _continues(broker, last, stored.queue_offset)) else None
+
+
+def _can_go_on(broker: BrokerState, last: StoredMessage, asked_queue: int) -> bool:
+    """Whether the next messages of the queue may complete the batch. Only a sure cut sends new messages to another queue than was asked."""
+    config = broker.topics.get(last.topic)
+    if config is None or last.queue_id >= config.read_queue_nums or last.sys_flag & TRANSACTION_MASK:
+        return False
+    if last.queue_id != asked_queue and not _ends_epoch(broker, last):
+        return False
+    end = broker.store.open_queue_nowait(last.topic, last.queue_id).next_offset
+    return not broker.deleted.covers(last.topic, last.phy_offset) and _continues(broker, last, end)
+
+
+def _continues(broker: BrokerState, last: StoredMessage, queue_offset: int) -> bool:
+    """A batch has consecutive queue offsets, except where an election has cut it."""
+    return queue_offset == last.queue_offset + 1 or (queue_offset > last.queue_offset and _ends_epoch(broker, last))
+
+
+def _ends_epoch(broker: BrokerState, stored: StoredMessage) -> bool:
+    end = stored.phy_offset + stored.size
+    return broker.failover is not None and broker.failover.epochs.at(end).start == end
 
 
 def _candidate(duplicates: Duplicates, hashed: int) -> int:

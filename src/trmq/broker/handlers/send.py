@@ -362,11 +362,15 @@ def _batch_in_steps(
 
 
 def _store_batch(broker: BrokerState, command: Command, header: SendMessage, batch: Batch, common: bytes, waits: bool) -> Steps:
-    topic, queue_id, hashed = batch.topic, batch.queue_id, None
+    topic, hashed, begun = batch.topic, None, None
     if (duplicates := broker.duplicates) is not None and has_window(topic) and (unique := first_key(command)):
         hashed = key_hash((topic, unique))
-        if (again := (yield from repeated_batch(broker, duplicates, command, header, common, hashed))) is not None:
-            return again
+        begun = yield from repeated_batch(broker, duplicates, command, header, common, hashed)
+        if isinstance(begun, SendAnswer):
+            return begun
+        if begun is not None:
+            batch.continue_in(begun.first.queue_id, len(begun.ids))
+            hashed = begun.hashed
     if topic not in broker.topics:
         raise RemoteProtocolError(f"topic[{topic}] was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
     put = broker.store.append_prepared(batch)
@@ -376,8 +380,11 @@ def _store_batch(broker: BrokerState, command: Command, header: SendMessage, bat
     prefix = broker.message_id_prefix
     offsets = struct.pack(f">{len(batch)}Q", *batch.offsets)
     message_id = prefix + offsets.hex(",", 8).upper().replace(",", "," + prefix)
-    answer = None if command.is_oneway else send_ok(command, 0, message_id, queue_id, put.queue_offset)
-    return SendAnswer(command, answer, put.phy_offset + put.size, waits, message_id, queue_id, put.queue_offset, "")
+    queue_id, queue_offset = batch.queue_id, put.queue_offset
+    if begun is not None:
+        message_id, queue_offset = ",".join([*begun.ids, message_id]), begun.first.queue_offset
+    answer = None if command.is_oneway else send_ok(command, 0, message_id, queue_id, queue_offset)
+    return SendAnswer(command, answer, put.phy_offset + put.size, waits, message_id, queue_id, queue_offset, "")
 
 
 def _common_properties(broker: BrokerState, header: SendMessage) -> tuple[bytes, bool]:
