@@ -36,7 +36,7 @@ from .changes import Change, Deletion, Tables, decode_changes, log_topic
 logger = logging.getLogger("trmq.replica")
 
 PATH = "trmq/tables-position"
-SAVE_S = 30.0
+SAVE_S = 10.0
 """A start applies the changes of about this time again."""
 BYTES_A_STEP = 16 << 10
 Forget = Callable[[Mapping[str, int]], Awaitable[object]]
