@@ -15,19 +15,13 @@ def test_it_agrees_with_a_list(seed: int, size: int) -> None:
     hashes = [high << 40 | low for high in (-3, 0, 5, 9) for low in (0, 1)]
     model: list[list[int | None]] = []  # hash (None: removed), value, time
     for _ in range(2000):
-        match rng.choice(["add", "add", "add", "extend", "remove", "take back", "stamp"]):
+        match rng.choice(["add", "add", "add", "remove", "take back", "stamp"]):
             case "add" | "remove" as verb:
                 window.remove(hashed := rng.choice(hashes))
                 model = [[None if one == hashed else one, *rest] for one, *rest in model]
                 if verb == "add":
-                    window.add(hashed, value)
-                    model, value = [*model, [hashed, value, None]][-size:], value + 1
-            case "extend":
-                some = rng.choices(hashes, k=rng.randrange(10))
-                new = len(set(some)) == len(some) and all(window.find(one) == ABSENT for one in some)
-                window.extend(some, range(value, value + len(some)), new=new)
-                for hashed in some:
-                    model = [[None if one == hashed else one, *rest] for one, *rest in model]
+                    assert window.add(hashed, value)
+                    assert not window.add(hashed, value + 1)
                     model, value = [*model, [hashed, value, None]][-size:], value + 1
             case "take back":
                 value = max(0, value - rng.randrange(4))

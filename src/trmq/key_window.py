@@ -9,13 +9,17 @@ Times are seconds of a clock that does not jump.
 
 from __future__ import annotations
 
-from array import array
+import struct
 from collections import deque
-from collections.abc import Iterable
+from typing import cast
 
 KEYS_MAX = 20_000_000
-ABSENT, NEVER = -1, 1 << 63
+ABSENT = -1
 REMOVED_AT_ONCE = 5_000
+FIELDS, VALUE, PREVIOUS = 3, 1, 2
+"""An entry has three 64-bit fields in the ring. The first is its hash."""
+_ENTRY = struct.Struct("3q")
+_ENTRY_BYTES, _put_entry = _ENTRY.size, _ENTRY.pack_into
 
 
 def _column(length: int) -> memoryview:
@@ -25,84 +29,69 @@ def _column(length: int) -> memoryview:
 class KeyWindow:
     """Maps signed 64-bit hashes to values from 0 to 2**63 - 1. It keeps the last `size` entries, each for at least `seconds`."""
 
-    __slots__ = ("_hashes", "_mask", "_next", "_oldest", "_previous", "_slots", "_stamps", "_values", "seconds", "size")
+    __slots__ = ("_bytes", "_mask", "_next", "_oldest", "_ring", "_slots", "_stamps", "seconds", "size")
 
     def __init__(self, size: int, seconds: float) -> None:
         self.size = size
         self.seconds = seconds
-        self._mask = (1 << (3 * size - 1).bit_length()) - 1  # few slots are in use, so most searches read only the slot
-        self._slots = _column(self._mask + 1)
-        self._hashes, self._values, self._previous = _column(size), _column(size), _column(size)
+        self._mask = (1 << (5 * size - 1).bit_length()) - 1  # few slots are in use, so most searches read only the slot
+        self._slots, self._ring = _column(self._mask + 1), _column(FIELDS * size)
+        self._bytes = cast("bytearray", self._ring.obj)
         self._oldest = self._next = 1  # an unused slot names entry 0
+        """`add` saves time and does not move `_oldest`. So call `_first` before you read an entry."""
         self._stamps: deque[tuple[float, int]] = deque()
         """(time, the number of the next entry at that time)."""
 
     def __len__(self) -> int:
-        return self._next - self._oldest
+        return self._next - self._first()
+
+    def _first(self) -> int:
+        """The number of the oldest entry."""
+        if (first := self._next - self.size) > self._oldest:
+            self._oldest = first
+        return self._oldest
 
     def find(self, hashed: int) -> int:
-        """The value of the newest entry with this hash, or `ABSENT`."""
-        number = self._slots[hashed & self._mask]
-        while number >= self._oldest:
-            at = number % self.size
-            if self._hashes[at] == hashed:
-                return self._values[at]
-            number = self._previous[at]
+        """The value of the entry with this hash, or `ABSENT`."""
+        number, first, ring = self._slots[hashed & self._mask], self._first(), self._ring
+        while number >= first:
+            at = number % self.size * FIELDS
+            if ring[at] == hashed:
+                return ring[at + VALUE]
+            number = ring[at + PREVIOUS]
         return ABSENT
 
-    def add(self, hashed: int, value: int) -> None:
-        """Add an entry. If the hash is in the window, call `remove` first, or its chain would grow without limit."""
-        number, slot = self._next, hashed & self._mask
-        at = number % self.size
-        self._hashes[at], self._values[at], self._previous[at] = hashed, value, self._slots[slot]
-        self._slots[slot] = number
+    def add(self, hashed: int, value: int) -> bool:
+        """Add an entry. Returns False, and changes nothing, if the hash is in the window. A broker calls this for each send."""
+        slot = hashed & self._mask
+        previous = self._slots[slot]
+        if previous >= self._oldest and self.find(hashed) != ABSENT:
+            return False
+        self._slots[slot] = number = self._next
         self._next = number + 1
-        if number - self._oldest == self.size:
-            self._oldest += 1
-
-    def extend(self, hashes: Iterable[int], values: Iterable[int], *, new: bool) -> None:
-        """`remove` and `add` for many entries. With `new`, no hash is in the window or occurs twice."""
-        rest_hashes, rest_values = memoryview(array("q", hashes)), memoryview(array("q", values))
-        while rest_hashes:
-            start = self._next % self.size
-            count = min(len(rest_hashes), self.size - start)
-            self._hashes[start : start + count], self._values[start : start + count] = rest_hashes[:count], rest_values[:count]
-            self._oldest = max(self._oldest, self._next + count - self.size)
-            self._link(rest_hashes[:count], start, NEVER if new else self._oldest)
-            self._next += count
-            rest_hashes, rest_values = rest_hashes[count:], rest_values[count:]
-
-    def _link(self, hashes: memoryview, start: int, search_from: int) -> None:
-        """Put the next entries into their chains. A chain with an entry from `search_from` on first loses the equal hash."""
-        slots, previous, mask, first = self._slots, self._previous, self._mask, self._next - start
-        for at, hashed in enumerate(hashes, start):
-            slot = hashed & mask
-            if (before := slots[slot]) >= search_from:
-                self.remove(hashed)
-                before = slots[slot]
-            previous[at] = before
-            slots[slot] = first + at
+        _put_entry(self._bytes, number % self.size * _ENTRY_BYTES, hashed, value, previous)
+        return True
 
     def remove(self, hashed: int) -> None:
         """Take the entry with this hash out of its chain, if there is one. It still counts for the size."""
-        links, link = self._slots, hashed & self._mask
-        while links[link] >= self._oldest:
-            at = links[link] % self.size
-            if self._hashes[at] == hashed:
-                links[link] = self._previous[at]
+        links, link, first = self._slots, hashed & self._mask, self._first()
+        while links[link] >= first:
+            at = links[link] % self.size * FIELDS
+            if self._ring[at] == hashed:
+                links[link] = self._ring[at + PREVIOUS]
                 return
-            links, link = self._previous, at
+            links, link = self._ring, at + PREVIOUS
 
     def take_back(self, value: int) -> bool:
         """Undo the newest entries while their values are `value` or more. Returns whether another call is needed."""
         for _ in range(REMOVED_AT_ONCE):
-            at = (self._next - 1) % self.size
-            if not len(self) or self._values[at] < value:
+            at = (self._next - 1) % self.size * FIELDS
+            if not len(self) or self._ring[at + VALUE] < value:
                 self._lower_stamps()
                 return False
             self._next -= 1
-            if self._slots[slot := self._hashes[at] & self._mask] == self._next:
-                self._slots[slot] = self._previous[at]
+            if self._slots[slot := self._ring[at] & self._mask] == self._next:
+                self._slots[slot] = self._ring[at + PREVIOUS]
         return True
 
     def _lower_stamps(self) -> None:

@@ -104,6 +104,15 @@ async def test_a_batch_whose_first_messages_end_their_queue_is_completed_there(a
         assert len(bodies(await client.pull())) == 4
 
 
+async def test_a_refused_send_takes_no_room_and_a_message_in_a_new_segment_is_found(autojump_clock: MockClock) -> None:
+    async with running(duplicate_window_keys=3, mapped_file_size_commit_log=8192) as lab:
+        client = await lab.client()
+        first = [await put(client, key, bytes(5000)) for key in "ab"]
+        for key in "cdef":
+            assert (await client.send("T", bytes(9000), {"UNIQ_KEY": key})).code == ResponseCode.MESSAGE_ILLEGAL
+        assert [await put(client, key, bytes(5000)) for key in "ab"] == first
+
+
 @pytest.mark.parametrize("full", [False, True])
 async def test_a_retry_waits_for_the_write_of_its_first_copy(autojump_clock: MockClock, full: bool) -> None:
     async with running(**ON) as lab:

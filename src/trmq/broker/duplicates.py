@@ -23,6 +23,8 @@ from .recent_keys import read_keys
 
 GATHER_S = 0.1
 """New records are handled together after this time. A promoted slave has about this much of the log left to read."""
+STAMPS = 100
+"""A master only notes the time of its entries, this often in the window's time."""
 
 
 class Duplicates:
@@ -30,8 +32,6 @@ class Duplicates:
 
     def __init__(self, config: BrokerConfig, service: StoreService) -> None:
         self.window = KeyWindow(config.duplicate_window_keys, config.duplicate_window_ms / 1000)
-        self.fresh: dict[int, int] = {}
-        """The newest entries. They move into the window together, because a dict takes a single one much faster."""
         self.answered = 0
         """The number of sends that got the answer of their first copy."""
         self._service = service
@@ -42,7 +42,6 @@ class Duplicates:
 
     async def begin(self, *, master: bool) -> None:
         """Fit the window to the log. A start reads the whole window first, so that no promotion has to wait for that."""
-        self.settle()
         end = self._service.store.max_phy
         while self.window.take_back(end):
             await trio.lowlevel.checkpoint()
@@ -51,21 +50,19 @@ class Duplicates:
             await self._read()
         self._appends, self._started = master, True
 
-    def settle(self) -> None:
-        """Move the `fresh` entries into the window."""
-        if self.fresh:
-            self.window.extend(list(self.fresh), list(self.fresh.values()), new=True)
-            self.fresh.clear()
+    def misplaced(self, hashed: int, expected: int, phy: int | None) -> None:
+        """A send has added its entry before the append. But its record went to `phy`, in the next segment, or was refused."""
+        self.window.take_back(expected)
+        if phy is not None:
+            self.window.add(hashed, phy)
 
     def refused(self) -> None:
         """The disk had no room for the appended records."""
-        self.settle()
         while self.window.take_back(self._service.store.max_phy):
             pass  # the records of one commit
 
     def report(self) -> dict[str, str]:
         """The keys that the window adds to GET_BROKER_RUNTIME_INFO."""
-        self.settle()
         self.window.expire(trio.current_time())
         return {"duplicateWindowUsed": str(len(self.window)), "duplicatesAnswered": str(self.answered)}
 
@@ -76,10 +73,9 @@ class Duplicates:
             seen = written.value
             if not self._appends:
                 await self._read()
-            self.settle()
             self.window.stamp(trio.current_time())
             await written.reach(seen + 1)
-            await trio.sleep(GATHER_S)
+            await trio.sleep(max(GATHER_S, self.window.seconds / STAMPS) if self._appends else GATHER_S)
 
     async def _read(self) -> None:
         store = self._service.store

@@ -86,9 +86,12 @@ class RecentKeys:
 
     def enter(self) -> Steps[None]:
         """Add the entries to the window, the oldest first."""
-        for end in range(len(self._hashes), 0, -4 * RECORDS_A_STEP):
-            part = slice(max(0, end - 4 * RECORDS_A_STEP), end)
-            self._window.extend(self._hashes[part][::-1], self._offsets[part][::-1], new=False)
+        add, entries = self._window.add, zip(reversed(self._hashes), reversed(self._offsets), strict=True)
+        for _ in range(0, len(self._hashes), 2 * RECORDS_A_STEP):
+            for hashed, phy in islice(entries, 2 * RECORDS_A_STEP):
+                if not add(hashed, phy):
+                    self._window.remove(hashed)
+                    add(hashed, phy)
             yield
 
 

@@ -136,7 +136,7 @@ class Producer:
         """Store several messages of one topic at consecutive offsets of one queue, with one request. All are stored, or none.
 
         Give bodies, or prepared messages (for tags, keys, properties) without a delay. The batch may have at most 4 MiB. It may have only
-        one sharding key, unless you choose the queue.
+        one sharding key, unless you choose the queue. With a broker's window, a failover can leave a gap between the offsets.
         """
         parts = [part if isinstance(part, Message) else self.prepare(topic, part) for part in bodies]
         whole = _pack_batch(topic, parts, queue_chosen=queue is not None or selector is not None)

@@ -154,7 +154,6 @@ def _ends_epoch(broker: BrokerState, stored: StoredMessage) -> bool:
 
 
 def _candidate(duplicates: Duplicates, hashed: int) -> int:
-    duplicates.settle()
     duplicates.window.expire(trio.current_time())
     return duplicates.window.find(hashed)
 

@@ -190,27 +190,21 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
     sys_flag = header.sys_flag
     if config.topic_filter_type == "MULTI_TAG":
         sys_flag |= MULTI_TAGS
-    if (duplicates := broker.duplicates) is not None and (
-        (hashed := key_hash((topic, unique))) in duplicates.fresh or duplicates.window.find(hashed) >= 0
-    ):
+    store, duplicates = broker.store, broker.duplicates
+    if duplicates is not None and not duplicates.window.add(hashed := key_hash((topic, unique)), phy := store.log.next_phy):
         draft = Draft(topic, queue_id, body, decode_properties(stored), header.flag, sys_flag)
         if (again := repeated(broker, duplicates, command, draft, hashed)) is not None:
             return again
-    put = broker.store.append(
-        topic,
-        queue_id,
-        body,
-        stored,
-        header.flag,
-        sys_flag,
-        header.born_timestamp,
-        conn.state["born_host"],
-        header.reconsume_times or 0,
-        own.tags_code,
-        (unique, *own.keys),
-    )
-    if duplicates is not None:
-        duplicates.fresh[hashed] = put.phy_offset
+        duplicates.window.add(hashed, phy)
+    host, times, keys = conn.state["born_host"], header.reconsume_times or 0, (unique, *own.keys)
+    try:
+        put = store.append(topic, queue_id, body, stored, header.flag, sys_flag, header.born_timestamp, host, times, own.tags_code, keys)
+    except Exception:
+        if duplicates is not None:
+            duplicates.misplaced(hashed, phy, None)
+        raise
+    if duplicates is not None and put.phy_offset != phy:
+        duplicates.misplaced(hashed, phy, put.phy_offset)
     broker.stats.topic_puts[topic] += 1
     message_id, queue_offset = broker.message_id_prefix + put.phy_offset.to_bytes(8).hex().upper(), put.queue_offset
     answer = None if command.flag & FLAG_ONEWAY else send_ok(command, 0, message_id, queue_id, queue_offset, unique)
@@ -365,10 +359,10 @@ def _store_batch(broker: BrokerState, command: Command, header: SendMessage, bat
     topic, hashed, begun = batch.topic, None, None
     if (duplicates := broker.duplicates) is not None and has_window(topic) and (unique := first_key(command)):
         hashed = key_hash((topic, unique))
-        begun = yield from repeated_batch(broker, duplicates, command, header, common, hashed)
-        if isinstance(begun, SendAnswer):
-            return begun
-        if begun is not None:
+        found = yield from repeated_batch(broker, duplicates, command, header, common, hashed)
+        if isinstance(found, SendAnswer):
+            return found
+        if (begun := found) is not None:
             batch.continue_in(begun.first.queue_id, len(begun.ids))
             hashed = begun.hashed
     if topic not in broker.topics:
