@@ -150,6 +150,8 @@ async def the_second_copy_is_wiped(run: Run) -> None:
 async def an_old_record_reaches_a_majority(run: Run) -> None:
     """Figure 8 of the Raft paper."""
     servers, clients, first = run.servers, run.clients, roles(run)[0]
+    await clients.read(first)  # it creates its group, and that record must not be one of a later epoch
+    await trio.sleep(0.05)
     run.faults.cut(first)
     servers.nursery.start_soon(clients.send, first)
     await trio.sleep(0.05)
@@ -187,9 +189,14 @@ async def the_power_fails_at_an_election(run: Run) -> None:
 
 @story("controller", brokers=2)
 async def the_master_dies_in_an_empty_epoch(run: Run) -> None:
-    old = roles(run)[0]
-    run.servers.crash(old)
-    await run.clients.send(await new_master(run, old))
+    """The first epoch has the record that created the topic."""
+    first, second = roles(run)
+    run.servers.crash(first)
+    await new_master(run, first)
+    run.servers.start(first)
+    await run.servers.whole(PATIENCE_S)
+    run.servers.crash(second)
+    await run.clients.send(await new_master(run, second))
 
 
 @story("controller", brokers=2, config=NO_FLUSH)
