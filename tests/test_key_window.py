@@ -20,7 +20,8 @@ def test_it_agrees_with_a_list(seed: int, size: int) -> None:
                 window.remove(hashed := rng.choice(hashes))
                 model = [[None if one == hashed else one, *rest] for one, *rest in model]
                 if verb == "add":
-                    window.add(hashed, value)
+                    assert window.add(hashed, value)
+                    assert not window.add(hashed, value + 1)
                     model, value = [*model, [hashed, value, None]][-size:], value + 1
             case "take back":
                 value = max(0, value - rng.randrange(4))

@@ -11,6 +11,7 @@ from failover.group import damaging
 from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.play import Run, Story, play
 from trmq_lab.elections.servers import Stop, until
+from trmq_lab.elections.tables import ENTRIES, Operator
 from trmq_specs.history import FaultBegan, History
 
 SCENARIOS: dict[str, Callable[[str, bool], Iterator[History]]] = {}
@@ -166,6 +167,8 @@ async def the_second_copy_is_damaged(run: Run) -> None:
 async def an_old_record_reaches_a_majority(run: Run) -> None:
     """Figure 8 of the Raft paper."""
     servers, clients, first = run.servers, run.clients, roles(run)[0]
+    await clients.read(first)  # it creates its group, and that record must not be one of a later epoch
+    await trio.sleep(0.05)
     run.faults.cut(first)
     servers.nursery.start_soon(clients.send, first)
     await trio.sleep(0.05)
@@ -203,9 +206,14 @@ async def the_power_fails_at_an_election(run: Run) -> None:
 
 @story("controller", brokers=2)
 async def the_master_dies_in_an_empty_epoch(run: Run) -> None:
-    old = roles(run)[0]
-    run.servers.crash(old)
-    await run.clients.send(await new_master(run, old))
+    """The first epoch has the record that created the topic."""
+    first, second = roles(run)
+    run.servers.crash(first)
+    await new_master(run, first)
+    run.servers.start(first)
+    await run.servers.whole(PATIENCE_S)
+    run.servers.crash(second)
+    await run.clients.send(await new_master(run, second))
 
 
 @story("controller", brokers=2, config=NO_FLUSH)
@@ -248,3 +256,26 @@ async def the_master_misses_that_a_slave_was_added(run: Run) -> None:
         await added.wait()
     servers.crash(slave)
     await run.clients.send(master)
+
+
+@story("vote", config={"slave_timeout": 100})
+async def the_tables_change_before_a_failover(run: Run) -> None:
+    """The master answers changes, and gets more while it is cut off. Then all brokers are killed before they save their offsets."""
+    servers, operator, (old, *slaves) = run.servers, Operator(run.servers, run.clients), roles(run)
+    for value in (1, 2):
+        await run.clients.send(old)
+        await operator.change(old, "commit", value)
+        await trio.sleep(0.1)
+    await run.clients.send(old)
+    await operator.change(old, "group", 2)
+    run.faults.cut(old)
+    await operator.change(slaves[0], "commit", 0)
+    async with trio.open_nursery() as nursery:
+        for entry in ("group", "commit"):
+            nursery.start_soon(operator.change, old, entry, 3)
+    for name in servers.brokers:
+        servers.crash(name)
+    servers.start(*slaves)
+    new = await new_master(run, old)
+    for entry in ENTRIES:
+        await operator.read(new, entry)

@@ -23,6 +23,8 @@ from .recent_keys import read_keys
 
 GATHER_S = 0.1
 """New records are handled together after this time. A promoted slave has about this much of the log left to read."""
+STAMPS = 100
+"""A master only notes the time of its entries, this often in the window's time."""
 
 
 class Duplicates:
@@ -34,18 +36,25 @@ class Duplicates:
         """The number of sends that got the answer of their first copy."""
         self._service = service
         self._read_to = 0
+        self._started = False
         self._appends = False
         """The broker is the master, and adds its messages itself."""
 
     async def begin(self, *, master: bool) -> None:
-        """Fit the window to the log. A slave does not wait for missing keys."""
+        """Fit the window to the log. A start reads the whole window first, so that no promotion has to wait for that."""
         end = self._service.store.max_phy
         while self.window.take_back(end):
             await trio.lowlevel.checkpoint()
         self._read_to = end if self._appends else min(self._read_to, end)
-        if master:
+        if master or not self._started:
             await self._read()
-        self._appends = master
+        self._appends, self._started = master, True
+
+    def misplaced(self, hashed: int, expected: int, phy: int | None) -> None:
+        """A send has added its entry before the append. But its record went to `phy`, in the next segment, or was refused."""
+        self.window.take_back(expected)
+        if phy is not None:
+            self.window.add(hashed, phy)
 
     def refused(self) -> None:
         """The disk had no room for the appended records."""
@@ -66,7 +75,7 @@ class Duplicates:
                 await self._read()
             self.window.stamp(trio.current_time())
             await written.reach(seen + 1)
-            await trio.sleep(GATHER_S)
+            await trio.sleep(max(GATHER_S, self.window.seconds / STAMPS) if self._appends else GATHER_S)
 
     async def _read(self) -> None:
         store = self._service.store

@@ -190,25 +190,21 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
     sys_flag = header.sys_flag
     if config.topic_filter_type == "MULTI_TAG":
         sys_flag |= MULTI_TAGS
-    if (duplicates := broker.duplicates) is not None and duplicates.window.find(hashed := key_hash((topic, unique))) >= 0:
+    store, duplicates = broker.store, broker.duplicates
+    if duplicates is not None and not duplicates.window.add(hashed := key_hash((topic, unique)), phy := store.log.next_phy):
         draft = Draft(topic, queue_id, body, decode_properties(stored), header.flag, sys_flag)
         if (again := repeated(broker, duplicates, command, draft, hashed)) is not None:
             return again
-    put = broker.store.append(
-        topic,
-        queue_id,
-        body,
-        stored,
-        header.flag,
-        sys_flag,
-        header.born_timestamp,
-        conn.state["born_host"],
-        header.reconsume_times or 0,
-        own.tags_code,
-        (unique, *own.keys),
-    )
-    if duplicates is not None:
-        duplicates.window.add(hashed, put.phy_offset)
+        duplicates.window.add(hashed, phy)
+    host, times, keys = conn.state["born_host"], header.reconsume_times or 0, (unique, *own.keys)
+    try:
+        put = store.append(topic, queue_id, body, stored, header.flag, sys_flag, header.born_timestamp, host, times, own.tags_code, keys)
+    except Exception:
+        if duplicates is not None:
+            duplicates.misplaced(hashed, phy, None)
+        raise
+    if duplicates is not None and put.phy_offset != phy:
+        duplicates.misplaced(hashed, phy, put.phy_offset)
     broker.stats.topic_puts[topic] += 1
     message_id, queue_offset = broker.message_id_prefix + put.phy_offset.to_bytes(8).hex().upper(), put.queue_offset
     answer = None if command.flag & FLAG_ONEWAY else send_ok(command, 0, message_id, queue_id, queue_offset, unique)
@@ -360,11 +356,15 @@ def _batch_in_steps(
 
 
 def _store_batch(broker: BrokerState, command: Command, header: SendMessage, batch: Batch, common: bytes, waits: bool) -> Steps:
-    topic, queue_id, hashed = batch.topic, batch.queue_id, None
+    topic, hashed, begun = batch.topic, None, None
     if (duplicates := broker.duplicates) is not None and has_window(topic) and (unique := first_key(command)):
         hashed = key_hash((topic, unique))
-        if (again := (yield from repeated_batch(broker, duplicates, command, header, common, hashed))) is not None:
-            return again
+        found = yield from repeated_batch(broker, duplicates, command, header, common, hashed)
+        if isinstance(found, SendAnswer):
+            return found
+        if (begun := found) is not None:
+            batch.continue_in(begun.first.queue_id, len(begun.ids))
+            hashed = begun.hashed
     if topic not in broker.topics:
         raise RemoteProtocolError(f"topic[{topic}] was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
     put = broker.store.append_prepared(batch)
@@ -374,8 +374,11 @@ def _store_batch(broker: BrokerState, command: Command, header: SendMessage, bat
     prefix = broker.message_id_prefix
     offsets = struct.pack(f">{len(batch)}Q", *batch.offsets)
     message_id = prefix + offsets.hex(",", 8).upper().replace(",", "," + prefix)
-    answer = None if command.is_oneway else send_ok(command, 0, message_id, queue_id, put.queue_offset)
-    return SendAnswer(command, answer, put.phy_offset + put.size, waits, message_id, queue_id, put.queue_offset, "")
+    queue_id, queue_offset = batch.queue_id, put.queue_offset
+    if begun is not None:
+        message_id, queue_offset = ",".join([*begun.ids, message_id]), begun.first.queue_offset
+    answer = None if command.is_oneway else send_ok(command, 0, message_id, queue_id, queue_offset)
+    return SendAnswer(command, answer, put.phy_offset + put.size, waits, message_id, queue_id, queue_offset, "")
 
 
 def _common_properties(broker: BrokerState, header: SendMessage) -> tuple[bytes, bool]:
