@@ -17,7 +17,7 @@ from .controller_link import ControllerLink
 from .mandate import Failover, Mandate, forget_epochs
 from .master import ElectedMaster, give_up
 from .slave import ElectedSlave
-from .vote import GroupVote
+from .vote import GroupVote, forget_vote
 
 logger = logging.getLogger("trmq.replica")
 
@@ -70,6 +70,8 @@ class ElectedRoles:
 
 async def prepare_store(broker: BrokerState) -> None:
     """Call this for each store that was opened, before its tables are loaded. Raises `StoreMismatch`."""
+    if not broker.config.enable_dleger_commit_log:
+        await forget_vote(broker.host.disk)
     if broker.config.elects:
         broker.failover = Failover(broker.store, broker.rounds.restart_role)
         _use_role(broker, 1)

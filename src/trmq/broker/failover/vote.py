@@ -15,6 +15,7 @@ import trio
 
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, DiskFull
+from trmq.host import Disk
 from trmq.raft.election import Election, Role
 from trmq.raft.group import Group, parse_group
 from trmq.raft.messages import ElectionMessage, Heartbeat, Message, Vote
@@ -44,6 +45,13 @@ def broker_ids(group: Group) -> dict[str, int]:
         if not re.fullmatch(r"n(0|[1-9][0-9]{0,8})", member):
             raise ConfigError(f"dLegerPeers has the id {member!r}: an id is n and a number, such as n0")
     return {member: int(member[1:]) + 1 for member in group.addresses}
+
+
+async def forget_vote(disk: Disk) -> None:
+    """Remove the file from a store that is used in another mode. A majority need not get its next records, so the next vote needs all."""
+    if disk.exists(PATH):
+        disk.remove(PATH)
+        await disk.sync_directory("trmq")
 
 
 class GroupVote:

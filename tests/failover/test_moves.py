@@ -1,0 +1,75 @@
+"""The moves of docs/failover.md between a vote and a controller. `test_both_modes.py` has those from and to the manual mode."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from controller.rig import start_controller
+from failover.group import OK, Group, group
+
+
+async def stop_all(made: Group, master: str) -> None:
+    for name in (*made.others(master), master):
+        made[name].stop()
+        await trio.sleep(0.1)
+    await trio.sleep(4)
+    for name in made.names:
+        made.crash(name)
+
+
+async def move(made: Group, master: str, mode: str) -> str:
+    """Returns the new master."""
+    await stop_all(made, master)
+    made.mode = mode
+    made.controller = made.controller or await start_controller(made.world, made.lab.nursery)
+    for name in (master, *made.others(master)):
+        await made.start(name)
+    return await made.master(within=30)
+
+
+async def fail_over(made: Group, old: str) -> str:
+    await made.settled()
+    made.crash(old)
+    await made.master()
+    await made.start(old)
+    await made.settled()
+    return await made.master()
+
+
+@pytest.mark.parametrize("modes", ["vote controller vote", "controller vote controller"])
+async def test_a_group_moves_to_the_other_election_and_back(autojump_clock, modes, seed):
+    """On the way back, the controller's state is older than the logs."""
+    first, *later = modes.split()
+    async with group(first, seed=seed) as made:
+        master, sent, epochs = await made.master(), [], []
+        for mode in (None, *later):
+            master = await move(made, master, mode) if mode else master
+            for fails in (True, False):
+                sent.append(b"%d" % len(sent))
+                assert await made.send(master, sent[-1]) == [OK]
+                epochs.append(made[master].failover.mandate.epoch)
+                master = await fail_over(made, master) if fails else master
+            await made.settled()
+            assert [await made.read(name) for name in made.names] == [sent] * 3
+        assert epochs == sorted(set(epochs))
+
+
+async def test_a_vote_from_before_the_move_does_not_let_two_short_logs_win(autojump_clock, seed):
+    """Under a controller, one broker may be the only one with a committed record. So the first vote afterwards needs all voters."""
+    async with group("vote", seed=seed, in_sync_replicas=1) as made:
+        master = await move(made, await made.master(), "controller")
+        await made.settled()
+        for name in made.others(master):
+            made.crash(name)
+        await trio.sleep(4)
+        assert await made.send(master, b"alone") == [OK]
+        made[master].stop()
+        await trio.sleep(4)
+        made.crash(master)
+        made.mode = "vote"
+        for name in (*made.others(master), master):
+            await trio.sleep(3)
+            await made.start(name)
+        await made.settled()
+        assert [await made.read(name) for name in made.names] == [[b"alone"]] * 3
