@@ -24,7 +24,7 @@ from trmq.verify.observer import Attempt, Observer
 from trmq.verify.plan import Expect, Plan
 from trmq.verify.workload import body_of
 from trmq_specs.checker import check
-from trmq_specs.history import Event, History, MessageDelivered, QueueRead, SendAttempted, SendFinished
+from trmq_specs.history import Event, History, MessageDelivered, NodeStopped, QueueRead, SendAttempted, SendFinished
 
 PLAN = Plan(namesrv="")
 TOPIC, GROUP = "T", "g"
@@ -73,6 +73,52 @@ async def test_a_question_under_way_when_a_slave_is_paused_costs_no_witnesses(au
 )
 def test_what_send_ok_is_taken_to_say(role: str, in_sync: str, expect: Expect, copies: int) -> None:
     assert copies_promised(WatchedBroker("a:1", GROUP, 0, {"brokerRole": role, "inSyncReplicas": in_sync}), expect) == copies
+
+
+VOTERS = {"enableDLegerCommitLog": "true", "dLegerPeers": "n0-a:1;n1-b:1;n2-c:1"}
+CONTROLLED = {"enableControllerMode": "true", "allAckInSyncStateSet": "true", "inSyncReplicas": "2"}
+
+
+@pytest.mark.parametrize("role", ["SYNC_MASTER", "SLAVE"])
+@pytest.mark.parametrize(
+    ("config", "copies"),
+    [
+        (VOTERS | {"inSyncReplicas": "3"}, 2),
+        (VOTERS | {"dLegerPeers": "n0-a:1;n1-b:1;n2-c:1;n3-d:1;n4-e:1;"}, 3),
+        (CONTROLLED, 2),
+        (CONTROLLED | {"inSyncReplicas": "1"}, 1),
+        (CONTROLLED | {"allAckInSyncStateSet": "false"}, 1),
+    ],
+)
+def test_the_promise_of_an_elected_master_does_not_depend_on_its_later_role(role: str, config: dict[str, str], copies: int) -> None:
+    assert copies_promised(WatchedBroker("a:1", GROUP, 0, config | {"brokerRole": role}), Expect.auto) == copies
+
+
+async def test_an_elected_master_that_restarts_is_not_taken_for_the_master() -> None:
+    members, old = BrokerWatcher.__new__(BrokerWatcher), WatchedBroker("a:1", GROUP, 0, VOTERS, state="down")
+    members.plan, members.observer, members.changed = PLAN, Observer(TOPIC, "cg"), trio.lowlevel.ParkingLot()
+    members.known = {"a:1": old}
+    members._answers("a:1")
+    assert not members.all_groups_have_a_master()
+
+
+@pytest.mark.parametrize(("probes", "faults"), [(2, {"kill"}), (9, {"kill", "disk"})])
+async def test_a_role_change_is_not_taken_for_a_lost_disk(autojump_clock: trio.testing.MockClock, probes: int, faults: set[str]) -> None:
+    members = BrokerWatcher.__new__(BrokerWatcher)
+    members.plan, members.observer, members.changed = Plan(namesrv="", fault="disk"), Observer(TOPIC, "cg"), trio.lowlevel.ParkingLot()
+    members.known, members.struck_at, members.pausing = {"a:1": WatchedBroker("a:1", GROUP, 1, VOTERS)}, 0, False
+    for _ in range(probes):
+        members._is_away("a:1", "down", members.observer.now)
+        await trio.sleep(0.1)
+    assert {stop.how for stop in History(tuple(members.observer.events)).all(NodeStopped)} == faults
+
+
+@pytest.mark.parametrize(("config", "at_once"), [({"brokerRole": "SYNC_MASTER"}, VIOLATED), (CONTROLLED, UNSEEN)])
+async def test_an_elected_master_may_wait_for_a_dead_slave(config: dict[str, str], at_once: str) -> None:
+    members, observer = BrokerWatcher.__new__(BrokerWatcher), Observer(TOPIC, "cg")
+    members.known = {"m:1": WatchedBroker("m:1", GROUP, 0, config), "s:1": WatchedBroker("s:1", GROUP, 1, away=[("down", 0.0, 9.0)])}
+    observer.send_began("m", "key").attempts.append(Attempt(2.0, "m:1", GROUP, 0, "SLAVE_NOT_AVAILABLE", 4.9))
+    assert [finding.state for finding in acknowledgements(observer, members, PLAN)] == [HELD, HELD, at_once]
 
 
 def test_without_witnesses_nothing_is_said_to_hold() -> None:

@@ -83,7 +83,9 @@ class Injector:
             fault.struck |= {
                 member.address: member.state
                 for member in members.away()
-                if member.away[-1][1] >= fault.at and (member.away[-1][0] != SILENT or kind != "pause")
+                if member.away[-1][1] >= fault.at
+                and (member.away[-1][0] != SILENT or kind != "pause")
+                and not members.may_be_changing_its_role(member)
             }
         hit = ", ".join(f"{address} is {state}" for address, state in sorted(fault.struck.items())) or "no broker stopped answering"
         self.say(f"{fault.kind}: {hit}")

@@ -15,7 +15,7 @@ from trmq_specs.citations import with_titles
 from trmq_specs.clause import REGISTRY
 from trmq_specs.history import LATE, ClusterEvent, History, MessageDelivered, QueueName, QueueRead, SendFinished
 
-from .members import DOWN, SILENT, BrokerWatcher, WatchedBroker, copies_promised
+from .members import CONTROLLER, DOWN, SILENT, VOTE, BrokerWatcher, WatchedBroker, copies_promised
 from .observer import OK, Attempt, MessageTrace, Observer
 from .plan import Expect, Plan
 
@@ -28,8 +28,12 @@ AT_ONCE = 0.8
 """A fraction of slaveTimeout. An earlier answer did not wait for the timeout, however slow the machine is."""
 CLOSING_S = 10.0
 """A broker that was asked to stop may still write for this long."""
-NAMED = ("brokerRole", "flushDiskType", "inSyncReplicas")
-"""The settings that determine the promise."""
+NAMED = {
+    "": ("brokerRole", "flushDiskType", "inSyncReplicas"),
+    VOTE: ("dLegerPeers", "flushDiskType"),
+    CONTROLLER: ("allAckInSyncStateSet", "flushDiskType", "inSyncReplicas"),
+}
+"""The settings that determine the promise, by who chooses the master."""
 AS_SEEN = {
     "P-ACK-4": "Seen by the producer: a running broker answers within its slaveTimeout (or flush timeout) plus two seconds.",
     "P-ACK-8": "Seen by the producer: a send that begins and ends while too few slaves run is not answered with SEND_OK.",
@@ -80,18 +84,20 @@ def promises(members: BrokerWatcher, plan: Plan) -> list[Promise]:
         copies = copies_promised(master, plan.expect)
         where = "the master has it" if copies == 1 else f"the master and {copies - 1} of its slaves have it"
         where += ", on disk" if master.sync_flush else ", in the page cache at least"
-        settings = ", ".join(f"{key}={master.config[key]}" for key in NAMED if key in master.config)
-        why = (
-            f"--expect {plan.expect}"
-            if plan.expect is not Expect.auto
-            else (
-                "a SYNC_MASTER is documented to answer after master and slave have written the message"
-                if copies > 1
-                else "a master that waits for no slave answers after it has written the message"
-            )
-        )
+        settings = ", ".join(f"{key}={master.config[key]}" for key in NAMED[master.election] if key in master.config)
+        why = _reason(master, copies) if plan.expect is Expect.auto else f"--expect {plan.expect}"
         found.append(Promise(group, copies, f"SEND_OK means that {where}", f"{why}; its settings: {settings or 'unknown'}"))
     return found
+
+
+def _reason(master: WatchedBroker, copies: int) -> str:
+    if master.election == VOTE:
+        return "a master that was elected by a vote answers after a majority has written the message"
+    if master.election == CONTROLLER:
+        return "under a controller, only allAckInSyncStateSet=true with inSyncReplicas above 1 promises a copy that survives a failover"
+    if copies > 1:
+        return "a SYNC_MASTER is documented to answer after master and slave have written the message"
+    return "a master that waits for no slave answers after it has written the message"
 
 
 def judge(observer: Observer, members: BrokerWatcher, plan: Plan, read: set[str], notes: list[str]) -> list[Finding]:
@@ -206,7 +212,8 @@ def _without_slaves(
                 (trace,),
             )
         )
-    if len(away) == len(slaves) and all(was_away(member, attempt, plan) == DOWN for member in away):
+    waits = members.known[attempt.node].election  # an elected master must wait for a slave that may be elected
+    if not waits and len(away) == len(slaves) and all(was_away(member, attempt, plan) == DOWN for member in away):
         at_once.witnesses += 1
         if attempt.status in (OK, "FLUSH_SLAVE_TIMEOUT") or _waited(members.known[attempt.node], attempt):
             said = "SEND_OK" if attempt.status == OK else attempt.status

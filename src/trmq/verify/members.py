@@ -26,6 +26,9 @@ from .plan import Expect, Plan
 UP, DOWN, SILENT, PAUSED = "up", "down", "silent", "paused"
 PROBE_EVERY, PROBE_TIMEOUT, LOOK_EVERY = 0.1, 1.0, 1.0
 SYNC_MASTER, SLAVE = "SYNC_MASTER", "SLAVE"
+ROLE_CHANGE_S = 0.5
+"""Under elections, a running broker may close its port for this long."""
+VOTE, CONTROLLER = "vote", "controller"
 
 
 @attrs.define
@@ -45,6 +48,13 @@ class WatchedBroker:
         return self.config.get("brokerRole", "ASYNC_MASTER" if self.broker_id == 0 else SLAVE)
 
     @property
+    def election(self) -> str:
+        """Who chooses the master of its group: VOTE, CONTROLLER, or "" for an operator."""
+        if self.config.get("enableDLegerCommitLog") == "true":
+            return VOTE
+        return CONTROLLER if self.config.get("enableControllerMode") == "true" else ""
+
+    @property
     def sync_flush(self) -> bool:
         return self.config.get("flushDiskType") == "SYNC_FLUSH"
 
@@ -55,10 +65,15 @@ class WatchedBroker:
 
 def copies_promised(member: WatchedBroker, expect: Expect) -> int:
     """The number of copies that SEND_OK from this master promises, its own included."""
-    if expect is Expect.master or (expect is Expect.auto and member.role != SYNC_MASTER):
-        return 1
     text = member.config.get("inSyncReplicas", "")
-    return max(2, int(text)) if text.isdigit() else 2
+    in_sync = int(text) if text.isdigit() else 1
+    if expect is Expect.master:
+        return 1
+    if member.election == VOTE:
+        return len(member.config.get("dLegerPeers", "").strip(";").split(";")) // 2 + 1
+    if expect is Expect.auto and member.election == CONTROLLER:  # a member of the set that lacks the message may be elected
+        return max(1, in_sync) if member.config.get("allAckInSyncStateSet") == "true" else 1
+    return max(2, in_sync) if expect is Expect.slave or member.role == SYNC_MASTER else 1
 
 
 class BrokerWatcher:
@@ -88,6 +103,11 @@ class BrokerWatcher:
 
     def away(self) -> list[WatchedBroker]:
         return [member for member in self.known.values() if member.state != UP]
+
+    def may_be_changing_its_role(self, member: WatchedBroker) -> bool:
+        """Call this for a member that is away. Such a short outage is no sign that a fault command has hit it."""
+        what, since, until = member.away[-1]
+        return bool(member.election) and what == DOWN and until - since < min(ROLE_CHANGE_S, self.plan.down / 2)
 
     # --- probing
 
@@ -163,6 +183,8 @@ class BrokerWatcher:
             return
         was, member.state = member.state, UP
         if was == DOWN:
+            if member.election and not member.broker_id:
+                member.broker_id, member.config = 1, {**member.config, "brokerRole": SLAVE}  # the next look finds its real id
             self._serves(member)
         elif member.away[-1][0] == PAUSED:
             self.observer.events.append(NodeResumed(address, self.observer.now))
@@ -174,8 +196,10 @@ class BrokerWatcher:
         if state == SILENT and self.struck_at is not None and self.pausing and asked >= self.struck_s:
             what = PAUSED
         if member.state == state and member.away and member.away[-1][0] == what:
-            began = member.away[-1][1]
+            began, was_unsure = member.away[-1][1], self.may_be_changing_its_role(member)
             member.away[-1] = (what, began, max(began, asked))
+            if was_unsure and not self.may_be_changing_its_role(member):
+                self._stopped(member)
             return
         if what == SILENT and member.away and member.away[-1][0] == PAUSED and member.state == state:
             return  # resumed, but not answering yet
@@ -183,8 +207,12 @@ class BrokerWatcher:
         member.state = state
         member.away.append((what, since, since))
         if state == DOWN:
-            how = "kill" if self.struck_at is None or self.pausing else self.plan.fault
-            self.observer.insert(NodeStopped(address, how, now), self.struck_at)
+            self._stopped(member)
         elif what == PAUSED:
             self.observer.insert(NodePaused(address, now), self.struck_at)
         self.changed.unpark_all()
+
+    def _stopped(self, member: WatchedBroker) -> None:
+        """A kill destroys no copy, so it excuses no loss."""
+        harmless = self.struck_at is None or self.pausing or self.may_be_changing_its_role(member)
+        self.observer.insert(NodeStopped(member.address, "kill" if harmless else self.plan.fault, self.observer.now), self.struck_at)
