@@ -32,6 +32,19 @@ def test_failover(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("mode", ["raft", "controller"])
+def test_five_elections(mode: str, tmp_path: Path) -> None:
+    done = trmq("demo", "failover", "--mode", mode, "--json", "--rate", 50, env=ANY_DISK_ENV | {"TMPDIR": str(tmp_path)}, seconds=240)
+    assert done.code == 0, done.err
+    found = json.loads(done.out)
+    assert (found["lost"], found["duplicated"]) == (0, 0)
+    assert found["received"] >= found["acked"] > 100
+    assert done.err.count("kill -9") == 5
+    assert 0 < found["timings_s"]["no_master_median"] <= found["timings_s"]["no_master_max"]
+    assert list(tmp_path.iterdir()) == []
+
+
 @pytest.mark.parametrize(("lost", "code"), [(0, 0), (1, 6)])
 def test_the_exit_code_says_whether_something_was_lost(
     lost: int, code: int, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
