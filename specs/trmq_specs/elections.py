@@ -371,15 +371,18 @@ def the_consumers_get_everything(history: History) -> Witnesses:
 
 @reachable(
     "P-EL-R1",
-    "A send whose answer is lost in a failover may be stored. If the client sends it again without the same UNIQ_KEY, it is stored twice.",
+    "A send whose answer is lost in a failover may be stored. If the client sends it again and no window recognises it, it is stored twice."
+    " Only one copy has a success code.",
     source="ref:ha#H10",
     modes=ELECTED,
     faults=FAULTS,
     visible="client",
 )
 def stored_twice(history: History) -> Iterator[str]:
+    answered = {(ack.id, ack.log_offset) for ack in history.all(SendAcknowledged)}
     for queue in history.all(QueueListed):
-        yield from (id for id, count in Counter(id for id, _ in queue.records).items() if count > 1)
+        successes = Counter(id for id, offset in queue.records if (id, offset) in answered)
+        yield from (id for id, count in Counter(id for id, _ in queue.records).items() if count > 1 and successes[id] <= 1)
 
 
 @reachable(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import random
 import re
@@ -18,6 +19,7 @@ from typing import Any
 
 from . import jvm
 
+LOOPBACK = "127.0.0.1"
 SMALL: dict[str, Any] = {
     "brokerClusterName": "DefaultCluster",
     "brokerName": "broker-a",
@@ -88,10 +90,16 @@ def is_free(port: int) -> bool:
     return True
 
 
-def call(port: int, code: int, fields: dict[str, str] | None = None, body: bytes = b"") -> tuple[int, dict[str, Any], bytes]:
+def call(
+    port: int, code: int, fields: dict[str, str] | None = None, body: bytes = b"", ip: str = LOOPBACK
+) -> tuple[int, dict[str, Any], bytes]:
     """One request over a fresh connection, encoded by hand so that nothing of trmq is needed to see whether a server answers."""
-    import json
+    with socket.create_connection((ip, port), timeout=5) as s:
+        s.sendall(request(code, fields, body))
+        return read_answer(s)
 
+
+def request(code: int, fields: dict[str, str] | None = None, body: bytes = b"") -> bytes:
     header = json.dumps(
         {
             "code": code,
@@ -103,14 +111,17 @@ def call(port: int, code: int, fields: dict[str, str] | None = None, body: bytes
             "serializeTypeCurrentRPC": "JSON",
         }
     ).encode()
-    with socket.create_connection(("127.0.0.1", port), timeout=5) as s:
-        s.sendall(struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body)
-        data = b""
-        while len(data) < 4 or len(data) < 4 + int.from_bytes(data[:4], "big"):
-            chunk = s.recv(65536)
-            if not chunk:
-                raise ConnectionError("closed without an answer")
-            data += chunk
+    return struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body
+
+
+def read_answer(s: socket.socket) -> tuple[int, dict[str, Any], bytes]:
+    """Code, fields and body. Only one request may be open."""
+    data = b""
+    while len(data) < 4 or len(data) < 4 + int.from_bytes(data[:4], "big"):
+        chunk = s.recv(65536)
+        if not chunk:
+            raise ConnectionError("closed without an answer")
+        data += chunk
     head_size = int.from_bytes(data[5:8], "big")
     head = json.loads(data[8 : 8 + head_size])
     return head["code"], head.get("extFields") or {}, data[8 + head_size :]
@@ -190,7 +201,7 @@ class Broker(ServerProcess):
     def __init__(self, kind: str, folder: Path, settings: dict[str, Any], store: Path | None = None, java: list[str] | None = None) -> None:
         self.kind, self.settings, self.store = kind, settings, store or folder / "store"
         self.conf = folder.with_suffix(".conf")
-        self.port = 0
+        self.ip, self.port = LOOPBACK, 0
         self.start_seconds = 60.0
         super().__init__(command(kind, "broker", self.conf, folder, java), folder, environment(kind, folder))
 
@@ -206,6 +217,7 @@ class Broker(ServerProcess):
                 "storePathRootDir": self.store,
                 "storePathCommitLog": self.store / "commitlog",
             }
+            | ({} if self.ip == LOOPBACK else dict.fromkeys(("brokerIP1", "brokerIP2", "bindAddress"), self.ip))
             | self.settings
         )
         self.conf.write_text("".join(f"{key}={value}\n" for key, value in conf.items()))
@@ -221,7 +233,7 @@ class Broker(ServerProcess):
             code, _, body = call(int(address.rpartition(":")[2]), 106)
             if code or f':{self.port}"'.encode() not in body:
                 return False
-        return call(self.port, 28)[0] == 0
+        return call(self.port, 28, ip=self.ip)[0] == 0
 
 
 class Group:
@@ -349,9 +361,9 @@ def environment(kind: str, home: Path) -> dict[str, str]:
     return {"ROCKETMQ_HOME": str(home)} if kind == "apache" else {}
 
 
-def commit_log_end(port: int) -> int:
+def commit_log_end(port: int, ip: str = LOOPBACK) -> int:
     """commitLogMaxOffset as the broker reports it."""
-    _, _, body = call(port, 28)
+    _, _, body = call(port, 28, ip=ip)
     found = re.search(rb'"commitLogMaxOffset":"(\d+)"', body)
     assert found is not None
     return int(found[1])
@@ -359,8 +371,6 @@ def commit_log_end(port: int) -> int:
 
 def ha_status(port: int) -> dict[str, Any]:
     """GET_BROKER_HA_STATUS: `master`, and the slaves in `haConnectionInfo` or the link in `haClientRuntimeInfo`."""
-    import json
-
     code, _, body = call(port, 907)
     assert code == 0, code
     return dict(json.loads(body))

@@ -29,20 +29,29 @@ APACHE_BROKER: dict[str, Any] = {
 
 
 class ControllerProcess(ServerProcess):
-    """A controller of `kind` "apache" or "trmq". Set `peers` before the start."""
+    """`kind` is "trmq", "apache" (with DLedger) or "jraft" (Apache with jRaft). Set `group` and the ports before the start."""
 
     def __init__(self, kind: str, folder: Path, id: str, settings: dict[str, Any]) -> None:
         self.kind, self.id, self.settings, self.conf = kind, id, settings, folder.with_suffix(".conf")
-        self.port, self.peers = 0, ""
+        self.port = self.raft_port = 0
+        self.group = [self]
         if kind == "trmq":
             command = [sys.executable, "-m", "trmq", "controller"]
         else:
             main = "org.apache.rocketmq.controller.ControllerStartup"
             command = ["java", *JVM_SMALL["namesrv"], f"-Duser.home={folder}", "-cp", f"{jvm.jars()}/*", main]
-        super().__init__([*command, "-c", str(self.conf)], folder, environment(kind, folder))
+        super().__init__([*command, "-c", str(self.conf)], folder, environment("trmq" if kind == "trmq" else "apache", folder))
 
     def start(self) -> None:
-        conf = {"controllerDLegerGroup": "ctl", "controllerDLegerPeers": self.peers, "controllerDLegerSelfId": self.id}
+        peers = ";".join(f"{one.id}-127.0.0.1:{one.port}" for one in self.group)
+        conf: dict[str, Any] = {"controllerDLegerGroup": "ctl", "controllerDLegerPeers": peers, "controllerDLegerSelfId": self.id}
+        if self.kind == "jraft":
+            conf = {
+                "controllerType": "jRaft",
+                "jRaftServerId": f"127.0.0.1:{self.raft_port}",
+                "jRaftInitConf": ",".join(f"127.0.0.1:{one.raft_port}" for one in self.group),
+                "jRaftControllerRPCAddr": ",".join(f"127.0.0.1:{one.port}" for one in self.group),
+            }
         conf |= {"controllerStorePath": self.folder / "store", "mappedFileSize": 16 << 20} | self.settings
         self.conf.write_text("".join(f"{key}={value}\n" for key, value in conf.items()))
         super().start()
@@ -88,10 +97,9 @@ class Controlled(Group):
 
     def choose_ports(self) -> None:
         super().choose_ports()
-        for node, port in zip(self.controllers, free_ports(len(self.controllers)), strict=True):
-            node.port = port
+        ports = free_ports(2 * len(self.controllers))
         for node in self.controllers:
-            node.peers = ";".join(f"{one.id}-127.0.0.1:{one.port}" for one in self.controllers)
+            node.port, node.raft_port, node.group = ports.pop(), ports.pop(), self.controllers
         for broker in self.brokers:
             broker.settings["controllerAddr"] = self.controller_address
 

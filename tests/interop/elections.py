@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 import re
+import socket
 import threading
 from collections import Counter, defaultdict
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from statistics import median, quantiles
 from typing import Any
@@ -14,35 +16,44 @@ from typing import Any
 import trio
 
 import trmq
+from process.server import SEND, send_fields
 
-from .cluster import Broker, Group, call, commit_log_end, free_ports
+from . import election_log
+from .cluster import Broker, Group, call, commit_log_end, free_ports, read_answer, request
 from .controlled import Controlled
+from .election_log import Answer, port_of
 from .jvm import Driver
+from .network import Network
 from .pair import now_ms, wait_for
-from .stores import Log, check_equal, offset_of
+from .stores import check_equal
 
 TOPIC = "t"
 CLUSTER_INFO, RUNTIME_INFO = 106, 28
 PAUSE_S = 0.005
 """Between two sends of one sender."""
+RETRY_S = 20
+WINDOW = {"duplicateWindowKeys": 100_000}
+STORED = (0, 10, 11, 12)
+"""The response codes that clients take for a success."""
 
 
 class Voting(Group):
-    """Three trmq brokers that vote."""
+    """Three brokers that vote. Apache's use DLedger."""
 
     def __init__(self, folder: Path, **settings: Any) -> None:
-        super().__init__(folder, enableDLegerCommitLog="true", **settings)
+        super().__init__(folder, enableDLegerCommitLog="true", dLegerGroup="broker-a", **settings)
         for number in range(3):
             self.add(f"n{number}", dLegerSelfId=f"n{number}")
 
     def choose_ports(self) -> None:
         super().choose_ports()
-        peers = ";".join(f"n{number}-127.0.0.1:{port}" for number, port in enumerate(free_ports(len(self.brokers))))
+        places = zip(self.brokers, free_ports(len(self.brokers)), strict=True)
+        peers = ";".join(f"n{number}-{broker.ip}:{port}" for number, (broker, port) in enumerate(places))
         for broker in self.brokers:
             broker.settings["dLegerPeers"] = peers
 
 
-def three_brokers(mode: str, folder: Path, **settings: object) -> Group:
+def three_brokers(mode: str, folder: Path, **settings: Any) -> Group:
     if mode == "vote":
         return Voting(folder, **settings)
     group = Controlled(folder, **settings)
@@ -56,23 +67,26 @@ def elected_master(group: Group) -> Broker:
     found: list[Broker] = []
 
     def complete() -> bool:
-        ports = re.findall(rb'[{,]"?0"?:"127.0.0.1:(\d+)"', call(group.ns_ports[0], CLUSTER_INFO)[2])
-        found[:] = [broker for broker in group.brokers if str(broker.port).encode() in ports]
+        ids = {int(port): int(id) for id, port in re.findall(rb'[{,]"?(\d+)"?:"[\d.]+:(\d+)"', call(group.ns_ports[0], CLUSTER_INFO)[2])}
+        found[:] = [broker for broker in group.brokers if ids.get(broker.port) == 0]
         if found and isinstance(group, Controlled):
             return group.view()[0:3:2] == (found[0].port, {broker.port for broker in group.brokers})
-        return bool(found) and json.loads(call(found[0].port, RUNTIME_INFO)[2])["table"]["haInSync"] == "3"
+        if found and found[0].kind == "apache":
+            return len(ids) == len(group.brokers)
+        return bool(found) and json.loads(call(found[0].port, RUNTIME_INFO, ip=found[0].ip)[2])["table"]["haInSync"] == "3"
 
     wait_for(complete, "the group is complete", 120)
     return found[0]
 
 
 class OwnLoad(threading.Thread):
-    """trmq's producer and consumer. `answers` has the form of the Java driver's."""
+    """trmq's producer and consumer. `attempts` counts the requests for each UNIQ_KEY."""
 
-    def __init__(self, name_server: str, retry_in_group: float | None) -> None:
+    def __init__(self, name_server: str) -> None:
         super().__init__(daemon=True)
-        self.name_server, self.options = name_server, {"retry_in_group": retry_in_group} if retry_in_group else {}
-        self.answers: list[dict[str, Any]] = []
+        self.name_server = name_server
+        self.answers: list[Answer] = []
+        self.attempts: Counter[str] = Counter()
         self.delivered: Counter[str] = Counter()
         self.sends = self.runs = True
 
@@ -80,13 +94,24 @@ class OwnLoad(threading.Thread):
         trio.run(self._run)
 
     async def _run(self) -> None:
-        async with trmq.connect(self.name_server) as mq, mq.producer(**self.options) as producer, trio.open_nursery() as nursery:
+        async with trmq.connect(self.name_server) as mq, mq.producer(retry_in_group=RETRY_S) as producer, trio.open_nursery() as nursery:
+            self._count_attempts(producer._sender)
             nursery.start_soon(self._consume, mq)
             while self.runs:
                 if self.sends:
                     nursery.start_soon(self._send, producer)
                 await trio.sleep(2 * PAUSE_S)
             nursery.cancel_scope.cancel()
+
+    def _count_attempts(self, sender: Any) -> None:
+        """The sender builds one header for each request."""
+        fields = sender.fields
+
+        def counted(message: Any, *more: Any, **options: Any) -> Any:
+            self.attempts[message.unique_key] += 1
+            return fields(message, *more, **options)
+
+        sender.fields = counted
 
     async def _send(self, producer: trmq.Producer) -> None:
         with suppress(trmq.TrmqError):
@@ -101,75 +126,171 @@ class OwnLoad(threading.Thread):
                     self.delivered[message.message_id] += 1
 
 
-class Rounds:
-    """The group must be running. `pauses` has the ms without an acknowledgement in each round, by client and fault."""
+class Witness:
+    """Sends to a master that is being replaced, on connections from before the fault. No send may get a success code."""
 
-    def __init__(self, group: Group, java: Driver, retry_in_group: float | None = None) -> None:
-        self.group, self.java = group, java
-        self.own = OwnLoad(group.name_server, retry_in_group)
-        self.answers = {"java": [], "trmq": self.own.answers}
-        self.pauses: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
+    MOMENTS = 3
+
+    def __init__(self, master: Broker, stack: ExitStack) -> None:
+        self._unused = [stack.enter_context(socket.create_connection((master.ip, master.port), timeout=30)) for _ in range(self.MOMENTS)]
+        self._waiting: list[socket.socket] = []
+        self._send = request(SEND, {key: str(value) for key, value in send_fields(TOPIC).items()}, b"witness")
+        self._unused[0].sendall(self._send)
+        assert read_answer(self._unused[0])[0] in STORED, "the master must take this request before the fault"
+
+    def send(self) -> None:
+        self._waiting.append(connection := self._unused.pop())
+        with suppress(ConnectionError):
+            connection.sendall(self._send)
+
+    def outcomes(self) -> Iterable[str]:
+        for connection in self._waiting:
+            try:
+                code = read_answer(connection)[0]
+            except ConnectionError:
+                yield "closed"
+            else:
+                assert code not in STORED, f"a replaced master answered with code {code}"
+                yield f"code {code}"
+
+
+class Rounds:
+    """The group must be running. `pauses` has the ms without an acknowledgement in each round, by fault and client."""
+
+    def __init__(self, group: Group, java: Driver, network: Network | None = None) -> None:
+        self.group, self.java, self.network = group, java, network
+        self.own = OwnLoad(group.name_server)
+        self.answers: dict[str, list[Answer]] = {"trmq": self.own.answers, "Java": []}
+        self.pauses: defaultdict[str, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
+        self.counts: Counter[str] = Counter()
+        self._checked = dict.fromkeys(self.answers, 0)
 
     def begin(self) -> None:
+        elected_master(self.group)
         wait_for(lambda: self.java(do="send", topic=TOPIC, poll=1000, timeout=3000, messages=[{"body": "x"}]), "a first message")
-        self.java(do="load", topic=TOPIC, threads=4, pause_us=PAUSE_S * 1e6)
+        self.java(do="load", topic=TOPIC, threads=4, pause_us=PAUSE_S * 1e6, insist=True)
         self.own.start()
 
     def play(self, fault: str) -> None:
-        """`fault` is kill, pause or stop."""
+        """`interop.rounds` lists the faults."""
         old = elected_master(self.group)
         for client in self.answers:
             self._answer_from(client, now_ms(), lambda port: port == old.port)
-        began = now_ms()
-        getattr(old, fault)()
+        if fault in ("kill", "stop"):
+            began = now_ms()
+            getattr(old, fault)()
+            self._wait_for_successor(old, fault, began)
+            old.start_and_wait()
+            return
+        with ExitStack() as stack:
+            witness = Witness(old, stack)
+            heal = self._silence(old, fault)
+            witness.send()
+            self._wait_for_successor(old, fault, now_ms())
+            witness.send()
+            heal()
+            witness.send()
+            self.counts.update(f"sends to a replaced master: {outcome}" for outcome in witness.outcomes())
+
+    def _silence(self, master: Broker, fault: str) -> Callable[[], None]:
+        """Returns the function that ends the fault."""
+        if fault == "pause":
+            master.pause()
+            return master.resume
+        assert self.network is not None
+        if fault == "cut":
+            self.network.isolate(master)
+        else:
+            ports = [node.port for node in self.group.controllers] if isinstance(self.group, Controlled) else []
+            self.network.cut(master, self._others(master), ports + (self.group.ns_ports if fault == "cut-servers" else []))
+        return self.network.heal
+
+    def _others(self, broker: Broker) -> list[Broker]:
+        return [other for other in self.group.brokers if other is not broker]
+
+    def _wait_for_successor(self, old: Broker, fault: str, began: int) -> None:
+        """Note the pauses. Then check the survivors, while the former master cannot give them what they lack."""
         for client, answers in self.answers.items():
             first = self._answer_from(client, began, lambda port: port != old.port)
             last = max(one["ended"] for one in answers if port_of(one) == old.port and one["ended"] <= min(first, began + 50))
-            self.pauses[client, fault].append(first - last)
-        old.resume() if fault == "pause" else old.start_and_wait()
+            self.pauses[fault][client].append(first - last)
+        acked: list[Answer] = []
+        for client, answers in self.answers.items():
+            acked += (new := answers[self._checked[client] :])
+            self._checked[client] += len(new)
+        wait_for(lambda: not any(election_log.missing(one, acked) for one in self._others(old)), "the survivors have every message")
+        print(f"{fault}: {', '.join(f'{client} {pauses[-1]} ms' for client, pauses in self.pauses[fault].items())}", flush=True)
 
-    def _answer_from(self, client: str, since: int, wanted: Any) -> int:
+    def _answer_from(self, client: str, since: int, wanted: Callable[[int], bool]) -> int:
         """The time of the first acknowledgement after `since` by a broker whose port is wanted."""
-        answers, found = self.answers[client], []
+        answers, found = self.answers[client], list[int]()
 
         def came() -> bool:
-            self.answers["java"] += self.java(do="answers")
+            self.answers["Java"] += self.java(do="answers")
             found[:] = [one["ended"] for one in answers[-5000:] if one["ended"] >= since and wanted(port_of(one))]
             return bool(found)
 
         wait_for(came, f"the {client} client gets an acknowledgement", 120)
         return min(found)
 
-    def check(self) -> dict[str, int]:
-        """End the load, and check each acknowledged message in every log and at the consumer. Returns counts."""
-        self.answers["java"] += self.java(do="load_stop")["answers"]
-        self.own.sends = False
+    def check(self) -> None:
+        """End the load, and check each acknowledged message in every log and at the consumer."""
         master, brokers = elected_master(self.group), self.group.brokers
+        ended = self.java(do="load_stop")
+        self.answers["Java"] += ended["answers"]
+        self.own.sends = False
         acked = [one for answers in self.answers.values() for one in list(answers)]
         wait_for(lambda: all(one["id"] in self.own.delivered for one in acked), "the consumer has every acknowledged message", 120)
         self.own.runs = False
         self.own.join()
-        wait_for(lambda: len({commit_log_end(broker.port) for broker in brokers}) == 1, "all logs have one end")
+        wait_for(lambda: len({commit_log_end(broker.port, broker.ip) for broker in brokers}) == 1, "all logs have one end")
+        acked = [one for answers in self.answers.values() for one in answers]
         for broker in brokers:
             check_equal(master.store, broker.store)
             assert "Traceback" not in broker.output()
-        records = Log(master.store).by_offset()
-        for one in acked:
-            record = records.get(offset_of(one["offset_id"]))
-            assert record is not None, one
-            assert (record.unique_key, record.queue, record.queue_offset) == (one["id"], one["queue"], one["offset"])
-        stored = Counter(record.unique_key for record in records.values() if record.unique_key)
-        twice = {"stored twice": stored.total() - len(stored), "delivered twice": self.own.delivered.total() - len(self.own.delivered)}
-        return dict(Counter(one["status"] for one in acked)) | twice
+        assert election_log.missing(master, acked) == []
+        self.counts.update(one["status"] for one in acked)
+        self.counts["epochs, each with one master"] = election_log.check_epochs(brokers, acked)
+        self._check_duplicates(master, acked, self.own.attempts + Counter(ended["attempts"]))
 
-    def report(self) -> str:
-        def spread(values: list[int]) -> str:
-            p90 = quantiles(values, n=10, method="inclusive")[-1] if len(values) > 1 else values[0]
-            return f"{len(values)} rounds, min {min(values)}, median {median(values):.0f}, p90 {p90:.0f}, max {max(values)} ms"
+    def _check_duplicates(self, master: Broker, acked: list[Answer], attempts: Counter[str]) -> None:
+        copies, epochs = election_log.copies_of(master), election_log.epochs_of(master)
+        twice = {id: records for id, records in copies.items() if len(records) > 1}
+        for id, records in twice.items():
+            print(election_log.describe(id, records, acked, attempts, epochs))
+        assert election_log.unexplained(copies, acked, attempts) == set()
+        assert not twice or not WINDOW.keys() <= self.group.settings.keys(), "the window must recognise every retry"
+        again = {id: times for id, times in self.own.delivered.items() if times > 1}
+        assert [id for id, times in again.items() if times > len(copies[id])] == [], "a record was delivered twice"
+        self.counts["sent more than once"] = sum(count > 1 for count in attempts.values())
+        self.counts["stored more than once, as P-EL-R1 allows"], self.counts["delivered more than once"] = len(twice), len(again)
 
-        return "\n".join(f"{client} client, {fault}: {spread(values)}" for (client, fault), values in sorted(self.pauses.items()))
+
+def play(group: Group, faults: Iterable[str], network: Network | None = None) -> Rounds:
+    """Start the group, play the rounds, check them, and stop the group."""
+    with ExitStack() as stack:
+        stack.callback(group.stop)
+        group.start()
+        rounds = Rounds(group, stack.enter_context(closing(Driver(group.name_server, group.folder / "driver"))), network)
+        stack.callback(setattr, rounds.own, "runs", False)
+        rounds.begin()
+        for fault in faults:
+            rounds.play(fault)
+        rounds.check()
+    return rounds
 
 
-def port_of(answer: dict[str, Any]) -> int:
-    """The port of the broker that stored the message."""
-    return int(answer["offset_id"][8:16], 16)
+def table(played: Mapping[str, Rounds]) -> str:
+    """The results of the same faults in each mode, in Markdown."""
+
+    def spread(values: list[int]) -> str:
+        p90 = quantiles(values, n=10, method="inclusive")[-1] if len(values) > 1 else values[0]
+        return " / ".join(f"{value:,.0f}" for value in (min(values), median(values), p90, max(values)))
+
+    first = next(iter(played.values()))
+    columns = [(mode, client) for mode in played for client in first.answers]
+    rows = [["fault", "rounds", *(f"{mode}, {client} client" for mode, client in columns)], ["---", *["---:"] * (1 + len(columns))]]
+    for fault, pauses in first.pauses.items():
+        rows.append([fault, str(len(pauses["trmq"])), *(spread(played[mode].pauses[fault][client]) for mode, client in columns)])
+    lines = ["", "ms without an acknowledgement: min / median / p90 / max", "", *(f"| {' | '.join(row)} |" for row in rows), ""]
+    return "\n".join(lines + [f"{mode}: {what}: {count:,}" for mode, one in played.items() for what, count in sorted(one.counts.items())])

@@ -14,6 +14,10 @@ from typing import Any
 
 HERE = Path(__file__).parent
 CACHE = HERE.parent.parent / ".cache" / "interop"
+USUAL = "5.4.0"
+VERSION = os.environ.get("ROCKETMQ_VERSION", USUAL)
+"""The release of Apache's servers, client and tools."""
+LIBRARY = CACHE / ("lib" if VERSION == USUAL else f"lib-{VERSION}")
 MISSING = "Java 11+ and Maven are needed for the interop tests"
 QUICK = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote"]
 """Options for a JVM that runs only for seconds."""
@@ -25,11 +29,11 @@ def available() -> bool:
 
 
 def jars() -> Path:
-    """The folder with Apache RocketMQ 5.4.0 and all it needs, by the coordinates in `java/pom.xml`."""
-    done = CACHE / "lib" / ".complete"
+    """The folder with Apache RocketMQ and all it needs, by the coordinates in `java/pom.xml`."""
+    done = LIBRARY / ".complete"
     with locked():
         if not done.exists():
-            (CACHE / "lib").mkdir(parents=True, exist_ok=True)
+            LIBRARY.mkdir(parents=True, exist_ok=True)
             run(
                 "mvn",
                 "-q",
@@ -37,11 +41,12 @@ def jars() -> Path:
                 "-f",
                 str(HERE / "java" / "pom.xml"),
                 "dependency:copy-dependencies",
-                f"-DoutputDirectory={CACHE / 'lib'}",
+                f"-Drocketmq.version={VERSION}",
+                f"-DoutputDirectory={LIBRARY}",
                 "-DincludeScope=runtime",
             )
             done.touch()
-    return CACHE / "lib"
+    return LIBRARY
 
 
 def classes() -> Path:

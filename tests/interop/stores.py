@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import mmap
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from trmq.log.scan import parse_record
 from trmq.message import decode_properties
@@ -25,6 +25,11 @@ class Record(NamedTuple):
     @property
     def end(self) -> int:
         return self.offset + self.size
+
+
+def record_of(found: Any) -> Record:
+    key = decode_properties(found.properties).get("UNIQ_KEY", "")
+    return Record(found.phy, found.size, found.topic, found.queue_id, found.queue_offset, key)
 
 
 class Log:
@@ -57,9 +62,8 @@ class Log:
                     if isinstance(found, str):
                         self.reason = found
                         return
-                    key = decode_properties(found.properties).get("UNIQ_KEY", "")
                     at = self.end = at + found.size
-                    yield Record(found.phy, found.size, found.topic, found.queue_id, found.queue_offset, key)
+                    yield record_of(found)
 
     def read(self, start: int, size: int) -> bytes:
         """Bytes of one segment, at most to its end."""
@@ -70,6 +74,15 @@ class Log:
 
     def by_offset(self) -> dict[int, Record]:
         return {record.offset: record for record in self.records}
+
+
+def records_at(store: Path, offsets: Iterable[int]) -> Iterator[Record | None]:
+    """The small records at these offsets; None where none begins. It maps no file, so the broker may truncate its log meanwhile."""
+    log = Log(store, start=-1)
+    for offset in offsets:
+        data = log.read(offset, 4096).ljust(4096, b"\0")
+        found = parse_record(memoryview(data), 0, CHUNK, offset)
+        yield None if isinstance(found, str) else record_of(found)
 
 
 def check_equal(a: Path, b: Path, at_least: int = 1) -> tuple[int, int]:

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from process.server import SEND, send_fields
+
 from .cluster import Broker, call, commit_log_end
 from .controlled import Controlled
 from .jvm import Driver
@@ -47,6 +49,29 @@ def test_mqadmin_reads_elects_and_cleans_through_a_follower(tmp_path: Path, java
         assert re.search(r"\nInSyncReplica:.*brokerId=2.*\s+NotInSyncReplica:.*brokerId=1", text), text
         assert "success" in mqadmin("cleanBrokerMetadata", "-a", address, "-c", "c", "-bn", "g", "-b", "1", "-l")
         assert group.view("g").ids == {2: 2}
+
+
+@pytest.mark.long
+def test_mqadmin_moves_the_master_of_trmqs_brokers_and_lists_their_epochs(tmp_path: Path, java_home: Path) -> None:
+    group = Controlled(tmp_path)
+    one, two = group.add("one"), group.add("two")
+    with ExitStack() as stack:
+        stack.callback(group.stop)
+        group.start()
+        mqadmin = stack.enter_context(closing(Mqadmin(group, tmp_path / "mqadmin")))
+        warm_up(mqadmin, address := group.controller_address)
+        ends = []
+        for master, slave in ((two, one), (one, two)):
+            group.wait_in_sync(slave, master)
+            mqadmin("electMaster", "-a", address, "-c", "DefaultCluster", "-bn", "broker-a", "-b", str(group.view().ids[master.port]))
+            group.wait_in_sync(master, slave)
+            assert call(master.port, SEND, {key: str(value) for key, value in send_fields("t").items()}, b"x")[0] == 0
+            ends.append((group.view().epoch, commit_log_end(master.port)))
+        assert f"#MasterAddr\t127.0.0.1:{one.port}\n" in mqadmin("getSyncStateSet", "-a", address, "-c", "DefaultCluster")
+        text = mqadmin("getBrokerEpoch", "-b", "broker-a")
+    (first, middle), (second, end) = ends
+    assert text.count(f"epoch={first}, startOffset=0, endOffset={middle}") == 2, text
+    assert text.count(f"epoch={second}, startOffset={middle}, endOffset={end}") == 2, text
 
 
 @pytest.mark.long

@@ -1,48 +1,45 @@
-"""Failover on real processes: the master is killed, paused and stopped under load. `-rP` prints the times without a master."""
+"""Failover on real processes: the master is killed, paused and cut off under load. `-rP` prints the times without a master."""
 
 from __future__ import annotations
 
-from contextlib import ExitStack, closing
+import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
-from .cluster import Group
+from . import network
 from .controlled import Controlled
-from .elections import Rounds, three_brokers
-from .jvm import Driver
+from .elections import WINDOW, play, table, three_brokers
 
-FAULTS = ("kill", "pause", "kill", "stop")
-WINDOW = {"duplicateWindowKeys": 100_000}
+MODES = pytest.mark.parametrize("mode", ["vote", "controller"])
 
 
-def play(group: Group, folder: Path, faults: list[str], retry_in_group: float | None = None) -> dict[str, int]:
-    with ExitStack() as stack:
-        stack.callback(group.stop)
-        group.start()
-        rounds = Rounds(group, stack.enter_context(closing(Driver(group.name_server, folder / "driver"))), retry_in_group)
-        stack.callback(setattr, rounds.own, "runs", False)
-        rounds.begin()
-        for fault in faults:
-            rounds.play(fault)
-        counts = rounds.check()
-    print(rounds.report(), counts, sep="\n")
-    return counts
+@MODES
+def test_no_acknowledged_message_is_lost_and_none_is_stored_twice(mode: str, tmp_path: Path, java_home: Path) -> None:
+    print(table({mode: play(three_brokers(mode, tmp_path, **WINDOW), ["kill", "pause"])}))
 
 
-@pytest.mark.parametrize("mode", ["vote", "controller"])
-def test_no_acknowledged_message_is_lost_and_none_is_stored_twice(mode: str, tmp_path: Path, java_home: Path, profile: str) -> None:
-    faults = list(FAULTS * 25 if profile == "long" else FAULTS[:2])
-    assert play(three_brokers(mode, tmp_path, **WINDOW), tmp_path, faults, retry_in_group=20)["stored twice"] == 0
+@pytest.mark.long
+@MODES
+@pytest.mark.parametrize("window", ["window", "no-window"])
+def test_every_fault_with_cuts_of_the_network(mode: str, window: str, tmp_path: Path, java_home: Path) -> None:
+    """The rounds run in a process of their own, because they need a network namespace."""
+    if not network.available():
+        pytest.skip(network.MISSING)
+    command = [sys.executable, "-m", "interop.rounds", "--rounds", "12", "--modes", mode, *["--no-window"] * (window == "no-window")]
+    subprocess.run(command, env=os.environ | {"PYTHONPATH": os.pathsep.join(sys.path), "TMPDIR": str(tmp_path)}, check=True)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("controller", "kinds"), [("apache", ("trmq", "trmq")), ("apache", ("apache", "trmq")), ("trmq", ("trmq", "apache"))], ids=str
+    "names", ["apache:trmq,trmq", "apache:apache,trmq", "jraft:trmq,trmq", "jraft:apache,trmq", "trmq:trmq,apache", "trmq:apache,apache"]
 )
-def test_apaches_controller_and_brokers_take_part(controller: str, kinds: tuple[str, ...], tmp_path: Path, java_home: Path) -> None:
-    """Two kills move the master there and back."""
+def test_apaches_controller_and_brokers_take_part(names: str, tmp_path: Path, java_home: Path) -> None:
+    """`names` has the kinds of the controller and of the brokers. Two kills move the master there and back."""
+    controller, _, kinds = names.partition(":")
     group = Controlled(tmp_path, controller)
-    for number, kind in enumerate(kinds):
+    for number, kind in enumerate(kinds.split(",")):
         group.add(f"broker{number}", kind)
-    play(group, tmp_path, ["kill", "kill"])
+    print(table({names: play(group, ["kill", "kill"])}))

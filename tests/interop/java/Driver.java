@@ -27,11 +27,14 @@ import org.apache.rocketmq.client.consumer.listener.ConsumeOrderlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
 import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
+import org.apache.rocketmq.client.hook.SendMessageContext;
+import org.apache.rocketmq.client.hook.SendMessageHook;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendCallback;
 import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.Message;
+import org.apache.rocketmq.common.message.MessageClientIDSetter;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
 import org.apache.rocketmq.remoting.protocol.heartbeat.MessageModel;
@@ -229,7 +232,7 @@ public class Driver {
         synchronized (answersLock) { answers.add(o); }
     }
 
-    /** Starts `threads` synchronous senders, or else one sender with `inflight` messages in flight. */
+    /** Starts `threads` synchronous senders, or else one sender with `inflight` messages in flight. `insist`: see sendUntilStored. */
     static Object load(JSONObject c) throws Exception {
         DefaultMQProducer p = producer(c);
         p.setRetryTimesWhenSendAsyncFailed(0);
@@ -242,6 +245,8 @@ public class Driver {
         long pause = c.getLongValue("pause_us", 400) * 1000;
         int threads = c.getIntValue("threads", 0);
         Semaphore inFlight = new Semaphore(c.getIntValue("inflight", 64));
+        boolean insists = c.getBooleanValue("insist");
+        if (insists) p.getDefaultMQProducerImpl().registerSendMessageHook(new Attempts());
         loaders.clear();
         for (int t = 0; t < Math.max(1, threads); t++) {
             String mine = threads > 0 ? prefix + "-" + t : prefix;
@@ -253,7 +258,7 @@ public class Driver {
                     try {
                         if (threads > 0) {
                             long began = System.currentTimeMillis();
-                            keep(p.send(m), key, began);
+                            keep(insists ? sendUntilStored(p, m) : p.send(m), key, began);
                         } else {
                             loadOne(p, m, key, inFlight);
                         }
@@ -268,6 +273,27 @@ public class Driver {
             loaders.add(loader);
         }
         return true;
+    }
+
+    /** Sends the same message again after each failure, as an application does that must not lose it. It keeps its UNIQ_KEY. */
+    static SendResult sendUntilStored(DefaultMQProducer p, Message m) throws Exception {
+        while (true) {
+            try {
+                return p.send(m);
+            } catch (Exception e) {
+                if (!loading) throw e;
+                failures.incrementAndGet();
+                Thread.sleep(5);
+            }
+        }
+    }
+
+    /** Counts the requests for each UNIQ_KEY, the client's own retries too. */
+    static final class Attempts implements SendMessageHook {
+        static final Map<String, Integer> counts = new ConcurrentHashMap<>();
+        public String hookName() { return "attempts"; }
+        public void sendMessageBefore(SendMessageContext c) { counts.merge(MessageClientIDSetter.getUniqID(c.getMessage()), 1, Integer::sum); }
+        public void sendMessageAfter(SendMessageContext c) { }
     }
 
     static void loadOne(DefaultMQProducer p, Message m, String key, Semaphore inFlight) throws Exception {
@@ -296,6 +322,7 @@ public class Driver {
         JSONObject o = new JSONObject();
         o.put("answers", answers());
         o.put("failures", failures.get());
+        o.put("attempts", Attempts.counts);
         return o;
     }
 

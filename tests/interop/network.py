@@ -1,0 +1,102 @@
+"""A private network in which a broker can be cut off. It needs Linux, `unshare`, `nsenter` and `ip`, but not root.
+
+The test runs in a network namespace of its own, with its name server, controller and clients at 127.0.0.1. Each broker has a further
+namespace and its own 127.x address, and the test's namespace routes between them. A cut drops packets silently in both directions. So no
+connection is reset, and after the healing TCP delivers what was sent in the meantime. The machine's own network is not changed.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterable
+from functools import cache
+from pathlib import Path
+
+from .cluster import LOOPBACK, Broker
+
+MISSING = "cuts need unshare, nsenter and ip, and a Linux that lets users make network namespaces with veth"
+INSIDE = "TRMQTEST_OWN_NETWORK"
+UNSHARE = ("unshare", "--map-root-user", "--net")
+VOID = 99
+"""The routing table, and the priority of the rules, that lead nowhere."""
+ROUTER = {"conf/all/route_localnet": 1, "conf/all/rp_filter": 0, "conf/default/rp_filter": 0, "ip_forward": 1}
+ENV = os.environ | {"PATH": f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"}
+
+
+@cache
+def available() -> bool:
+    if not all(shutil.which(tool, path=ENV["PATH"]) for tool in ("unshare", "nsenter", "ip")):
+        return False
+    return subprocess.run([*UNSHARE, "ip", "link", "add", "type", "veth"], env=ENV, capture_output=True).returncode == 0
+
+
+def enter() -> None:
+    """Start this program again in a namespace of its own. It returns only there."""
+    if os.environ.get(INSIDE) != str(os.getpid()):
+        os.execvpe("unshare", [*UNSHARE, sys.executable, *sys.orig_argv[1:]], ENV | {INSIDE: str(os.getpid())})
+    for key, value in ROUTER.items():
+        Path("/proc/sys/net/ipv4", key).write_text(str(value))
+    ip("link set lo up", "address flush dev lo", f"address add {LOOPBACK}/32 dev lo scope global")
+    ip("rule add priority 1000 lookup local", "rule delete priority 0")  # a cut must come before the delivery to 127.0.0.1
+    ip("link add name void arp off type veth peer name void-end", "link set void up", "link set void-end up")
+    ip(f"route add default dev void table {VOID}")
+
+
+def ip(*commands: str, prefix: Iterable[str] = ()) -> None:
+    assert os.environ.get(INSIDE) == str(os.getpid()), "call enter() first: this would change the machine's own network"
+    done = subprocess.run([*prefix, "ip", "-batch", "-"], input="\n".join(commands) + "\n", env=ENV, text=True, capture_output=True)
+    assert done.returncode == 0, (commands, done.stderr)
+
+
+class Network:
+    """Moves brokers that are not started yet to hosts of their own. `enter` must have returned."""
+
+    def __init__(self, brokers: Iterable[Broker]) -> None:
+        self._holders: list[subprocess.Popen[bytes]] = []
+        self._links: list[str] = []
+        self._rules: list[str] = []
+        for number, broker in enumerate(brokers, 2):
+            broker.ip = f"127.0.0.{number}"
+            broker.command[:0] = self._add_host(broker.ip, f"to{number}")
+
+    def _add_host(self, address: str, link: str) -> list[str]:
+        """Returns the words that run a command there. The namespace lives until the input of its `cat` ends."""
+        hold = "echo 1 >/proc/sys/net/ipv4/conf/all/route_localnet && echo && exec cat"
+        holder = subprocess.Popen(["unshare", "--net", "sh", "-c", hold], stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=ENV)
+        self._holders.append(holder)
+        assert holder.stdout is not None
+        assert holder.stdout.readline()
+        there = ["nsenter", f"--target={holder.pid}", "--net"]
+        ip(f"link add name {link} up type veth peer name eth0 netns {holder.pid}", f"route add {address} dev {link} src {LOOPBACK}")
+        self._links.append(link)
+        ip("link set lo up", "address flush dev lo", f"address add {address}/32 dev eth0 scope global", "link set eth0 up", prefix=there)
+        ip(f"route add {LOOPBACK} dev eth0", f"route add 127.0.0.0/27 via {LOOPBACK}", prefix=there)
+        return there
+
+    def isolate(self, broker: Broker) -> None:
+        self._drop([f"from {broker.ip}", f"to {broker.ip}"])
+
+    def cut(self, broker: Broker, others: Iterable[Broker], ports: Iterable[int]) -> None:
+        """Cut it off from these brokers, and from the servers at these ports of 127.0.0.1."""
+        flows = [f"from {one} to {two}" for other in others for one, two in ((broker.ip, other.ip), (other.ip, broker.ip))]
+        for port in ports:
+            flows += [f"from {broker.ip} to {LOOPBACK} dport {port}", f"from {LOOPBACK} to {broker.ip} sport {port}"]
+        self._drop(flows)
+
+    def _drop(self, flows: list[str]) -> None:
+        rules = [f"priority {VOID} {flow} ipproto 6 lookup {VOID}" for flow in flows]  # TCP only: ARP would turn silence into errors
+        ip(*(f"rule add {rule}" for rule in rules))
+        self._rules += rules
+
+    def heal(self) -> None:
+        ip(*(f"rule delete {rule}" for rule in self._rules))
+        self._rules.clear()
+
+    def close(self) -> None:
+        self.heal()
+        ip(*(f"link delete {link}" for link in self._links))
+        for holder in self._holders:
+            holder.communicate()
