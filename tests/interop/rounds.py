@@ -14,6 +14,7 @@ and judged by the specification. A failed run keeps its stores and logs.
 from __future__ import annotations
 
 import argparse
+import logging
 import shutil
 import tempfile
 from contextlib import closing
@@ -50,6 +51,7 @@ def main() -> None:
         parser.error(network.MISSING if jvm.available() else jvm.MISSING)
     jvm.classes()  # Maven needs the machine's network
     network.enter()
+    logging.getLogger("trmq").setLevel(logging.ERROR)  # the client warns of each lost broker
     faults = list(islice(cycle(faults), options.rounds))
     print(table({mode: run(mode, faults, window=not options.no_window) for mode in options.modes.split(",")}))
 
