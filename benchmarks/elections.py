@@ -11,6 +11,7 @@ about doubles the time of small functions: read shares and calls, not microsecon
 from __future__ import annotations
 
 import argparse
+import json
 import pstats
 import signal
 import tempfile
@@ -25,8 +26,8 @@ from compare import bench, row
 from pairs import JVM_APACHE, SETTINGS
 
 from interop import jvm
-from interop.cluster import Broker, Group
-from interop.elections import elected_master, three_brokers
+from interop.cluster import Broker, Group, call
+from interop.elections import RUNTIME_INFO, elected_master, three_brokers
 from interop.pair import wait_for
 
 FASTER = {"vote": 3.0, "controller": 2.0}
@@ -98,14 +99,19 @@ def profile(mode: str, options: argparse.Namespace) -> None:
             roles = {"master": master, "slave": next(broker for broker in group.brokers if broker is not master)}
             for broker in roles.values():
                 send_signal(broker, signal.SIGUSR1)
-            windows = bench(group, "sync", "--threads", threads, "--warm", "0", "--secs", options.secs, "--runs", "3")
-            messages = sum(window["msgs"] for window in windows)
+            before = stored(master)
+            bench(group, "sync", "--threads", threads, "--warm", options.warm, "--secs", options.secs, "--runs", "3")
+            messages = stored(master) - before
             profiles = {role: take_profile(broker) for role, broker in roles.items()}
             assert elected_master(group) is master, "the master changed during the load"
             for role, stats in profiles.items():
                 calls = stats.total_calls / messages  # type: ignore[attr-defined]  # missing in the stubs
                 print(f"=== {mode}, {threads} threads, {role}: {messages:,} messages, {calls:.0f} calls a message")
                 stats.strip_dirs().sort_stats("tottime").print_stats(options.lines)
+
+
+def stored(master: Broker) -> int:
+    return int(json.loads(call(master.port, RUNTIME_INFO)[2])["table"]["msgPutTotalTodayNow"])
 
 
 def send_signal(broker: Broker, number: int) -> None:
