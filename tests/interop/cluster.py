@@ -13,7 +13,7 @@ import struct
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -272,13 +272,16 @@ class Group:
             self.choose_ports()
             try:
                 self.start_name_servers()
-                for broker in brokers or self.brokers:
-                    broker.start_and_wait()
+                self.start_brokers(brokers or self.brokers)
                 return
             except RuntimeError:
                 self.stop()
                 if attempt == 2:
                     raise
+
+    def start_brokers(self, brokers: Sequence[Broker]) -> None:
+        for broker in brokers:
+            broker.start_and_wait()
 
     def choose_ports(self) -> None:
         self.ns_ports = free_ports(len(self.ns_ports))

@@ -7,7 +7,7 @@ import re
 import socket
 import threading
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from statistics import median, quantiles
@@ -51,6 +51,13 @@ class Voting(Group):
         peers = ";".join(f"n{number}-{broker.ip}:{port}" for number, (broker, port) in enumerate(places))
         for broker in self.brokers:
             broker.settings["dLegerPeers"] = peers
+
+    def start_brokers(self, brokers: Sequence[Broker]) -> None:
+        """All at once: under DLedger, a broker registers only after an election."""
+        for broker in brokers:
+            broker.start()
+        for broker in brokers:
+            broker.wait_until(broker.answers, f"{broker.kind} broker", 180, pause=0.1)
 
 
 def three_brokers(mode: str, folder: Path, **settings: Any) -> Group:
