@@ -1,0 +1,99 @@
+"""A log in a small scope. Each record has one byte: the number of the epoch in which it was written. `Failover` keeps the epochs."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine, Sequence
+from contextlib import suppress
+from itertools import combinations
+from types import SimpleNamespace
+from typing import Any, NamedTuple, cast
+
+from trmq.broker.failover import mandate
+from trmq.raft.messages import Position
+from trmq.replica.epochs import Epoch, EpochList
+
+from .search import remembered
+
+LOST = "a broker that can be elected lacks a committed record"
+REPLACED = "a committed record was replaced"
+TWO_MASTERS = "an epoch has two masters"
+
+
+class Log(NamedTuple):
+    records: bytes = b""
+    epochs: tuple[Epoch, ...] = ()
+
+
+class _Failover(mandate.Failover):
+    """Without a disk, so that its coroutines never wait."""
+
+    def __init__(self, log: Log, epoch: int = 0) -> None:
+        self.epochs, self.mandate, self.committed = EpochList(log.epochs), mandate.Mandate(epoch), 0
+        self._records, self.lost_tail = log.records, cast(Any, SimpleNamespace(damaged_at=None, former=None))
+        self._store = cast(Any, SimpleNamespace(min_phy=0, max_phy=len(log.records)))
+
+    async def _save(self, epochs: EpochList) -> None:
+        self.epochs = epochs
+
+    def log_after(self, call: Coroutine[Any, Any, object]) -> Log:
+        with suppress(StopIteration):
+            call.send(None)
+        return Log(self._records, tuple(self.epochs.entries))
+
+
+@remembered
+def position(log: Log) -> Position:
+    return Position(*_Failover(log).position())
+
+
+@remembered
+def opened(log: Log, epoch: int) -> Log:
+    failover = _Failover(log)
+    return failover.log_after(failover.open_epoch(epoch))
+
+
+@remembered
+def restarted(log: Log, lost: int = 0) -> Log:
+    """After a restart without the last `lost` records."""
+    failover = _Failover(Log(log.records[: len(log.records) - lost], log.epochs))
+    return failover.log_after(failover.trim())
+
+
+@remembered
+def appended(log: Log, epoch: int) -> Log:
+    return Log(log.records + bytes([epoch]), log.epochs)
+
+
+@remembered
+def joining(mine: Log, masters: Log, epoch: int) -> tuple[str, Log] | None:
+    """The next step of a slave before it may copy and report, or None. It may crash between two steps."""
+    end, theirs = len(mine.records), EpochList(masters.epochs)
+    common = mandate.common_end(EpochList(mine.epochs), end, theirs, len(masters.records))  # type: ignore[attr-defined]
+    if common is not None and common < end:
+        return "truncates", Log(mine.records[:common], mine.epochs)
+    failover = _Failover(mine, epoch)
+    adopted = failover.log_after(failover.adopt(epoch, theirs, len(masters.records)))
+    return None if adopted == mine else ("takes the master's epochs", adopted)
+
+
+def copied(mine: Log, masters: Log) -> Log | None:
+    """With the master's next record, or None if there is none."""
+    end = len(mine.records)
+    return appended(mine, masters.records[end]) if end < len(masters.records) else None
+
+
+def longer(committed: bytes, now: bytes) -> bytes | None:
+    """The committed records after a master has committed `now`. None if the two contradict each other."""
+    return committed if committed.startswith(now) else now if now.startswith(committed) else None
+
+
+@remembered
+def mismatch(logs: Sequence[Log]) -> str:
+    """Raft's log matching, and the epochs that it relies on."""
+    for log in logs:
+        if any(EpochList(log.epochs).at(offset).number != writer for offset, writer in enumerate(log.records)):
+            return "a record lies in another epoch than that of its writer"
+    for (one, _), (other, _) in combinations(logs, 2):
+        if any(one[end] == other[end] and one[:end] != other[:end] for end in range(min(len(one), len(other)))):
+            return "two logs share a record, but differ before it"
+    return ""
