@@ -203,6 +203,7 @@ def equal_epochs_have_equal_bytes(history: History) -> Witnesses:
     mutants=(
         "a_timeout_is_a_success",
         "votes_ignore_the_log",
+        "the_floor_ends_before_the_flush",
         "a_wiped_voter_votes_at_once",
         "any_broker_may_be_elected",
         "a_master_resumes_its_epoch",

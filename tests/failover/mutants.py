@@ -14,6 +14,7 @@ from trmq.broker.failover import mandate
 from trmq.broker.failover.mandate import Failover
 from trmq.broker.failover.master import ElectedMaster
 from trmq.broker.failover.slave import ElectedJoining
+from trmq.broker.failover.vote import GroupVote
 from trmq.broker.lost_tail import LostTail
 from trmq.controller.decide import Rules
 from trmq.controller.elect import Elector
@@ -182,6 +183,11 @@ def votes_are_not_saved(patch: Patch) -> None:
 @mutant("P-EL-4", story="a_lagging_slave_outlives_the_others/vote")
 def votes_ignore_the_log(patch: Patch) -> None:
     pin(patch, Election, "position", Position(0, 0))
+
+
+@mutant("P-EL-4", story="the_power_fails_while_a_wiped_voter_catches_up/vote")
+def the_floor_ends_before_the_flush(patch: Patch) -> None:
+    patch.setattr(GroupVote, "_flush_for", nothing)
 
 
 @mutant("P-EL-4", story="the_second_copy_is_wiped/vote")

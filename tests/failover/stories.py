@@ -162,6 +162,24 @@ async def the_second_copy_is_damaged(run: Run) -> None:
     await until(servers.masters, 2.5)
 
 
+@story("vote", sync_flush=True)
+async def the_power_fails_while_a_wiped_voter_catches_up(run: Run) -> None:
+    """Its vote reaches the disk sooner than its log."""
+    servers, (old, near, far) = run.servers, roles(run)
+    part(run, old, far)
+    await run.clients.send(old)
+    end = servers.serving[old].store.max_phy
+    servers.crash(near, "disk", down_s=0.0)
+    await until(lambda: near in servers.serving, PATIENCE_S)
+    servers.world.hosts[near].disk.latency = lambda op, path: 0.5 * path.startswith("commitlog/")
+    await until(lambda: servers.serving[near].store.max_phy >= end, PATIENCE_S)
+    await trio.sleep(0.2)
+    servers.crash(old)
+    servers.crash(near, "power", down_s=0.1, kept="none")
+    await until(servers.masters, 2.5)
+    await trio.sleep(0.2)
+
+
 @story("vote")
 async def an_old_record_reaches_a_majority(run: Run) -> None:
     """Figure 8 of the Raft paper."""

@@ -59,6 +59,7 @@ class GroupVote:
         self._file = VoteFile(host.disk, PATH, group)
         saved, now = self._file.load(), trio.current_time()
         self._election = Election(group.me, group.addresses, saved, failover.position, host.random, now, preferred=preferred)
+        self._has_floor = saved is None or saved.floor is not None
         self._leader_at = 0, ""
         """A term, and the client address of its leader."""
         self._rule: Majority | None = None
@@ -155,6 +156,7 @@ class GroupVote:
         """While the disk is full, the answers to new messages are dropped. Raft repeats what is lost."""
         while True:
             try:
+                await self._flush_for(vote)
                 return await self._file.save(vote)
             except DiskFull as error:
                 self._failover.problem = f"this voter cannot save its vote: {error}"
@@ -169,6 +171,12 @@ class GroupVote:
         with trio.move_on_after(election.timeouts.election):
             while election.term == term and election.transferring is not None:
                 await self._sent.wait()
+
+    async def _flush_for(self, vote: Vote) -> None:
+        """The floor protects records that this voter has lost. It may leave the disk only when their new copies are durable."""
+        if self._has_floor and vote.floor is None:
+            await self._broker.store_service.flush()
+        self._has_floor = vote.floor is not None
 
     async def _transfer(self, broker_id: int) -> None:
         """Raises `ConfigError`."""
