@@ -1,6 +1,7 @@
 """Clauses, tests and seeded bugs agree: nothing is promised that no test judges, and no clause passes because it cannot fail.
 
-The clauses and seeded bugs run in `property/test_scenarios.py`, `chaos/test_scenarios.py` and `failover/test_clauses.py`.
+The clauses and seeded bugs run in `property/test_scenarios.py`, `chaos/test_scenarios.py`, `failover/test_clauses.py`,
+`raft/test_storm.py` and `controller/test_clauses.py`.
 """
 
 from __future__ import annotations
@@ -14,8 +15,10 @@ from types import ModuleType
 import pytest
 
 from chaos.every import MUTANTS as CLUSTER_MUTANTS
+from controller.random_requests import MUTANTS as CONTROLLER_MUTANTS
 from failover.mutants import MUTANTS as ELECTION_MUTANTS
 from property.upkeep_mutants import MUTANTS as STORE_MUTANTS
+from raft.seeded_bugs import MUTANTS as RAFT_MUTANTS
 from trmq_lab.atlas import FAULTS
 from trmq_lab.spec_manual import judged_by, manual, models
 from trmq_specs import PAGES
@@ -26,7 +29,8 @@ from trmq_specs.pages import name_of, prose
 TESTS = Path(__file__).parent
 SPECS = TESTS.parent / "specs"
 KEPT = TESTS / "chaos" / "kept"
-MUTANTS = STORE_MUTANTS | CLUSTER_MUTANTS | ELECTION_MUTANTS
+PARTS = (STORE_MUTANTS, CLUSTER_MUTANTS, ELECTION_MUTANTS, RAFT_MUTANTS, CONTROLLER_MUTANTS)
+MUTANTS = {name: mutant for part in PARTS for name, mutant in part.items()}
 MODEL_LINES = 40
 WITHOUT_ARTICLE = {"retention": "The articles do not cover retention"}
 """Page → the text that replaces its citation."""
@@ -53,7 +57,7 @@ def test_every_clause_names_its_source_and_seeded_bugs_that_exist(id: str) -> No
 
 
 def test_every_seeded_bug_is_listed_by_a_clause() -> None:
-    assert len(MUTANTS) == len(STORE_MUTANTS) + len(CLUSTER_MUTANTS) + len(ELECTION_MUTANTS)
+    assert len(MUTANTS) == sum(map(len, PARTS))
     listed = {name for clause in REGISTRY.values() for name in clause.mutants}
     assert set(MUTANTS) == listed
 

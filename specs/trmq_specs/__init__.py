@@ -8,6 +8,7 @@ from . import (
     arrival,
     bad_input,
     checker,
+    controller,
     delay,
     delivery,
     dispatch,
@@ -20,6 +21,7 @@ from . import (
     loss,
     once,
     order,
+    raft,
     rebalance,
     recovery,
     retention,
@@ -51,8 +53,10 @@ CLUSTER_PAGES = (
     bad_input,
 )
 """The pages about brokers, name servers and clients together."""
-PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections)
+PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections, raft, controller)
 STORE = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in STORE_PAGES})
 ELECTIONS = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == elections.__name__)
 """These clauses have their own events and their own search."""
-CLUSTER = tuple(id for id in REGISTRY if id not in STORE + ELECTIONS)
+RAFT = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == raft.__name__)
+CONTROLLER = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == controller.__name__)
+CLUSTER = tuple(id for id in REGISTRY if id not in STORE + ELECTIONS + RAFT + CONTROLLER)

@@ -23,14 +23,16 @@ from typing import Any
 import pytest
 
 from chaos import event_sim_mutants, every
+from controller import random_requests
 from failover import mutants as election_mutants
 from failover import stories
 from property import upkeep, upkeep_mutants
 from property.mutants import Mutant
+from raft import seeded_bugs
 from trmq.log import marks
 from trmq_lab import atlas, judging
 from trmq_lab.event_sim import play as event_sim
-from trmq_specs import CLUSTER, ELECTIONS, PAGES, STORE, pages
+from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, PAGES, RAFT, STORE, pages
 from trmq_specs.clause import REGISTRY, Verdict
 
 DOCS = Path(__file__).parent.parent.parent / "docs"
@@ -48,8 +50,8 @@ APACHE: dict[str, tuple[str, ...]] = {
     "#5663: the sync-state set is known to the controller and not yet to the master": ("an_unanswered_proposal_is_forgotten",),
     "#7017: an isolated master goes on acknowledging": ("an_isolated_master_goes_on_alone",),
     "#9689: an epoch entry is missing when a master keeps its role": ("a_returning_master_opens_no_epoch",),
-    "#6342: two sync-state sets with one epoch": ("two_sets_have_one_epoch",),
-    "unclean election": ("any_broker_may_be_elected",),
+    "#6342: two sync-state sets with one epoch": ("two_sets_have_one_epoch", "a_change_keeps_the_epoch_of_the_set"),
+    "unclean election": ("any_broker_may_be_elected", "an_operator_elects_any_broker"),
 }
 """Bugs that lost messages of Apache RocketMQ's users, and the seeded bugs that are like them (the nearest that the code here allows)."""
 EXPLAINED: dict[str, str] = {}
@@ -64,7 +66,7 @@ Row = dict[str, Any]
 def registered() -> dict[Key, tuple[str, ...]]:
     """Every seeded bug, with the clauses (at L2: or rules) that must catch it."""
     found: dict[Key, tuple[str, ...]] = {}
-    for name in (*upkeep_mutants.MUTANTS, *every.MUTANTS, *election_mutants.MUTANTS):
+    for name in (*upkeep_mutants.MUTANTS, *every.MUTANTS, *election_mutants.MUTANTS, *seeded_bugs.MUTANTS, *random_requests.MUTANTS):
         found[STORIES, name] = tuple(sorted(id for id, clause in REGISTRY.items() if name in clause.mutants))
     for name, mutant in event_sim_mutants.MUTANTS.items():
         found[CORES, name] = mutant.kills
@@ -157,6 +159,8 @@ def rows_of(wanted: Iterable[Key], commit: str) -> list[Row]:
             (upkeep_mutants.MUTANTS, upkeep.SCENARIOS, STORE),
             (every.MUTANTS, every.SCENARIOS, CLUSTER),
             (election_mutants.MUTANTS, stories.SCENARIOS, ELECTIONS),
+            (seeded_bugs.MUTANTS, seeded_bugs.SCENARIOS, RAFT),
+            (random_requests.MUTANTS, random_requests.SCENARIOS, CONTROLLER),
         )
         for mutants, scenarios, ids in parts:
             green: dict[str, bool] = {}
@@ -243,9 +247,9 @@ def page(found: Mapping[str, Any]) -> str:
         lines.append(f"| {link(id)} | {', '.join(f'`{name}`' for name in found['clauses'][id]) or '**none**'} |")
     if EXPLAINED:
         lines += ["", "## Survivors", "", *(f"* `{name}`: {why}" for name, why in EXPLAINED.items())]
-    lines += ["", "## Bugs that Apache RocketMQ had", "", "| Bug | Seeded here as |", "| --- | --- |"]
+    lines += ["", "## Bugs that Apache RocketMQ had", "", "| Bug | Seeded here as | Caught by |", "| --- | --- | --- |"]
     for bug, like in APACHE.items():
-        lines.append(f"| {bug} | {', '.join(f'`{name}`' for name in like)} |")
+        lines.append(f"| {bug} | {', '.join(f'`{name}`' for name in like)} | {', '.join(map(link, catchers(found, like)))} |")
     lines += [
         "",
         "## Elsewhere",
@@ -254,6 +258,11 @@ def page(found: Mapping[str, Any]) -> str:
         "their own; their tests fail if one of them survives ([`verification.md`](../docs/verification.md)).",
     ]
     return "\n".join(lines) + "\n"
+
+
+def catchers(found: Mapping[str, Any], names: Iterable[str]) -> list[str]:
+    """The clauses that have caught one of these seeded bugs."""
+    return [id for id in MUST if set(names) & set(found["clauses"][id])]
 
 
 def table_row(one: Mapping[str, Any]) -> str:

@@ -10,7 +10,7 @@ import json
 
 import pytest
 
-from chaos.kill_matrix import APACHE, EXPLAINED, OUT, PAGE, key, page, registered, stale, summary, table_row
+from chaos.kill_matrix import APACHE, EXPLAINED, OUT, PAGE, catchers, key, page, registered, stale, summary, table_row
 from trmq_specs.clause import REGISTRY
 
 MEND = "run `PYTHONPATH=tests python -m chaos.kill_matrix --stale`"
@@ -34,9 +34,8 @@ def test_every_seeded_bug_is_dead_or_explained_and_every_clause_has_killed() -> 
     assert set(EXPLAINED) <= {name for _, name in registered()}
 
 
-def test_bugs_of_apache_are_seeded_as_bugs_that_exist() -> None:
-    names = {name for like in APACHE.values() for name in like}
-    assert names <= {name for _, name in registered()}
+def test_each_bug_of_apache_is_seeded_and_a_clause_has_caught_it() -> None:
+    assert [name for like in APACHE.values() for name in like if not catchers(FOUND, [name])] == []
 
 
 @pytest.mark.parametrize("what", ["gone", "listed otherwise", "survives", "not green"])

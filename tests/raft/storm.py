@@ -1,4 +1,4 @@
-"""Runs `Raft`s under random faults, and checks Raft's safety properties after every step.
+"""Runs `Raft`s under random faults, and records a history for the clauses P-RAFT.
 
 Messages are lost, repeated and reordered. Links are cut, members crash before or after a write, and one member at a time loses its disk.
 A write takes time, and messages arrive meanwhile.
@@ -7,39 +7,39 @@ A write takes time, and messages arrive meanwhile.
 from __future__ import annotations
 
 import heapq
+import math
 import random
 from collections import Counter
 from itertools import count
+from unittest import mock
 
+from trmq.raft import core
 from trmq.raft.core import Change, Raft, Ready, merged
 from trmq.raft.election import Timeouts
-from trmq.raft.entries import Entry
+from trmq.raft.messages import Message, VoteAnswer, VoteRequest
+from trmq_specs.history import CommitRaised, EntriesApplied, Event, History, RaftCalmed, RaftLogSaved, VoteGiven
+from trmq_specs.raft import CALMS_S
 
 TIMEOUTS = Timeouts(heartbeat=0.3, election=1.0, hurry=0.03)
-
-
-class Violation(Exception):
-    """Its text is the name of the property."""
-
-
-def demand(condition: object, name: str) -> None:
-    if not condition:
-        raise Violation(name)
 
 
 class Member:
     """A running process. Its state machine is the series of the commands that it has applied."""
 
     def __init__(self, raft: Raft) -> None:
-        self.raft, self.state = raft, b""
+        self.raft, self.state, self.commit = raft, b"", raft.commit
         self.writing: Ready | None = None
 
 
 class Storm:
-    """A run either changes the members or wipes disks: a wiped member would need the current list."""
+    """A run either changes the members or wipes disks: a wiped member would need the current list.
 
-    def __init__(self, seed: int) -> None:
-        self.dice, self.now = random.Random(seed), 0.0
+    With a small `entries_max`, a follower gets a new leader's old entries without its first own one.
+    """
+
+    def __init__(self, seed: int, entries_max: int = core.ENTRIES_MAX) -> None:
+        self._entries_max = entries_max
+        self.seed, self.dice, self.now = seed, random.Random(seed), 0.0
         self.first = "abcde"[: self.dice.choice((2, 3, 3, 3, 4, 5))]
         self.changing = self.dice.random() < 0.35
         self.names = "abcde" if self.changing else self.first
@@ -47,10 +47,8 @@ class Storm:
         self.disks: dict[str, Change | None] = dict.fromkeys(self.names)
         self.up: dict[str, Member] = {}
         self.cuts: set[tuple[str, str]] = set()
-        self.leaders: dict[int, str] = {}
-        self.committed: dict[int, tuple[Entry, int]] = {}  # with the term in which it was first applied
-        self.entries: dict[tuple[int, int], tuple[Entry, int | None]] = {}  # (index, term) -> the entry, and the term before it
-        self.states: dict[int, bytes] = {}
+        self._recorded: list[Event] = []
+        self._campaigns: set[int] = set()  # the tokens of real votes
         self.seen: Counter[str] = Counter()
         self._events: list = []
         self._order = count()
@@ -58,25 +56,29 @@ class Storm:
             self._start(name)
 
     def run(self, faults: int = 100) -> Counter[str]:
-        self._pass(1)
-        for _ in range(faults):
-            self._fault()
-            self._pass(self.dice.choice((0.002, 0.01, 0.05, 0.3, 1.0)))
-        self._calm_down()
+        with mock.patch.object(core, "ENTRIES_MAX", self._entries_max):
+            self._pass(1)
+            for _ in range(faults):
+                self._fault()
+                self._pass(self.dice.choice((0.002, 0.01, 0.05, 0.3, 1.0)))
+            self._calm_down()
         return self.seen
+
+    def history(self) -> History:
+        return History(tuple(self._recorded), origin=f"Storm({self.seed}, {self._entries_max})")
 
     def _calm_down(self) -> None:
         self.loss = 0.0
         self.cuts.clear()
         for name in self.names:
             self._start(name)
-        for _ in range(60):
+        for waited in range(int(CALMS_S)):
             self._pass(1)
             for member in self.up.values():
                 if member.raft.settled and all(self.up[name].state == member.state for name in member.raft.election.members):
-                    demand(member.raft.applied >= len(self.committed), "committed entries stay")
+                    self._recorded.append(RaftCalmed(waited + 1, member.raft.applied))
                     return
-        raise Violation("progress")
+        self._recorded.append(RaftCalmed(math.inf, 1 << 30))
 
     # --- faults and requests
 
@@ -170,6 +172,7 @@ class Storm:
 
     def _work(self, name: str) -> None:
         member = self.up[name]
+        self._note_commit(member)
         while member.writing is None:
             member.writing = ready = member.raft.ready()
             if ready.change is not None:
@@ -181,39 +184,42 @@ class Storm:
 
     def _written(self, name: str, member: Member, leading: bool) -> None:
         if self.up.get(name) is member:
-            change = member.writing.change
-            self._save(name, member.writing)
-            if leading:
-                self._check_leader(name, change.vote.term)
+            self._save(name, member.writing, leading=leading)
             self._finish(member, member.writing)
             self._work(name)
 
-    def _save(self, name: str, ready: Ready) -> None:
+    def _save(self, name: str, ready: Ready, *, leading: bool = False) -> None:
         old = self.disks[name]
         self.seen["truncation"] += old is not None and ready.change.snapshot is None and ready.change.after < old.after + len(old.entries)
         disk = self.disks[name] = merged([ready.change] if old is None else [old, ready.change])
-        before = disk.snapshot.term
-        for index, entry in enumerate(disk.entries, disk.after + 1):
-            demand(self.entries.setdefault((index, entry.term), (entry, before)) == (entry, before), "log matching")
-            before = entry.term
+        entries = tuple((entry.term, entry) for entry in disk.entries)
+        self._recorded.append(RaftLogSaved(name, disk.vote.term, leading, disk.after, disk.snapshot.term, entries))
 
-    def _check_leader(self, name: str, term: int) -> None:
-        demand(self.leaders.setdefault(term, name) == name, "one leader per term")
-        disk = self.disks[name]
-        log = dict(enumerate(disk.entries, disk.after + 1))
-        for index, (entry, since) in self.committed.items():
-            demand(since > term or index <= disk.after or log.get(index) == entry, "committed entries stay")
+    def _note_commit(self, member: Member) -> None:
+        raft = member.raft
+        if raft.leading and raft.commit > member.commit:
+            self._recorded.append(CommitRaised(raft.election.me, raft.election.term, raft.log.term_at(raft.commit)))
+        member.commit = raft.commit
+
+    def _note_vote(self, message: Message) -> None:
+        if isinstance(message, VoteRequest) and not message.pre:
+            self._campaigns.add(message.token)
+        elif isinstance(message, VoteAnswer) and message.granted and message.token in self._campaigns:
+            saved = self.disks[message.sender].vote
+            self._recorded.append(VoteGiven(message.sender, message.term, message.to, (saved.term, saved.voted_for)))
 
     def _finish(self, member: Member, ready: Ready) -> None:
         for message in ready.messages:
+            self._note_vote(message)
             for _ in range((self.dice.random() >= self.loss) + (self.dice.random() < self.loss / 2)):
                 self._later(self.dice.uniform(0, 2 if self.dice.random() < self.loss else 0.01), self._deliver, message)
         if ready.restore is not None:
             member.state = ready.restore.data
             self.seen["restore"] += 1
-        for index, entry in enumerate(ready.committed, ready.applied - len(ready.committed) + 1):
-            demand(self.committed.setdefault(index, (entry, member.raft.election.term))[0] == entry, "committed entries stay")
-            member.state += entry.data
-        demand(self.states.setdefault(ready.applied, member.state) == member.state, "equal state machines")
+        if ready.committed or ready.restore is not None:
+            member.state += b"".join(entry.data for entry in ready.committed)
+            election, entries = member.raft.election, tuple((entry.term, entry) for entry in ready.committed)
+            self._recorded.append(EntriesApplied(election.me, election.term, ready.applied, entries, member.state))
         member.raft.advance(ready)
+        self._note_commit(member)
         member.writing = None

@@ -41,6 +41,7 @@ SILENT = -1
 NOW, SET_EPOCH = 100.0, 5
 GAP = "a member of the SyncStateSet lacks a committed record"
 ONE_EPOCH = "two sets have one epoch"
+STALE = "the controller accepts a proposal with an old epoch"
 
 
 class Lead(NamedTuple):
@@ -95,7 +96,14 @@ def _rules(group: replicated.BrokerGroup, alive: dict[int, Position], *, unclean
     rules = Rules(replicated.State(), Liveness(), unclean)
     rules.state.groups[group.name] = group
     for place, position in alive.items():
-        beat = BrokerHeartbeat("c", f"b{place}", "g", place + 1, *position, **({'trmq_keeps_set': not apache} if hasattr(BrokerHeartbeat, 'trmq_keeps_set') else {}))
+        beat = BrokerHeartbeat(
+            "c",
+            f"b{place}",
+            "g",
+            place + 1,
+            *position,
+            **({"trmq_keeps_set": not apache} if hasattr(BrokerHeartbeat, "trmq_keeps_set") else {}),
+        )
         rules.liveness.heartbeat(group, beat, place, NOW)
     return rules
 
@@ -105,27 +113,29 @@ def _thawed(group: Group) -> replicated.BrokerGroup:
     return replicated.BrokerGroup("g", "c", brokers, 4, group.master + 1, group.epoch, _ids(group.members), SET_EPOCH)
 
 
-def _altered(now: replicated.BrokerGroup, sender: Group, proposal: Ids, set_epoch: int) -> replicated.BrokerGroup | None:
+def _altered(now: replicated.BrokerGroup, sender: Group, proposal: Ids) -> replicated.BrokerGroup | None:
     rules = _rules(now, dict.fromkeys(PLACES, Position(0, 0)))
     request = AlterSyncStateSet("g", sender.master + 1, sender.epoch)
-    event = rules.alter(request, bodies.SyncStateSet(list(_ids(proposal)), set_epoch), NOW).event
-    return event and event.group
+    event = rules.alter(request, bodies.SyncStateSet(list(_ids(proposal)), SET_EPOCH), NOW).event
+    return None if event is None else event.group
 
 
-def _changes(group: Group, new: replicated.BrokerGroup) -> Iterator[tuple[Group, str]]:
-    """The new state with the rule that it breaks. The waiting proposals are stale now: the controller gets each once, and it is gone."""
-    for one in (new, *(_altered(new, group, proposal, SET_EPOCH) for proposal in group.proposals)):
-        if one is not None and one.master is not None:
-            after = Group(one.master_epoch, one.master - 1, _places(one.in_sync))
-            two_sets = after.members != group.members and one.set_epoch == SET_EPOCH
-            yield after, ONE_EPOCH if two_sets else logs.TWO_MASTERS if after.epoch == group.epoch and after[1] != group[1] else ""
+def _changed(group: Group, new: replicated.BrokerGroup) -> tuple[Group, str]:
+    """The new state, and the rule that it breaks. The waiting proposals are stale now, and the controller must refuse them."""
+    assert new.master is not None
+    after = Group(new.master_epoch, new.master - 1, _places(new.in_sync))
+    if after.members != group.members and new.set_epoch <= SET_EPOCH:
+        return after, ONE_EPOCH
+    if after.master != group.master and after.epoch <= group.epoch:
+        return after, logs.TWO_MASTERS
+    return after, STALE if any(_altered(new, group, proposal) for proposal in group.proposals) else ""
 
 
 @remembered
 def applied(group: Group) -> list[tuple[Group, str]]:
     """Each state that a waiting proposal can lead to."""
-    accepted = (_altered(_thawed(group), group, proposal, SET_EPOCH) for proposal in group.proposals)
-    return sorted({change for new in accepted if new is not None for change in _changes(group, new)})
+    accepted = (_altered(_thawed(group), group, proposal) for proposal in group.proposals)
+    return sorted({_changed(group, new) for new in accepted if new is not None})
 
 
 @remembered
@@ -135,7 +145,7 @@ def elected(group: Group, reported: tuple[Position, ...], unclean: bool, apache:
     for alive in chain.from_iterable(combinations(PLACES, size) for size in (1, 2, 3)):
         rules = _rules(vacant, {place: reported[place] for place in alive}, unclean=unclean, apache=apache)
         if (new := rules.elector(vacant, NOW).repaired()) is not None:
-            found.update(_changes(group, new))
+            found.add(_changed(group, new))
     return sorted(found)
 
 

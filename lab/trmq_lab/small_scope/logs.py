@@ -17,6 +17,7 @@ from .search import remembered
 LOST = "a broker that can be elected lacks a committed record"
 REPLACED = "a committed record was replaced"
 TWO_MASTERS = "an epoch has two masters"
+MISLABELLED = "a record lies in another epoch than that of its writer"
 
 
 class Log(NamedTuple):
@@ -92,7 +93,7 @@ def mismatch(logs: Sequence[Log]) -> str:
     """Raft's log matching, and the epochs that it relies on."""
     for log in logs:
         if any(EpochList(log.epochs).at(offset).number != writer for offset, writer in enumerate(log.records)):
-            return "a record lies in another epoch than that of its writer"
+            return MISLABELLED
     for (one, _), (other, _) in combinations(logs, 2):
         if any(one[end] == other[end] and one[:end] != other[:end] for end in range(min(len(one), len(other)))):
             return "two logs share a record, but differ before it"

@@ -14,6 +14,19 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
+from .consensus import (
+    BrokerHeard,
+    CommitRaised,
+    ConsensusEvent,
+    EntriesApplied,
+    GroupDecided,
+    IdClaimed,
+    IdRemoved,
+    RaftCalmed,
+    RaftLogSaved,
+    SetProposed,
+    VoteGiven,
+)
 from .consumers import (
     AllocationComputed,
     ConsumerEvent,
@@ -141,12 +154,14 @@ __all__ = [
     "AllocationComputed",
     "AnswerReceived",
     "BadInputReceived",
+    "BrokerHeard",
     "BrokerLinkLost",
     "BrokerRegistered",
     "BrokerRemembers",
     "BrokerStarted",
     "BrokerUnregistered",
     "ClusterEvent",
+    "CommitRaised",
     "ConfigLoaded",
     "ConfigSaved",
     "ConfigSaving",
@@ -158,6 +173,7 @@ __all__ = [
     "DelayRequested",
     "Disconnected",
     "DiskRecord",
+    "EntriesApplied",
     "EpochsSeen",
     "ErrorAnswered",
     "Event",
@@ -165,10 +181,13 @@ __all__ = [
     "FaultsHealed",
     "FinalRead",
     "FlushReported",
+    "GroupDecided",
     "GroupFormed",
     "GroupRebalanced",
     "GroupWhole",
     "History",
+    "IdClaimed",
+    "IdRemoved",
     "KeyQueried",
     "LogCorrupted",
     "LogDurable",
@@ -201,6 +220,8 @@ __all__ = [
     "QueuesLocked",
     "QueuesRemoved",
     "QueuesUnlocked",
+    "RaftCalmed",
+    "RaftLogSaved",
     "RecordCorrupted",
     "RecordDelivered",
     "RecordRead",
@@ -217,6 +238,7 @@ __all__ = [
     "SendFinished",
     "SendReceived",
     "ServerExited",
+    "SetProposed",
     "SlaveConnected",
     "SlaveDisconnected",
     "StartRefused",
@@ -237,10 +259,11 @@ __all__ = [
     "TopicCreated",
     "TopicDeleted",
     "TopicDrained",
+    "VoteGiven",
 ]
 
 ClusterEvent = NodeEvent | ReplicationEvent | SendEvent | RouteEvent | ConsumerEvent | WindowEvent
-Event = StoreEvent | ClusterEvent | ElectionEvent
+Event = StoreEvent | ClusterEvent | ElectionEvent | ConsensusEvent
 E = TypeVar("E")
 
 
