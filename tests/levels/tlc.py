@@ -33,19 +33,24 @@ def jar() -> Path:
     return found
 
 
-def check(model: str, config: str, *, more: dict[str, str] | None = None, long: bool = False) -> Found:
+def output(model: str, config: str, *, more: dict[str, str] | None = None, long: bool = False) -> str:
     """Run TLC on a model with the text of a configuration; `more`: further modules, by name. `long`: it has millions of states, so that
     the JVM's second compiler is worth its time."""
     tools = jar()
     with tempfile.TemporaryDirectory(prefix="trmq-tlc-") as name:
         folder = Path(name)
-        shutil.copy(MODELS / "Replication.tla", folder)
+        for path in MODELS.rglob("*.tla"):
+            shutil.copy(path, folder)
         for module, text in (more or {}).items():
             (folder / f"{module}.tla").write_text(text)
         (folder / "X.cfg").write_text(config)
         java = ["java", "-XX:+UseSerialGC", f"-XX:TieredStopAtLevel={4 if long else 1}", "-Xmx2g", "-cp", str(tools)]
         command = [*java, "tlc2.TLC", "-deadlock", "-workers", "1", "-metadir", str(folder / "meta"), "-config", "X.cfg", f"{model}.tla"]
-        said = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False, timeout=1800).stdout
+        return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False, timeout=1800).stdout
+
+
+def check(model: str, config: str, *, more: dict[str, str] | None = None, long: bool = False) -> Found:
+    said = output(model, config, more=more, long=long)
     broken = re.search(r"Invariant (\w+) is violated", said)
     count = re.findall(r"([\d,]+) distinct states found", said)
     assert broken or "No error has been found" in said, said[-3000:]
