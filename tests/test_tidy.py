@@ -107,7 +107,7 @@ MACHINE_ALLOWED = {
     "verify": {"os", "subprocess"},  # the user's commands that kill and restart
     "cli": {"os", "subprocess", "shutil", "tempfile"},
 }
-LAB_TIMERS = {"search.py", "elections/search.py", "outages/search.py", "reports/cells.py", "reports/speed.py"}
+LAB_TIMERS = {"search.py", "elections/search.py", "outages/search.py", "reports/cells.py", "reports/elected_cells.py", "reports/speed.py"}
 """Modules of the laboratory that may import `time` to measure themselves. All of its modules may import `random`, for seeded generators."""
 LINES_MAX, CLASS_LINES_MAX, FUNCTION_LINES_MAX = 500, 250, 75
 LONG_CLASS = "This class is long because"

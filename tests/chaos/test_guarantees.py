@@ -6,9 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from failover.mutants import MUTANTS
 from trmq.errors import ConfigError
 from trmq_lab.atlas import FAULTS
 from trmq_lab.coverage_goals import ENOUGH, never
+from trmq_lab.elections import promises
+from trmq_lab.reports import elected_cells
 from trmq_lab.reports.guarantees import LEVELS, cells_of, clauses, empty_without_reason, load, page, promise
 from trmq_lab.scenario import FLUSHES, MODES
 from trmq_specs.clause import REGISTRY
@@ -47,6 +50,22 @@ def test_every_cell_has_a_promise_and_its_clauses(mode: str, flush: str) -> None
     for fault in FAULTS:
         assert promise(mode, flush, fault)  # type: ignore[arg-type]
         assert set(clauses(mode, flush, fault)) <= set(REGISTRY)  # type: ignore[arg-type]
+
+
+def test_a_group_that_elects_has_lost_messages_only_where_its_row_allows_it() -> None:
+    cells = cells_of(RUNS)
+    losing = [cell for cell in elected_cells.CELLS if cells["shell", *cell].lost]
+    assert losing, "no run shows the price of allAckInSyncStateSet=false"
+    assert [cell for cell in losing if promises.promise(*cell).startswith("nothing")] == []
+    assert {id for cell in elected_cells.CELLS for id in promises.clauses(*cell)} <= set(REGISTRY)
+
+
+@pytest.mark.slow
+def test_the_run_of_such_a_cell_notices_a_seeded_bug(monkeypatch: pytest.MonkeyPatch) -> None:
+    cell = "vote", "async", "machine"
+    assert elected_cells.play_cell(1, cell)["violations"] == []
+    MUTANTS["half_is_a_majority"].seed(monkeypatch)
+    assert "P-EL-6" in {found["clause"] for found in elected_cells.play_cell(1, cell)["violations"]}
 
 
 def test_an_empty_cell_is_noticed() -> None:

@@ -16,8 +16,9 @@ from trmq.broker.pending_acks import AckBoard
 from trmq.client import retry
 from trmq.log import dispatch, index_files, reader, retention
 from trmq.message import DELAY
+from trmq.raft.election import Election
 from trmq.record import FIXED_SIZE, record_size
-from trmq.replica import quorum, transfer
+from trmq.replica import commit, epochs, quorum, transfer
 from trmq.route import latency, rebalance, selection
 
 SEGMENT = 1024
@@ -264,3 +265,41 @@ def given_back(times: int) -> tuple[int | None, int]:
 
 
 assert FIXED_SIZE
+
+
+# --- elections
+
+
+def may_vote(term: int, asked_for: int, voted_for_it: bool, voted_for_another: bool) -> bool:
+    """A member gives no vote for a past term, and no second vote in its own.
+
+    pre: term >= 0 and not (voted_for_it and voted_for_another)
+    post: implies(asked_for < term or (asked_for == term and voted_for_another), not __return__)
+    post: implies(asked_for > term or (asked_for == term and not voted_for_another), __return__)
+    """
+    member = types.SimpleNamespace(term=term, _voted_for="it" if voted_for_it else "another" if voted_for_another else None)
+    return Election._may_vote(cast(Any, member), cast(Any, types.SimpleNamespace(for_term=asked_for, sender="it")))
+
+
+def committed_by_majority(start: int, own: int, first: int, second: int) -> int:
+    """The master of three voters commits as far as itself and one slave hold the log, but only with a record of its own epoch.
+
+    pre: start >= 0 and own >= 0 and first >= -1 and second >= -1
+    post: __return__ == 0 or (start < __return__ <= own and (__return__ <= first or __return__ <= second))
+    post: implies(min(own, max(first, second)) > start, __return__ == min(own, max(first, second)))
+    """
+    rule = commit.Majority(lambda: own, frozenset({1, 2}))
+    rule.start = start
+    rule.replicas.report(1, "", 0, first)
+    rule.replicas.report(2, "", 0, second)
+    return rule.advance()
+
+
+def epoch_at(second: int, third: int, offset: int) -> tuple[int, int]:
+    """The epoch of a byte begins at or before it, and ends behind it.
+
+    pre: 0 < second < third < 1000 and 0 <= offset < 1000
+    post: __return__[0] <= offset < __return__[1]
+    """
+    listed = epochs.EpochList([epochs.Epoch(1, 0), epochs.Epoch(2, second), epochs.Epoch(3, third)])
+    return listed.at(offset).start, listed.end_of(offset)

@@ -61,6 +61,9 @@ PROOFS = (
     Proof("due", HERE, "trmq.log.dispatch", "levels_ms[level - 1]", "levels_ms[level - 2]"),
     Proof("next_level", SENDBACK, SENDBACK, "or times >= times_max:", "or times > times_max:"),
     Proof("given_back", HERE, RETRY, "return FIRST_RETRY_LEVEL +", "return 4 +"),
+    Proof("may_vote", HERE, "trmq.raft.election", "return request.for_term > self.term", "return request.for_term >= self.term"),
+    Proof("committed_by_majority", HERE, "trmq.replica.commit", "end > self.start and", "end >= self.start and"),
+    Proof("epoch_at", HERE, "trmq.replica.epochs", "entries[-1].start <= offset else", "entries[-1].start <= offset + 1 else"),
 )
 BY_NAME = {proof.function: proof for proof in PROOFS}
 

@@ -41,7 +41,8 @@ def together(chosen: dict[str, dict[str, str]]) -> str:
         constants = dict(re.findall(r"^ +(\w+) = (\w+)$", CONFIGS[name], re.M)) | changes
         lines.append(f"M{number} == INSTANCE {model_of(name)} WITH " + ", ".join(f"{key} <- {value}" for key, value in constants.items()))
         unused = [variable for variable in every if variable not in variables_of(model_of(name))]
-        inits.append(f"(which = {number} /\\ TLCSet({number}, TRUE) /\\ M{number}!Init" + "".join(f" /\\ {one} = 0" for one in unused) + ")")
+        zeros = "".join(f" /\\ {variable} = 0" for variable in unused)
+        inits.append(f"(which = {number} /\\ TLCSet({number}, TRUE) /\\ M{number}!Init{zeros})")
         nexts.append(f"(which = {number} /\\ M{number}!Next /\\ UNCHANGED <<{', '.join(['which', *unused])}>>)")
         for invariant in CONFIGS[name].partition("INVARIANTS")[2].split():
             report = f'PrintT("{name} breaks {invariant}") /\\ TLCSet({number}, FALSE)'
@@ -54,7 +55,6 @@ def together(chosen: dict[str, dict[str, str]]) -> str:
 def test_tiny_configurations_hold_or_fail_as_they_say() -> None:
     config = "INIT Init NEXT Next INVARIANT Watched SYMMETRY Renamings CONSTANT Brokers = {a, b, c}"
     said = tlc.output("All", config, more={"All": together(AT_EVERY_COMMIT)})
-    print(said[-400:])
     assert "No error has been found" in said, said[-3000:]
     assert set(re.findall(r'"(\w+) breaks (\w+)"', said)) == {(name, EXPECTED[name]) for name in AT_EVERY_COMMIT if EXPECTED[name]}
 

@@ -2,8 +2,8 @@
 
     python -m trmq_lab.reports.guarantees reports/runs > docs/guarantees.md
 
-The promises are in this module; the figures come from the files of the searches. `runs` counts the histories with a kind of fault,
-`hits` how often the fault had an effect. Each cell without figures must have a reason.
+The promises are in this module and in `elections.promises`; the figures come from the files of the searches. `runs` counts the
+histories with a kind of fault, `hits` how often the fault had an effect. Each cell without figures must have a reason.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import attrs
 
 from trmq.errors import ConfigError
 from trmq_lab.atlas import FAULTS
+from trmq_lab.elections import promises
 from trmq_lab.scenario import FLUSHES, MODES, PAIRS, Mode
 from trmq_specs.clause import REGISTRY
 from trmq_specs.loss import ASYNC_PAIR, MASTERS, PROMOTED, RETURNS, SINGLE, SYNC_PAIR, may_lose
@@ -141,7 +142,7 @@ def why_empty(level: str, fault: str) -> str:
     return REASONS.get((level, fault), "")
 
 
-def figure(cells: Cells, level: str, mode: Mode, flush: str, fault: str) -> str:
+def figure(cells: Cells, level: str, mode: str, flush: str, fault: str) -> str:
     cell = cells.get((level, mode, flush, fault), Cell())
     if cell.runs:
         return f"{cell.runs:,} / {cell.hits:,}" + (f" / {cell.lost:,} lost" if cell.lost else "")
@@ -159,6 +160,16 @@ def table(cells: Cells, mode: Mode, flush: str) -> Iterator[str]:
     for fault in FAULTS:
         figures = " | ".join(figure(cells, level, mode, flush, fault) for level in LEVELS)
         yield f"| {fault} | {promise(mode, flush, fault)} | {links(clauses(mode, flush, fault))} | {figures} |"
+    yield ""
+
+
+def elected_table(cells: Cells, mode: str, flush: str) -> Iterator[str]:
+    yield f"### {promises.DEPLOYMENTS[mode].title}, {FLUSH_TYPES[flush]}\n"
+    yield "| fault of a broker | may be lost after SEND_OK | clauses | L3 |"
+    yield "| --- | --- | --- | ---: |"
+    for fault in promises.STOPS:
+        place = mode, flush, fault
+        yield f"| {fault} | {promises.promise(*place)} | {links(promises.clauses(*place))} | {figure(cells, 'shell', *place)} |"
     yield ""
 
 
@@ -211,6 +222,16 @@ fault of the same run, such as a destroyed disk, allowed the loss. Any other los
 The faults:
 
 """
+ELECTED_HEAD = """
+## Groups that elect their master
+
+The group is *whole* when no fault is in force and all brokers have caught up with one master. The promises count from such a moment.
+Under a vote with ASYNC_FLUSH, a machine must take 5 s to restart after a power cut or a system crash.
+[The specification](spec.md#p-el-1) also covers pauses, partitions, full disks and clocks.
+
+Each run here has one fault, at the master or at a slave. The [search for elections](verification.md#l2-and-l3-random-runs-of-a-cluster)
+mixes the faults, and [L1](verification.md#l1) tries every order of a few of them.
+"""
 
 
 def page(runs: Sequence[Mapping[str, Any]]) -> str:
@@ -226,7 +247,11 @@ def page(runs: Sequence[Mapping[str, Any]]) -> str:
     for (level, fault), reason in REASONS.items():
         if any(not cells.get((level, mode, flush, fault)) for mode in MODES for flush in FLUSHES):
             lines.append(f"* {LEVELS[level]}, {fault}: {reason}.")
-    lines.append("\n## Coverage goals\n\nRare situations that the runs must reach. No count may be zero.\n")
+    lines.append(ELECTED_HEAD)
+    for elected in promises.DEPLOYMENTS:
+        for flush in FLUSHES:
+            lines += elected_table(cells, elected, flush)
+    lines.append("## Coverage goals\n\nRare situations that the runs must reach. No count may be zero.\n")
     lines += counts("situation", counted(runs, "sometimes"))
     lines.append("## Witnesses\n\nHow often each clause applied and held.\n")
     lines += counts("clause", counted(runs, "witnesses"))
@@ -236,9 +261,10 @@ def page(runs: Sequence[Mapping[str, Any]]) -> str:
 def empty_without_reason(cells: Cells) -> list[tuple[str, str, str, str]]:
     """The cells whose fault never hit and that have no entry in `REASONS`."""
     every = [(level, mode, flush, fault) for level in LEVELS for mode in MODES for flush in FLUSHES for fault in FAULTS]
+    elected = [("shell", mode, flush, fault) for mode in promises.DEPLOYMENTS for flush in FLUSHES for fault in promises.STOPS]
     return [
         (level, mode, flush, fault)
-        for level, mode, flush, fault in every
+        for level, mode, flush, fault in (*every, *elected)
         if not cells.get((level, mode, flush, fault), Cell()).hits and not why_empty(level, fault)
     ]
 
