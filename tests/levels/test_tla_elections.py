@@ -62,7 +62,7 @@ def test_tiny_configurations_hold_or_fail_as_they_say() -> None:
 @pytest.mark.long
 def test_every_configuration_holds_or_fails_as_it_says() -> None:
     figures = {}
-    for name, config in CONFIGS.items():
+    for name, config in sorted(CONFIGS.items(), key=lambda item: not EXPECTED[item[0]]):
         began = time.perf_counter()
         found = tlc.check(model_of(name), config, long=not EXPECTED[name])
         spent = round(time.perf_counter() - began, 1)
