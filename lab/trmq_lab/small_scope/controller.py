@@ -96,14 +96,7 @@ def _rules(group: replicated.BrokerGroup, alive: dict[int, Position], *, unclean
     rules = Rules(replicated.State(), Liveness(), unclean)
     rules.state.groups[group.name] = group
     for place, position in alive.items():
-        beat = BrokerHeartbeat(
-            "c",
-            f"b{place}",
-            "g",
-            place + 1,
-            *position,
-            **({"trmq_keeps_set": not apache} if hasattr(BrokerHeartbeat, "trmq_keeps_set") else {}),
-        )
+        beat = BrokerHeartbeat("c", f"b{place}", "g", place + 1, *position, trmq_keeps_set=not apache)
         rules.liveness.heartbeat(group, beat, place, NOW)
     return rules
 
@@ -241,7 +234,7 @@ def _with(state: State, place: int, broker: Broker) -> State:
 
 @attrs.frozen
 class ControllerModel:
-    """`records` are written in all. Under `apache`, an election leaves the winner alone in the set, as Apache's controller does."""
+    """`records` are written in all. Under `apache` the heartbeats are Apache's, so an election leaves the winner alone in the set."""
 
     records: int = 3
     epochs: int = 3
