@@ -17,7 +17,7 @@ EXPECTED = {name: "".join(re.findall(r"EXPECTED TO FAIL (\w+)", text)) for name,
 AT_EVERY_COMMIT = {
     "vote": {"MaxEpoch": "2", "MaxRecords": "1"},
     "vote_forgotten": {},
-    "controller": {"MaxRecords": "1", "MaxChanges": "1"},
+    "controller": {"MaxChanges": "1"},
     "controller_no_union": {},
     "controller_unclean": {},
 }

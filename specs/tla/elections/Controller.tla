@@ -1,7 +1,7 @@
 ----------------------------- MODULE Controller -----------------------------
 (* A broker group under a controller (ref:ha#4.5, #5; ref:ha-semantics#C5). The controller is one reliable process here.                 *)
 (* It may elect at any time, so a former master may still run. Proposals, reports and the news of an election may come late or never.    *)
-(* A power cut takes a record that is neither reported nor committed. Nobody loses a disk.                                               *)
+(* A power cut takes a master's last uncommitted record. A slave reports only durable records. Nobody loses a disk.                      *)
 EXTENDS Epochs, TLC
 
 CONSTANTS Brokers, MaxEpoch,
@@ -97,7 +97,7 @@ Report(s, m) == /\ Follows(s, m) /\ lead' = [lead EXCEPT ![m].acks[s] = Len(log[
 
 Restart(b) == Leads(b) /\ lead' = [lead EXCEPT ![b] = NoLead] /\ UNCHANGED <<group, proposals, log, epochs, known, written, committed>>
 
-PowerCut(b) == /\ ~IsPrefix(log[b], committed) /\ \A m \in Brokers : lead[m].acks[b] < Len(log[b])
+PowerCut(b) == /\ Leads(b) /\ Len(log[b]) > Max({lead[b].committed, Start(epochs[b])})
                /\ log' = [log EXCEPT ![b] = Take(@, Len(@) - 1)] /\ lead' = [lead EXCEPT ![b] = NoLead]
                /\ UNCHANGED <<group, proposals, epochs, known, written, committed>>
 
