@@ -36,7 +36,7 @@ from trmq_specs.clause import Verdict
 from trmq_specs.elections import HEALS_S, is_listed
 from trmq_specs.history import FaultsHealed, History, NodeStopped, QueueListed, SendAcknowledged
 
-CELLS = list(product(DEPLOYMENTS, FLUSHES, STOPS))
+CELLS: list[tuple[str, str, str]] = list(product(DEPLOYMENTS, FLUSHES, STOPS))
 SLOW_S = 0.04
 
 
@@ -45,7 +45,7 @@ async def one_fault(fault: str, run: Run) -> None:
     master, slow, other = sorted(servers.brokers, key=lambda name: name not in servers.masters())
     rng = servers.world.rng("faults")
     target, delay = other if servers.plan.seed % 4 == 3 else master, net.delay
-    net.delay = lambda source, to, dice: SLOW_S if (source, to) == (master, slow) else delay(source, to, dice)
+    net.delay = lambda source, to, dice: SLOW_S if (source, to) == (master, slow) else dice.random() * servers.plan.network_s
     for _ in range(5):
         clients.send_soon()
         await trio.sleep(rng.uniform(0.01, SLOW_S))
