@@ -14,6 +14,19 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
+from .consensus import (
+    BrokerHeard,
+    CommitRaised,
+    ConsensusEvent,
+    EntriesApplied,
+    GroupDecided,
+    IdClaimed,
+    IdRemoved,
+    RaftCalmed,
+    RaftLogSaved,
+    SetProposed,
+    VoteGiven,
+)
 from .consumers import (
     AllocationComputed,
     ConsumerEvent,
@@ -144,12 +157,14 @@ __all__ = [
     "AllocationComputed",
     "AnswerReceived",
     "BadInputReceived",
+    "BrokerHeard",
     "BrokerLinkLost",
     "BrokerRegistered",
     "BrokerRemembers",
     "BrokerStarted",
     "BrokerUnregistered",
     "ClusterEvent",
+    "CommitRaised",
     "ConfigLoaded",
     "ConfigSaved",
     "ConfigSaving",
@@ -161,6 +176,7 @@ __all__ = [
     "DelayRequested",
     "Disconnected",
     "DiskRecord",
+    "EntriesApplied",
     "EntryChanged",
     "EntryRead",
     "EpochsSeen",
@@ -170,10 +186,13 @@ __all__ = [
     "FaultsHealed",
     "FinalRead",
     "FlushReported",
+    "GroupDecided",
     "GroupFormed",
     "GroupRebalanced",
     "GroupWhole",
     "History",
+    "IdClaimed",
+    "IdRemoved",
     "KeyQueried",
     "LogCorrupted",
     "LogDurable",
@@ -206,6 +225,8 @@ __all__ = [
     "QueuesLocked",
     "QueuesRemoved",
     "QueuesUnlocked",
+    "RaftCalmed",
+    "RaftLogSaved",
     "RecordCorrupted",
     "RecordDelivered",
     "RecordRead",
@@ -222,6 +243,7 @@ __all__ = [
     "SendFinished",
     "SendReceived",
     "ServerExited",
+    "SetProposed",
     "SlaveConnected",
     "SlaveDisconnected",
     "StartRefused",
@@ -242,10 +264,11 @@ __all__ = [
     "TopicCreated",
     "TopicDeleted",
     "TopicDrained",
+    "VoteGiven",
 ]
 
 ClusterEvent = NodeEvent | ReplicationEvent | SendEvent | RouteEvent | ConsumerEvent | WindowEvent
-Event = StoreEvent | ClusterEvent | ElectionEvent | TableEvent
+Event = StoreEvent | ClusterEvent | ElectionEvent | TableEvent | ConsensusEvent
 E = TypeVar("E")
 
 

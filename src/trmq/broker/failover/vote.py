@@ -59,6 +59,7 @@ class GroupVote:
         saved, now = self._file.load(), trio.current_time()
         self._election = Election(group.me, group.addresses, saved, failover.position, host.random, now, preferred=preferred)
         self._voter = Voter(self._election, failover, self._ids, lambda: broker.public_address)
+        self._has_floor = saved is None or saved.floor is not None
         failover.transfer, failover.on_loss = self._transfer, self._note_loss
         self._note_loss()
         self._sent = Broadcast()
@@ -107,6 +108,7 @@ class GroupVote:
         """While the disk is full, the answers to new messages are dropped. Raft repeats what is lost."""
         while True:
             try:
+                await self._flush_for(vote)
                 return await self._file.save(vote)
             except DiskFull as error:
                 self._failover.problem = f"this voter cannot save its vote: {error}"
@@ -121,6 +123,12 @@ class GroupVote:
         with trio.move_on_after(election.timeouts.election):
             while election.term == term and election.transferring is not None:
                 await self._sent.wait()
+
+    async def _flush_for(self, vote: Vote) -> None:
+        """The floor protects records that this voter has lost. It may leave the disk only when their new copies are durable."""
+        if self._has_floor and vote.floor is None:
+            await self._broker.store_service.flush()
+        self._has_floor = vote.floor is not None
 
     async def _transfer(self, broker_id: int) -> None:
         """Raises `ConfigError`."""
