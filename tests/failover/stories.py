@@ -118,8 +118,7 @@ async def an_answer_is_lost(run: Run) -> None:
     old, clients = roles(run)[0], run.clients
     await clients.send(old)
     run.faults.cut(old, "client", one_way=True)
-    run.servers.nursery.start_soon(clients.send, old, body := clients.new_body())
-    await trio.sleep(0.05)
+    await clients.send(old, body := clients.new_body())  # to its timeout: the healing would deliver the answer
     run.servers.crash(old)
     await clients.send(await new_master(run, old), body)
 
