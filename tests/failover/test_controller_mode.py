@@ -78,6 +78,7 @@ async def test_a_new_master_waits_a_moment_for_a_live_member(autojump_clock, see
     async with group("controller", seed=seed) as made, trio.open_nursery() as nursery:
         old = await made.master()
         await until(lambda: waits_for(made, old) == 2, 2)
+        assert await made.send(old, b"0") == [OK]
         await trio.sleep(0.1)
         one, other = made.others(old)
         made.cut(one, f"broker-{other}")
