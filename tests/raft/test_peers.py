@@ -72,6 +72,21 @@ async def test_a_connection_without_answers_is_replaced(autojump_clock, seed):
         assert 1 not in beats
 
 
+async def test_a_member_that_speaks_again_is_answered_on_a_new_connection(autojump_clock, seed):
+    """Its own connection says nothing about ours, on which TCP may still wait to send the old bytes again."""
+    async with links(seed, "ab") as net:
+        await net.send("a", "b", 0)
+        await net.send("b", "a", 0)
+        net.world.net.cut("a", "b", one_way=True)
+        await net.send("a", "b", 1)
+        await trio.sleep(1)
+        await net.send("b", "a", 1)
+        await net.send("a", "b", 2)
+        net.world.net.heal()
+        await trio.sleep(0.5)
+        assert [message.beat for message in net.got["b"] if message != "a"] == [0, 2]
+
+
 @pytest.mark.parametrize(("change", "key"), [({"group": "h"}, "dLegerGroup=h"), ({"peers": "a-a:1;b-b:1"}, "dLegerPeers=a-a:1;b-b:1,")])
 async def test_a_member_with_other_settings_is_ignored_and_logged_once(autojump_clock, seed, caplog, change, key):
     async with links(seed, "b") as net:

@@ -30,8 +30,10 @@ from .messages import ElectionMessage, Message
 log = logging.getLogger("trmq.raft")
 
 CONNECT_SECONDS = 1.0
-SILENCE_SECONDS = 3.0
+SILENCE_SECONDS = 1.0
 """A member that has not answered for this long gets a new connection. After a partition, TCP may take minutes to use the old one again."""
+APPLICANT_SECONDS = 3.0
+"""How long a peer that is no member counts as running after its call."""
 BACKLOG_MAX = 8
 """Messages that wait for a connection. Older ones are dropped."""
 UNREAD_BYTES_MAX = 32 << 20
@@ -79,7 +81,7 @@ class Peers:
 
     def applicant(self) -> tuple[str, str] | None:
         """The id and the list of a peer that has just called, and is no member."""
-        return self._applicant if trio.current_time() < self._applied_at + SILENCE_SECONDS else None
+        return self._applicant if trio.current_time() < self._applied_at + APPLICANT_SECONDS else None
 
     async def serve(self, bind: str | None = None, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Listen on this member's port until cancelled: at the address `bind`, or else at the one in the peer list."""
@@ -143,7 +145,8 @@ class Peers:
             return
         if header.sender in self.group.addresses:
             self._incoming[header.sender] = conn
-        self._unanswered_since.pop(header.sender, None)
+        if trio.current_time() - self._unanswered_since.get(header.sender, -math.inf) <= SILENCE_SECONDS:
+            del self._unanswered_since[header.sender]  # after a longer silence, only its connection is known to work, not ours
         self._on_message(message)
 
     def _mismatch(self, header: RaftMessage) -> str | None:
