@@ -11,10 +11,11 @@ from trio.testing import MockClock
 
 from broker.harness import Client, bodies, running, send_header
 from trmq.broker import duplicates, recent_keys
-from trmq.broker.handlers import send
+from trmq.broker.handlers import repeats, send
 from trmq.key_window import KeyWindow
 from trmq.log import Store
-from trmq.record import decode_records
+from trmq.log.scan import HEAD_SIZE
+from trmq.record import decode_records, encode_record
 from trmq.sim.world import World
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -252,3 +253,43 @@ async def test_reading_the_window_waits_for_a_file_descriptor(autojump_clock: Mo
         client = await lab.client("again")
         assert [await put(client, key, bytes(5000)) for key in "abcdef"] == first
         assert lab.disk.struck["too-many-files"]
+
+
+async def test_a_body_that_imitates_a_record_drops_no_message(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(recent_keys, "PIECE_BYTES", 700)
+    world = World(1)
+    async with running(world, **ON) as lab:
+        client, host = await lab.client(), lab.broker.store.config.store_host
+        await put(client, "earlier", b"earlier")
+        at = lab.broker.store.max_phy + HEAD_SIZE + 1000
+        inner = encode_record(b"T", 0, 0, at, b"x", b"UNIQ_KEY\x01k\x02", 7, 0, 0, host, 0, host, 0, 0)
+        await put(client, "outer", bytes(1000) + inner, "U")
+    async with running(world, **ON) as lab:
+        client = await lab.client("again")
+        await put(client, "k")
+        assert bodies(await client.pull()) == [b"earlier", b"x"]
+
+
+async def test_bodies_full_of_magic_numbers_are_not_searched(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    world, looks, parse = World(1), list[int](), recent_keys.parse_record
+    sent = {f"k{number}": recent_keys.MAGIC_START * 1000 for number in range(5)}
+    async with running(world, **ON) as lab:
+        client = await lab.client()
+        first = [await put(client, key, body) for key, body in sent.items()]
+    monkeypatch.setattr(recent_keys, "PIECE_BYTES", 700)
+    monkeypatch.setattr(recent_keys, "parse_record", lambda *given, **named: looks.append(1) or parse(*given, **named))  # type: ignore[func-returns-value]
+    async with running(world, **ON) as lab:
+        client = await lab.client("again")
+        assert [await put(client, key, body) for key, body in sent.items()] == first
+    assert len(looks) < 20
+
+
+async def test_a_small_batch_reads_no_large_record(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes, decode = list[int](), repeats.decode_record
+    monkeypatch.setattr(repeats, "decode_record", lambda view, **named: sizes.append(len(view)) or decode(view, **named))  # type: ignore[func-returns-value]
+    async with running(**ON) as lab:
+        client = await lab.client()
+        await put(client, "large", bytes(100_000))
+        await put(client, "a", queue_id=1)
+        await put_batch(client, "a", "large")
+    assert 0 < max(sizes) < 1000

@@ -1,7 +1,8 @@
 """Reads the UNIQ_KEYs of the latest records from the log, for the window of `duplicates`.
 
 The log is read backwards in pieces, so the work depends on the window and not on the log's length. A piece may begin inside a record. The
-next record is then found by its magic number, and checked by its lengths and its own offset.
+next record is then found by its magic number, and checked by its lengths and its own offset. A body may be full of magic numbers. Such a
+piece is extended to a record that the checksums name, because the search would take seconds.
 
 A record's age is the sum of the pauses between the store times from it to the log's end. The longest pause does not count, because it may
 be a jump of the clock. A step back counts as no time. So a jump makes the window longer, not shorter.
@@ -21,8 +22,10 @@ import trio
 from trmq.errors import CorruptRecord, TooManyFiles, Unreadable
 from trmq.key_window import KeyWindow
 from trmq.log import Store
+from trmq.log.checksums import group_before
 from trmq.log.cold_reads import loaded
 from trmq.log.flush_schedule import SPACE_RETRY_S
+from trmq.log.results import FRONT_SIZE, record_front
 from trmq.log.scan import HEAD_SIZE, Scanned, parse_record
 from trmq.message import HOSTS_V6, REAL_TOPIC, SCHEDULE_TOPIC, UNIQ_KEY, decode_properties, split_unique
 from trmq.record import BLANK_SIZE_MIN, FIXED_SIZE, MAGIC_V1, decode_record
@@ -103,19 +106,44 @@ async def read_keys(store: Store, window: KeyWindow, start: int, end: int) -> No
         lowest = max(start, end - 1 - (end - 1) % log.segment_size)
         low = max(lowest, end - size)
         try:
-            view = await loaded(store.disk, partial(log.read, low, end - low))
+            low, data = await _read_piece(store, lowest, low, end)
         except Unreadable:
-            view = None
+            data = b""
         except TooManyFiles:
             await trio.sleep(SPACE_RETRY_S)  # no event reports a free descriptor
             continue
-        piece = await finished(_keys(bytes(view or b""), low))
-        if not piece.offsets and view is not None and low > lowest and size <= store.config.record_bytes_max:
+        piece = await finished(_keys(data, low))
+        if not piece.offsets and data and low > lowest and size <= store.config.record_bytes_max:
             size *= 2  # the piece lies within one record, or within the blank at a segment's end
             continue
         await finished(found.take(piece))
         end, size = piece.offsets[0] if piece.offsets else low, PIECE_BYTES
     await finished(found.enter())
+
+
+async def _read_piece(store: Store, lowest: int, low: int, end: int) -> tuple[int, bytes]:
+    """The bytes up to `end`, and their log offset. That is `low`, unless they have more magic numbers than records could have."""
+    data = bytes(await loaded(store.disk, partial(store.log.read, low, end - low)) or b"")
+    if low > lowest and data.count(MAGIC_START) > 1 + len(data) // FIXED_SIZE:
+        start = await loaded(store.disk, partial(_record_before, store, lowest, low))
+        if start is not None:
+            return start, bytes(await loaded(store.disk, partial(store.log.read, start, end - start)) or b"")
+    return low, data
+
+
+def _record_before(store: Store, lowest: int, phy: int) -> int | None:
+    """The start of a record from `lowest` to `phy`, and not far before `phy`. None if one step cannot find it."""
+    if (segment := store.log.segment_at(phy)) is None:
+        return None
+    at = max(lowest, group_before(store.disk, segment, phy)[1])
+    for _ in range(RECORDS_A_STEP):
+        front = store.log.read(at, FRONT_SIZE)
+        if front is None or (size := record_front(front, at)) is None:
+            break
+        if phy - at < max(size, store.config.batch_bytes_max):
+            return at
+        at += size
+    return None
 
 
 def _keys(data: bytes, base: int) -> Steps[Piece]:

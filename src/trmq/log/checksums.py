@@ -214,13 +214,18 @@ def checks_until(disk: Disk, segment: Segment | None, phy: int) -> KeptChecksums
 
 def check_at(disk: Disk, segment: Segment, phy: int) -> int | None:
     """The saved checksum of the record at `phy`, None if there is none."""
-    groups = takewhile(lambda group: group[1] <= phy, read_groups(disk, segment.base, _position_before(disk, segment, phy)))
-    for _, at, checks in list(groups)[-1:]:
-        for check in checks:
-            if at >= phy:
-                return check if at == phy else None
-            at += int.from_bytes(segment.file.read_at(at - segment.base, 4), "big")
+    _, at, checks = group_before(disk, segment, phy)
+    for check in checks:
+        if at >= phy:
+            return check if at == phy else None
+        at += int.from_bytes(segment.file.read_at(at - segment.base, 4), "big")
     return None
+
+
+def group_before(disk: Disk, segment: Segment, phy: int) -> Group:
+    """The last group that starts at `phy` or before it. Without one, an empty group at the segment's start."""
+    groups = list(takewhile(lambda group: group[1] <= phy, read_groups(disk, segment.base, _position_before(disk, segment, phy))))
+    return groups[-1] if groups else (0, segment.base, ())
 
 
 def _position_before(disk: Disk, segment: Segment, phy: int) -> int:

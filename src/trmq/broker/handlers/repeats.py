@@ -25,17 +25,23 @@ from trmq.broker.duplicates import Duplicates
 from trmq.broker.pending_acks import SendAnswer
 from trmq.broker.recent_keys import key_hash
 from trmq.broker.state import BrokerState
-from trmq.errors import CorruptRecord, DiskFailed, DiskFull, Unreadable
+from trmq.errors import CorruptRecord, DiskFailed, DiskFull
 from trmq.host import Buffer, Held
 from trmq.key_window import ABSENT
+from trmq.log import Store
 from trmq.log.cold_reads import read_nowait
+from trmq.log.dispatch import UNQUEUED
+from trmq.log.index_files import UNUSABLE
 from trmq.log.results import FRONT_SIZE, record_front
 from trmq.message import (
     CLUSTER,
     COMPRESSED,
+    HOST_V6_SIZE,
     MSG_REGION,
     POP_CK,
+    PROPERTIES_BYTES_MAX,
     REAL_QID,
+    RETRY_TOPIC_BYTES_MAX,
     SCHEDULE_TOPIC,
     TRACE_ON,
     TRANSACTION_MASK,
@@ -46,7 +52,7 @@ from trmq.message import (
     encode_host,
     message_id,
 )
-from trmq.record import decode_record
+from trmq.record import decode_record, record_size
 from trmq.wire.batch import PARTS_MAX, batch_parts
 from trmq.wire.command import Command, send_ok
 from trmq.wire.headers.send import SendMessage
@@ -54,6 +60,8 @@ from trmq.wire.headers.send import SendMessage
 NOT_COMPARED = frozenset({MSG_REGION, TRACE_ON, CLUSTER, POP_CK, REAL_QID, WAIT})
 COMPARED_FLAGS = COMPRESSED | TRANSACTION_MASK
 PARTS_A_STEP, BYTES_A_STEP = 50, 64 << 10
+BESIDE_BODY_MAX = record_size(0, RETRY_TOPIC_BYTES_MAX, PROPERTIES_BYTES_MAX, HOST_V6_SIZE, HOST_V6_SIZE)
+"""A record with more bytes beside the request's body is not read. Otherwise each small request could cost a read of 4 MB."""
 
 
 def repeated(broker: BrokerState, duplicates: Duplicates, command: Command, draft: Draft, hashed: int) -> SendAnswer | None:
@@ -61,7 +69,7 @@ def repeated(broker: BrokerState, duplicates: Duplicates, command: Command, draf
 
     Raises `Held` while the first copy is not committed or not in memory, and the errors of a detour.
     """
-    first = _read(broker, draft.topic, _candidate(duplicates, hashed))
+    first = _read(broker, draft, _candidate(duplicates, hashed))
     if first is None or not _same(first, take_detour(broker.detours, draft)):
         duplicates.window.remove(hashed)
         return None
@@ -126,7 +134,7 @@ def _compare_batch(
 
 def _next_part(broker: BrokerState, last: StoredMessage | None, draft: Draft, phy: int) -> StoredMessage | None:
     """The record at `phy`, if it is `draft` and continues the batch after `last`."""
-    stored = _read(broker, draft.topic, phy)
+    stored = _read(broker, draft, phy)
     if stored is None or not _same(stored, draft):
         return None
     return stored if last is None or (stored.queue_id == last.queue_id and _continues(broker, last, stored.queue_offset)) else None
@@ -158,24 +166,35 @@ def _candidate(duplicates: Duplicates, hashed: int) -> int:
     return duplicates.window.find(hashed)
 
 
-def _read(broker: BrokerState, topic: str, phy: int) -> StoredMessage | None:
-    """The record at `phy`. None if there is none, if it is damaged, if a slave skipped it, or if `topic` was deleted since."""
+def _read(broker: BrokerState, draft: Draft, phy: int) -> StoredMessage | None:
+    """The record at `phy`, if it may be a copy of `draft`. None if it is damaged, if a slave skipped it, or if its topic was deleted."""
     log = broker.store.log
-    if phy == ABSENT or broker.deleted.covers(topic, phy) or not broker.replication.can_vouch_for(phy):
+    if phy == ABSENT or broker.deleted.covers(draft.topic, phy) or not broker.replication.can_vouch_for(phy):
         return None
     if log.max_phy <= phy < log.next_phy:
         raise Held(partial(_commit, broker))
 
-    def record() -> memoryview | None:
+    def record() -> StoredMessage | None:
         front = log.read(phy, FRONT_SIZE)
         size = None if front is None else record_front(front, phy)
-        return None if size is None or size > broker.store.config.record_bytes_max else log.read(phy, size)
+        if size is None or size > len(draft.body) + BESIDE_BODY_MAX or (view := log.read(phy, size)) is None:
+            return None
+        stored = decode_record(view, check_crc=False)
+        return stored if stored.topic in (draft.topic, SCHEDULE_TOPIC) and _is_queued(broker.store, stored) else None
 
     try:
-        view = read_nowait(broker.host.disk, record)
-        return None if view is None else decode_record(view, check_crc=False)
-    except (CorruptRecord, Unreadable):
+        return read_nowait(broker.host.disk, record)
+    except (CorruptRecord, *UNUSABLE):
         return None
+
+
+def _is_queued(store: Store, stored: StoredMessage) -> bool:
+    """Whether consumers get this record. `recent_keys` can take a part of a body for a record, but only below `confirm`."""
+    if stored.phy_offset >= store.confirm or stored.sys_flag & TRANSACTION_MASK in UNQUEUED:
+        return True
+    queue = store.queue(stored.topic, stored.queue_id)
+    unit = None if queue is None else queue.unit(stored.queue_offset)
+    return unit is not None and unit[0] == stored.phy_offset
 
 
 async def _commit(broker: BrokerState) -> None:
