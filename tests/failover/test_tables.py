@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from typing import Any
 
 import pytest
@@ -195,3 +196,69 @@ async def test_old_records_do_not_undo_the_changes_of_a_time_without_elections(a
         await made.start(old)
         await until(lambda: not made[old].is_slave, 10)
         assert (made[old].groups.get("g"), made[old].offsets.table) == (None, {})
+
+
+@pytest.mark.parametrize("delayed", [False, True])
+async def test_old_records_skip_no_message_of_a_queue_that_began_again(autojump_clock, delayed):
+    """The new master lacks the queue, and restarts before it has saved its position."""
+    properties = {"DELAY": "2"} if delayed else {}
+    async with group("controller", size=2, start=False, mapped_file_size_commit_log=1 << 14, in_sync_replicas=1) as made:
+        await made.start("0")
+        await until(lambda: not made["0"].is_slave, 5)
+        await trio.sleep(0.1)
+        client = await made.client("0")
+        await client.heartbeat("g")
+        await client.send("T", b"old", properties)
+        await trio.sleep(6)
+        await client.pull()
+        assert await commit(client, 1) == OK
+        await client.send("U", bytes(16_000))
+        await made.start("1", sync_from_last_file=True)
+        await made.master()
+        await trio.sleep(1)
+        made.crash("0")
+        await until(lambda: not made["1"].is_slave, 5)
+        await trio.sleep(1)
+        assert (await (await made.client("1")).send("T", b"new", properties)).code == OK
+        made.crash("1")
+        await made.start("1")
+        await until(lambda: not made["1"].is_slave, 10)
+        await trio.sleep(6)
+        assert (await made.read("1"), made["1"].offsets.query("g", "T", 0)) == ([b"new"], 0)
+
+
+@pytest.mark.usefixtures("only_the_log")
+async def test_a_repeated_deletion_is_written_though_the_master_has_it_already(autojump_clock):
+    async with group("vote") as made:
+        old, client = await begin(made)
+        del made[old].groups.table["g"], made[old].topics.table["T"]  # as after a truncation of the first deletion's record
+        await done(client, Code.DELETE_SUBSCRIPTIONGROUP, DeleteSubscriptionGroup("g", False))
+        await done(client, Code.DELETE_TOPIC_IN_BROKER, DeleteTopic("T"))
+        made.crash(old)
+        new = made[await made.master()]
+        assert (new.groups.get("g"), new.topics.get("T")) == (None, None)
+
+
+async def test_a_deletion_is_in_the_log_before_the_next_message_of_its_topic(autojump_clock, monkeypatch):
+    async with group("vote") as made:
+        old, client = await begin(made)
+        with monkeypatch.context() as patch:  # the majority is away for a moment, just after the deletion's check
+            made[old].metadata.on_mark = lambda path: patch.setattr(made[old].failover.serving.rule, "transferring", True)
+            assert (await client.ask(Code.DELETE_TOPIC_IN_BROKER, DeleteTopic("T"))).code == ResponseCode.SYSTEM_ERROR
+            made[old].metadata.on_mark = None
+            await trio.sleep(0.3)
+        assert await made.send(old, b"next life") == [OK]
+        assert b'["deletion","T"' in made.log(old).partition(b"next life")[0]
+
+
+@pytest.mark.usefixtures("only_the_log")
+async def test_a_commit_that_a_full_disk_refused_is_written_later(autojump_clock):
+    async with group("vote") as made:
+        old, client = await begin(made)
+        assert await commit(client, 1) == OK
+        await trio.sleep(2)
+        made[old].host.disk.fail("write", errno.ENOSPC, path="commitlog/*")
+        assert await commit(client, 2) != OK
+        await client.commit("g", "T", 0, 2)
+        await trio.sleep(2)
+        assert [made[name].offsets.query("g", "T", 0) for name in made.names] == [2] * 3

@@ -94,6 +94,8 @@ class GroupTable:
         self._made.pop(group, None)
         if known:
             self._next(group, forbidden)
+        elif self.on_entry is not None:  # no committed record may have an earlier deletion
+            self.on_entry(group, ())
         return known
 
     def forbids_reading(self, group: str, topic: str) -> bool:

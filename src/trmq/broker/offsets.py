@@ -73,6 +73,8 @@ class OffsetTable:
         self.on_offsets: Callable[[str, Iterable[int], bool], None] | None = None
         """Called with the key and the queue ids of changed offsets or resets, and whether the change must not wait."""
         self.on_began: Callable[[str], None] | None = None
+        self.lowered: dict[str, set[int]] | None = None
+        """Under elections: the keys and queue ids that `end_with` has changed, and that this broker has not written into the log."""
         self.keeps_resets = False
         """A slave keeps the pending resets while it has no master, because an election may make it the master."""
         self._soon = soon
@@ -213,6 +215,8 @@ class OffsetTable:
                     if end is not None and offset > end:
                         queues[queue_id] = end  # adds no key, so the iteration is safe
                         lowered += 1
+                        if self.lowered is not None:
+                            self.lowered.setdefault(key, set()).add(queue_id)
                 if count % KEYS_PER_STEP == 0:
                     yield
         self.dirty = self.dirty or lowered > 0

@@ -36,6 +36,8 @@ class Cursor:
         self.queue_id = queue_id
         self.offset = 0
         self.index: QueueIndex | None = None
+        self.lowered = False
+        """`fit` has lowered the offset. An elected master must write that into the log."""
         self.usable = True
         """False while the queue's index cannot be read."""
         self._unreadable: tuple[int, float] | None = None  # queue offset, and since when (Trio time)
@@ -52,6 +54,7 @@ class Cursor:
         """Look the queue up again and bring `offset` into its range. Raises one of `UNUSABLE`."""
         self.usable, self.index, self._unreadable = False, None, None
         queue = self.index = store.queue(self.topic, self.queue_id)
+        self.lowered |= self.offset > self.end
         self.offset = 0 if queue is None else min(max(self.offset, queue.min_offset), queue.max_offset)
         self.usable = True
 

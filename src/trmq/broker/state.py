@@ -120,7 +120,7 @@ class BrokerState:
             in_use=lambda group: group in self.clients.consumers,
         )
         self.offsets: OffsetTable = OffsetTable(self.now_ms, lambda: self.offset_writer.soon(), self._make_room_for_offsets)
-        self.offsets.keeps_resets = config.elects
+        self.offsets.keeps_resets, self.offsets.lowered = config.elects, {} if config.elects else None
         self.deleted = DeletedTopics(lambda: self.metadata.mark(deletion.PATH))
         self.metadata.register(topics.PATH, self.topics.encode)
         self.metadata.register(groups.PATH, self.groups.encode)

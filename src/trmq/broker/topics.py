@@ -151,6 +151,8 @@ class TopicTable:
 
     def delete(self, topic: str) -> bool:
         if self.table.pop(topic, None) is None:
+            if self.on_entry is not None:  # no committed record may have an earlier deletion
+                self.on_entry(topic)
             return False
         self._entries_changed((topic,))
         return True

@@ -3,6 +3,7 @@
     a request that changes a table      its answer waits until the record is committed
     a new or changed topic              appended in the same step, so it comes before the topic's next message
     other changes without an answer     written in the next step
+    an offset lowered to its queue      written before the round's first message
     a commit without an answer          gathered for `GATHER_S`, unless it is the group's first offset of that queue
 
 A slave with an empty log may never get the older records, and some entries may be older than the elections. So the master writes all
@@ -92,11 +93,13 @@ class ChangeWriter:
             self._urgent.set()
 
     def _topic_changed(self, name: str) -> None:
-        """The entry stays due, because nobody waits for the result of this write."""
+        """The entry stays due, because nobody waits for the result of this write. So does an earlier deletion of the topic. It may be
+        written twice here, because no offset comes between the two."""
         self._note((Topic, name), WHOLE)
         if name in self._tables.topics and not self._rule.over:
             with suppress(Held, *UNWRITABLE):
-                self._append([self._text((Topic, name), None)])
+                deletions = [msgspec.json.encode(deletion) for deletion in self._deletions if deletion.name == name]
+                self._append([*deletions[-1:], self._text((Topic, name), None)])
                 self._commits.commit_soon()
 
     def _group_changed(self, name: str, forbidden: Collection[str]) -> None:
@@ -115,17 +118,28 @@ class ChangeWriter:
         self._changed.set()
         self._urgent.set()
 
+    def _note_lowered(self) -> None:
+        """A queue that this broker lacks begins at 0 again. Its older records must not bring back an offset that skips new messages."""
+        lowered = self._tables.offsets.lowered
+        while lowered:
+            key, queue_ids = lowered.popitem()
+            self._note((Offset, key), queue_ids)
+        for level in self._tables.delay.levels:
+            if level.lowered:
+                level.lowered = False
+                self._note((Delay, ""), WHOLE)
+
     def arrived(self, queue_id: int, max_offset: int) -> None:
         self._committed.advance(max_offset)
 
     # --- answers
 
     def answer_commit(self, command: Command, answer: bytes, key: str, queue_id: int) -> Stored | Job:
-        """Answer a consumer's commit like a send. An unchanged offset is written too: no record may have its value yet."""
+        """Answer a consumer's commit like a send. An unchanged offset is written too: no record may have its value yet. A changed one
+        stays due, because the disk may refuse this record."""
         if not self._deletions and self._rule.refusal() is None:
             with suppress(Held, *UNWRITABLE):
                 put = self._append([self._text((Offset, key), queue_id)])
-                self._due.get((Offset, key), set()).discard(queue_id)
                 return Stored(command, answer, put.phy_offset + put.size, waits=True)
         self._note((Offset, key), (queue_id,))
         return Job(partial(self.answer, answer))
@@ -188,6 +202,9 @@ class ChangeWriter:
             await loaded(self._store.disk, partial(self._store.find_queue, self._topic, 0))
         self._watch(True)
         try:
+            self._note_lowered()
+            if self._due:
+                await self.write()
             task_status.started()
             while True:
                 await self._changed.wait()
