@@ -95,6 +95,15 @@ class Pair:
 
         wait_for(again, "messages are answered SEND_OK again", seconds)
 
+    def wait_acked(self, count: int, seconds: float = 60) -> None:
+        """Wait until more than `count` messages in all have got SEND_OK."""
+
+        def enough() -> bool:
+            self.collect()
+            return len(self.acked) > count
+
+        wait_for(enough, f"{count} messages are answered SEND_OK", seconds)
+
     def without_slave(self, lose: Callable[[], None], seconds: float, regain: Callable[[], None]) -> None:
         """Record an interval in which the slave is certainly down."""
         lose()
@@ -165,6 +174,10 @@ class Pair:
         return low, high
 
 
+ACKED_A_ROUND = 100
+"""A fault waits for this many messages, however busy the machine is."""
+
+
 class Rounds:
     """Random faults of one pair, drawn from `seed`. Each leaves both running and connected, and has checked the copy that survived."""
 
@@ -190,7 +203,7 @@ class Rounds:
             fault = bag.pop()
             before = len(self.pair.acked)
             self.pair.load(f"r{number}", **self.options)
-            self.pair.wait_acked_again(self.patience)
+            self.pair.wait_acked(before + ACKED_A_ROUND, self.patience)
             time.sleep(self.rng.uniform(0.3, 1.0) * self.seconds)
             fault()
             self.pair.wait_connected(seconds=self.patience)
