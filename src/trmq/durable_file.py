@@ -58,6 +58,14 @@ async def replace_file(disk: Disk, path: str, data: Buffer, *, backup: bool = Fa
         await fresh.finish()
 
 
+async def remove_file(disk: Disk, path: str) -> bool:
+    """Remove `path` durably. Returns whether it was there."""
+    if found := disk.exists(path):
+        disk.remove(path)
+        await disk.sync_directory(path.rpartition("/")[0])
+    return found
+
+
 def read_file(disk: Disk, path: str) -> bytes | None:
     """The whole content of a small file, None if there is no such file. Raises `Unreadable`."""
     if not disk.exists(path):

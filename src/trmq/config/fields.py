@@ -105,6 +105,12 @@ def parse_endpoints(value: str) -> tuple[str, ...]:
     return found
 
 
+def peer_entries(value: str) -> list[tuple[str, str]]:
+    """The ids and addresses in a list such as `n0-host:port;n1-host:port`. It checks neither."""
+    entries = (entry.partition("-") for entry in value.split(";") if entry.strip())
+    return [(member.strip(), address.strip()) for member, _, address in entries]
+
+
 def endpoints(default: str, doc: str) -> Any:
     def read(value: str) -> str:
         return ";".join(parse_endpoints(value))

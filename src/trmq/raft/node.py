@@ -45,6 +45,7 @@ class Node:
     def __init__(self, host: Host, nursery: trio.Nursery, group: Group, raft: Raft, journal: Journal, machine: StateMachine) -> None:
         self.raft = raft
         self.group = group
+        """As configured. `peers.group` has the present members."""
         self.peers = Peers(host, nursery, group, self._on_message, self._on_lost, RaftMessage)
         self._journal = journal
         self._machine = machine

@@ -14,6 +14,7 @@ import trio
 
 from trmq.client import Client
 from trmq.client.admin import BrokerInfo
+from trmq.config.fields import peer_entries
 from trmq.errors import ConnectionLost, RequestTimeout, TrmqError
 from trmq.host import Host
 from trmq.remoting import RemotingClient
@@ -70,7 +71,7 @@ def copies_promised(member: WatchedBroker, expect: Expect) -> int:
     if expect is Expect.master:
         return 1
     if member.election == VOTE:
-        return len(member.config.get("dLegerPeers", "").strip(";").split(";")) // 2 + 1
+        return len(peer_entries(member.config.get("dLegerPeers", ""))) // 2 + 1
     if expect is Expect.auto and member.election == CONTROLLER:  # a member of the set that lacks the message may be elected
         return max(1, in_sync) if member.config.get("allAckInSyncStateSet") == "true" else 1
     return max(2, in_sync) if expect is Expect.slave or member.role == SYNC_MASTER else 1

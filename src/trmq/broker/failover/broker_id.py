@@ -11,7 +11,7 @@ from __future__ import annotations
 import logging
 
 from trmq.config import BrokerConfig
-from trmq.durable_file import read_file, replace_file
+from trmq.durable_file import read_file, remove_file, replace_file
 from trmq.errors import StoreMismatch
 from trmq.host import Disk
 from trmq.route.controller_client import ControllerClient
@@ -32,10 +32,8 @@ def saved_id(disk: Disk, config: BrokerConfig) -> int | None:
 
 async def forget_id(disk: Disk) -> None:
     """The store was emptied, but for its id. The SyncStateSet may have that id, so this broker would be elected without a log."""
-    if disk.exists(PATH):
+    if await remove_file(disk, PATH):
         logger.warning("the store has nothing but %s, so this broker asks the controller for a new id", PATH)
-        disk.remove(PATH)
-        await disk.sync_directory("")
 
 
 async def claim_id(disk: Disk, config: BrokerConfig, controller: ControllerClient, code: str) -> int:

@@ -23,7 +23,7 @@ from trmq.broker.offset_keys import of_any
 from trmq.broker.queue_cursor import unit_at
 from trmq.broker.state import BrokerState
 from trmq.broker.turns import finished
-from trmq.durable_file import read_file, replace_file
+from trmq.durable_file import read_file, remove_file, replace_file
 from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, Unreadable
 from trmq.host import Disk
 from trmq.log.cold_reads import loaded
@@ -142,9 +142,7 @@ class ChangeReader:
 
 async def forget_position(disk: Disk) -> None:
     """Remove the file from a store whose tables will change without records."""
-    if disk.exists(PATH):
-        disk.remove(PATH)
-        await disk.sync_directory(PATH.rpartition("/")[0])
+    await remove_file(disk, PATH)
 
 
 def _load(disk: Disk) -> int | None:

@@ -13,6 +13,7 @@ import re
 import trio
 
 from trmq.broker.state import BrokerState
+from trmq.durable_file import remove_file
 from trmq.errors import ConfigError, DiskFull
 from trmq.host import Disk
 from trmq.raft.election import Election
@@ -41,9 +42,7 @@ def broker_ids(group: Group) -> dict[str, int]:
 
 async def forget_vote(disk: Disk) -> None:
     """Remove the file from a store that is used in another mode. A majority need not get its next records, so the next vote needs all."""
-    if disk.exists(PATH):
-        disk.remove(PATH)
-        await disk.sync_directory("trmq")
+    await remove_file(disk, PATH)
 
 
 class GroupVote:
