@@ -18,7 +18,7 @@ VERBS = {
     "group": ["list", "create", "show", "reset", "delete"],
     "message": ["get", "query"],
     "cluster": ["list"],
-    "ha": ["status", "promote", "demote", "transfer", "elect", "controllers", "epochs"],
+    "ha": ["status", "promote", "demote", "transfer", "elect", "forget", "controllers", "epochs"],
     "store": ["check", "resync", "tail"],
     "demo": ["failover"],
     "config": ["show", "keys"],

@@ -17,12 +17,15 @@ from cyclopts import Parameter
 
 from trmq.client import Client
 from trmq.client.admin import BrokerInfo
-from trmq.errors import ConfigError, TrmqError
+from trmq.client.elections import ControllerReport, controller_addresses
+from trmq.config.fields import peer_entries
+from trmq.errors import ConfigError, ConnectionLost, RequestTimeout, TrmqError
 from trmq.real_host import RealHost
 from trmq.wire.bodies.report import HARuntimeInfo
 
 from .common import ago, amount
-from .exit_codes import EXIT_FAILED
+from .exit_codes import EXIT_FAILED, explain
+from .ha_elections import ask_controllers, controller_problems, describe_controller, show_controllers, voter_problems
 from .options import Format, NameServer
 from .output import Output, show
 from .session import with_client
@@ -62,11 +65,13 @@ def status_ha(
     broker
         Only this broker group (brokerName).
     check
-        Exit code 1 if something is wrong: a group without a master, a member that does not answer, a slave that is not in sync.
+        Exit code 1 if something is wrong: no master, a broker or a controller that is missing, a slave that is not in sync.
     """
 
     async def work(mq: Client) -> int:
-        groups = describe(await ask_all(mq, await members_of(mq, broker)), now_ms())
+        reports = await ask_all(mq, await members_of(mq, broker))
+        now = now_ms()
+        groups = describe(reports, now, await ask_controllers(mq, [report.config for report in reports]))
         if output is Output.table:
             show_groups(groups)
         else:
@@ -148,10 +153,39 @@ def elect_ha(address: str, /, *, namesrv: NameServer = None) -> int:
     return with_client(work, namesrv)
 
 
+def forget_ha(broker: str, broker_id: int, /, *, namesrv: NameServer = None) -> int:
+    """Remove the id of a broker whose store is gone from the controller. (mqadmin cleanBrokerMetadata)
+
+    Example: trmq ha forget a 3
+
+    Parameters
+    ----------
+    broker
+        The broker group (brokerName). One of its brokers must run.
+    broker_id
+        The id at the controller, as `trmq ha status` shows it.
+    """
+
+    async def work(mq: Client) -> int:
+        reports = await ask_all(mq, await members_of(mq, broker))
+        addresses = max(controller_addresses(report.config) for report in reports)
+        if not addresses:
+            raise ConfigError(f"no running broker of {broker} has a controller, and only a controller keeps ids")
+        told = await mq.admin.elections.controller(addresses, [broker])
+        ids = [one["id"] for one in describe_controller(broker, told)["brokers"]]
+        if not told.error and broker_id not in ids:
+            raise ConfigError(f"the controller knows no broker {broker_id} of {broker}; it knows {ids}")
+        await mq.admin.elections.forget(addresses, reports[0].info.cluster, broker, broker_id)
+        print(f"the controller has forgotten broker {broker_id} of {broker}")
+        return 0
+
+    return with_client(work, namesrv)
+
+
 def controllers_ha(peers: str, /) -> int:
     """Add a node to trmq's running controller, or remove one. Start a new node first, with an empty folder and the new list.
 
-    Example: trmq ha controllers "n0-10.0.0.1:9878;n1-10.0.0.2:9878"
+    Example: trmq ha controllers "n0-10.0.0.1:9878;n1-10.0.0.2:9878;n2-10.0.0.3:9878;n3-10.0.0.4:9878"
 
     Parameters
     ----------
@@ -161,7 +195,8 @@ def controllers_ha(peers: str, /) -> int:
 
     async def work(mq: Client) -> int:
         await mq.admin.elections.change_controllers(peers)
-        print("done: now write this list into each node's controllerDLegerPeers, and its addresses into each broker's controllerAddr")
+        print(f"the controller's nodes are now {', '.join(member for member, _ in peer_entries(peers))}")
+        print("write this list into each node's controllerDLegerPeers, and its addresses into each broker's controllerAddr")
         return 0
 
     return with_client(work, None)
@@ -179,13 +214,17 @@ def epochs_ha(broker: str, /, *, namesrv: NameServer = None, output: Format = Ou
     """
 
     async def work(mq: Client) -> int:
-        found = []
+        found, code = [], 0
         for info in await members_of(mq, broker):
-            log, where = await mq.admin.elections.epochs(info.address), {"id": info.broker_id, "address": info.address}
+            try:
+                log, where = await mq.admin.elections.epochs(info.address), {"id": info.broker_id, "address": info.address}
+            except (ConnectionLost, RequestTimeout) as error:
+                code = explain(error)
+                continue
             epochs = [entry for entry in log.epoch_list if entry.start_offset <= log.max_offset]
             found += [where | {"epoch": one.epoch, "start": one.start_offset, "end": min(one.end_offset, log.max_offset)} for one in epochs]
-        show(found, output, empty=f"{broker} has had no master yet")
-        return 0
+        show(found, output, empty=f"no log of {broker} shows an epoch")
+        return code
 
     return with_client(work, namesrv)
 
@@ -237,14 +276,19 @@ async def ask(mq: Client, info: BrokerInfo) -> BrokerReport:
 # --- interpreting the reports
 
 
-def describe(reports: Sequence[BrokerReport], now: int) -> list[dict[str, Any]]:
-    """One object per broker group, as `-o json` prints it."""
+def describe(reports: Sequence[BrokerReport], now: int, controllers: Mapping[str, ControllerReport] | None = None) -> list[dict[str, Any]]:
+    """One object per broker group, as `-o json` prints it. `controllers` has the report of each group that has a controller."""
     groups = []
     for (cluster, name), members in groupby(reports, lambda report: (report.info.cluster, report.info.broker_name)):
         mine = list(members)
         end = next((max_offset(report) for report in mine if report.info.broker_id == 0), None)
         described = [describe_member(report, end, now) for report in mine]
-        groups.append({"cluster": cluster, "broker": name, "problems": problems_of(described), "members": described})
+        problems = problems_of(described) + voter_problems([report.config for report in mine])
+        group: dict[str, Any] = {"cluster": cluster, "broker": name, "problems": problems, "members": described}
+        if controllers and name in controllers:
+            group["controller"] = describe_controller(name, controllers[name])
+            problems += controller_problems(name, group["controller"], {report.info.address: report.config for report in mine})
+        groups.append(group)
     return groups
 
 
@@ -371,6 +415,7 @@ def show_groups(groups: Sequence[Mapping[str, Any]]) -> None:
         show(slaves, Output.table, title="slaves, as their masters see them")
     if links:
         show(links, Output.table, title="links to the master, as the slaves see them")
+    show_controllers(groups)
     for group in groups:
         for problem in group["problems"]:
             print(f"{group['broker']}: {problem}")

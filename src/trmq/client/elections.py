@@ -2,22 +2,43 @@
 
 from __future__ import annotations
 
+import json
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from typing import TypeVar
 
+import attrs
 import trio
 
-from trmq.errors import ConfigError, ConnectionLost
+from trmq.config.fields import peer_entries
+from trmq.errors import ConfigError, ConnectionLost, TrmqError
 from trmq.nursery import first_cause
-from trmq.route.controller_client import ControllerClient
+from trmq.route.controller_client import ASK_S, ControllerClient
 from trmq.wire.bodies import decode_body
-from trmq.wire.bodies.controller import EpochEntryCache
+from trmq.wire.bodies.controller import BrokerReplicasInfo, EpochEntryCache, ReplicasInfo
 from trmq.wire.codes import RequestCode
-from trmq.wire.headers.controller import ChangeControllers
+from trmq.wire.headers.controller import ChangeControllers, CleanBrokerData, GetControllerMetadataResponse
 
 from .instance import Instance
 from .role_change import CHANGE_S, until_role
+
+R = TypeVar("R")
+
+
+@attrs.frozen
+class ControllerReport:
+    """`nodes` maps each node's address to "leader", "follower" or "no answer". `error` tells why `groups` could not be read."""
+
+    nodes: dict[str, str]
+    groups: dict[str, ReplicasInfo] = attrs.field(factory=dict)
+    error: str = ""
+
+
+def controller_addresses(config: Mapping[str, str]) -> tuple[str, ...]:
+    """The controller of the broker with this configuration. Empty if it has none."""
+    text = config.get("controllerAddr", "") if config.get("enableControllerMode") == "true" else ""
+    return tuple(text.replace(";", " ").split())
 
 
 class Elections:
@@ -40,26 +61,60 @@ class Elections:
     async def elect(self, slave: str) -> None:
         """Ask the controller of this slave to elect it. Returns when it serves as the master. The former master need not answer."""
         config = await self._slave(slave)
-        if config.get("enableControllerMode") != "true":
+        if not controller_addresses(config):
             raise ConfigError(f"the broker at {slave} has no controller: in a voting group, the master can hand over (trmq ha transfer)")
         group, broker_id = (config["brokerClusterName"], config["brokerName"]), int(config["brokerId"])
-        await self._at_controller(config["controllerAddr"].split(";"), lambda controller: controller.designate(*group, broker_id))
+        await self._at_controller(controller_addresses(config), lambda controller: controller.designate(*group, broker_id))
         await until_role(self._instance, slave, "SYNC_MASTER", 0)
 
     async def change_controllers(self, peers: str) -> None:
         """Give trmq's controller this list of nodes, which has one node more or less. After a timeout, call it again."""
-        if not (addresses := re.findall(r"(?:^|;)[^;-]+-([^;\s]+)", peers)):
+        if not (addresses := [address for _, address in peer_entries(peers) if address]):
             raise ConfigError(f"{peers!r} is not a list of nodes: write it as n0-host:port;n1-host:port")
         fields = ChangeControllers(peers)
         await self._at_controller(addresses, lambda controller: controller.ask(RequestCode.TRMQ_CHANGE_CONTROLLERS, fields))
 
-    async def _at_controller(self, addresses: list[str], work: Callable[[ControllerClient], Awaitable[object]]) -> None:
+    async def controller(self, addresses: Sequence[str], groups: Sequence[str]) -> ControllerReport:
+        """The nodes of the controller at these addresses, and what it knows of these broker groups."""
+        told = await self._nodes(addresses)
+        listed = [one for node in told.values() if node.is_leader for one in re.findall(r"(?:^|;)[^;:]+:([^;]+:\d+)", node.peers or "")]
+        told |= await self._nodes([address for address in listed if address not in addresses])
+        nodes = dict.fromkeys(listed or addresses, "no answer")
+        nodes |= {address: "leader" if told[address].is_leader else "follower" for address in nodes if address in told}
+        code, body = RequestCode.CONTROLLER_GET_SYNC_STATE_DATA, json.dumps(list(groups)).encode()
+        try:
+            answer = await self._at_controller(addresses, lambda controller: controller.ask(code, None, body))
+            return ControllerReport(nodes, decode_body(answer.body, BrokerReplicasInfo).replicas_info_table)
+        except TrmqError as error:
+            return ControllerReport(nodes, error=str(error))
+
+    async def forget(self, addresses: Sequence[str], cluster: str, group: str, broker_id: int) -> None:
+        """Remove the id of a broker from the controller. It refuses while that broker is alive."""
+        fields = CleanBrokerData(group, cluster, str(broker_id), False, self._instance.host.wall_ms())
+        await self._at_controller(addresses, lambda controller: controller.ask(RequestCode.CLEAN_BROKER_DATA, fields))
+
+    async def _nodes(self, addresses: Sequence[str]) -> dict[str, GetControllerMetadataResponse]:
+        """The answers of the nodes that answer."""
+        told = {}
+
+        async def ask(address: str) -> None:
+            with suppress(TrmqError):
+                answer = await self._instance.ask(address, RequestCode.CONTROLLER_GET_METADATA_INFO, timeout=ASK_S)
+                told[address] = answer.header(GetControllerMetadataResponse)
+
+        async with trio.open_nursery() as nursery:
+            for address in addresses:
+                nursery.start_soon(ask, address)
+        return told
+
+    async def _at_controller(self, addresses: Sequence[str], work: Callable[[ControllerClient], Awaitable[R]]) -> R:
         try:
             async with trio.open_nursery() as nursery:
-                await work(ControllerClient(self._instance.host, nursery, addresses, lambda: None))
+                result = await work(ControllerClient(self._instance.host, nursery, addresses, lambda: None))
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
             raise first_cause(group) from None
+        return result
 
     async def _slave(self, address: str) -> dict[str, str]:
         config = await self._config_of(address)

@@ -40,7 +40,7 @@ class ControllerClient:
         self._on_notice()
         return None
 
-    async def ask(self, code: int, fields: Header, body: bytes = b"", *, also: Sequence[int] = ()) -> Command:
+    async def ask(self, code: int, fields: Header | None, body: bytes = b"", *, also: Sequence[int] = ()) -> Command:
         """The leader's answer. Raises `RemoteRefused` for an error code that is not in `also`, `ConnectionLost`, or `RequestTimeout`."""
         leader = self._leader or await self._find_leader()
         self._leader = None

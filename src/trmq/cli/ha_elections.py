@@ -1,0 +1,86 @@
+"""What `trmq ha status` adds for a group that elects its master.
+
+Name servers forget a dead broker at once. So only the list of voters, or the controller, shows that a member is missing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import trio
+
+from trmq.client import Client
+from trmq.client.elections import ControllerReport, controller_addresses
+from trmq.config.fields import peer_entries
+
+from .output import Output, show
+
+Config = Mapping[str, str]
+
+
+async def ask_controllers(mq: Client, configs: Sequence[Config]) -> dict[str, ControllerReport]:
+    """Broker group -> the report of its controller. `configs` are those of all brokers."""
+    groups: dict[tuple[str, ...], set[str]] = {}
+    for config in configs:
+        if addresses := controller_addresses(config):
+            groups.setdefault(addresses, set()).add(config["brokerName"])
+    reports: dict[tuple[str, ...], ControllerReport] = {}
+
+    async def ask(addresses: tuple[str, ...]) -> None:
+        reports[addresses] = await mq.admin.elections.controller(addresses, sorted(groups[addresses]))
+
+    async with trio.open_nursery() as nursery:
+        for addresses in groups:
+            nursery.start_soon(ask, addresses)
+    return {name: reports[addresses] for addresses, names in groups.items() for name in names}
+
+
+def describe_controller(name: str, report: ControllerReport) -> dict[str, Any]:
+    """A broker has the same id here while it is the master."""
+    brokers = []
+    if (info := report.groups.get(name)) is not None:
+        for one in sorted((*info.in_sync_replicas, *info.not_in_sync_replicas), key=lambda one: one.broker_id):
+            state = {"alive": one.alive, "in_set": one in info.in_sync_replicas, "master": one.broker_id == info.master_broker_id}
+            brokers.append({"id": one.broker_id, "address": one.broker_address} | state)
+    return {"nodes": report.nodes, "error": report.error, "brokers": brokers}
+
+
+def controller_problems(name: str, controller: Mapping[str, Any], configs: Mapping[str, Config]) -> list[str]:
+    """`configs` holds the configuration of the group's brokers, by address."""
+    found = [f"the controller at {address} does not answer" for address, state in controller["nodes"].items() if state == "no answer"]
+    if controller["error"]:
+        found.append(f"no new master can be elected: {controller['error']}")
+    for broker in controller["brokers"]:
+        who = f"broker {broker['id']} at {broker['address']}"
+        if not broker["alive"]:
+            found.append(f"{who} sends no heartbeats: start it, or run `trmq ha forget {name} {broker['id']}` if its store is gone")
+        elif not broker["in_set"] and configs.get(broker["address"], {}).get("asyncLearner") != "true":
+            found.append(f"{who} is not in the SyncStateSet, so it cannot be elected")
+    return found
+
+
+def voter_problems(configs: Sequence[Config]) -> list[str]:
+    """`configs` has one entry for each registered broker of a group. It is empty for a broker that does not answer."""
+    voting = [config for config in configs if config.get("enableDLegerCommitLog") == "true"]
+    lists = {frozenset(peer_entries(config["dLegerPeers"])) for config in voting}
+    if len(lists) > 1:
+        return ["the voters have different dLegerPeers, so they ignore each other: give all the same list"]
+    present = {config["dLegerSelfId"] for config in voting}
+    missing = sorted(entry for voters in lists for entry in voters if entry[0] not in present)
+    return [f"the voter {member}-{address} is missing: start it, with an empty store if its own is gone" for member, address in missing]
+
+
+def show_controllers(groups: Sequence[Mapping[str, Any]]) -> None:
+    controlled = {group["broker"]: group["controller"] for group in groups if "controller" in group}
+    nodes = {address: state for controller in controlled.values() for address, state in controller["nodes"].items()}
+    brokers = [_broker_row(name, broker) for name, controller in controlled.items() for broker in controller["brokers"]]
+    if brokers:
+        show(brokers, Output.table, title="brokers, as their controller sees them")
+    if nodes:
+        show([{"address": address, "state": state} for address, state in nodes.items()], Output.table, title="controllers")
+
+
+def _broker_row(name: str, broker: Mapping[str, Any]) -> dict[str, Any]:
+    place = "master" if broker["master"] else "yes" if broker["in_set"] else "NO"
+    return {"broker": name, "id": broker["id"], "address": broker["address"], "alive": "yes" if broker["alive"] else "NO", "in set": place}

@@ -1,0 +1,53 @@
+"""What `trmq ha status` says about a simulated group that elects its master."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from controller.rig import start_controller
+from failover.group import group
+from trmq.cli.ha import ask_all, describe, members_of
+from trmq.cli.ha_elections import ask_controllers, voter_problems
+from trmq.client import Client
+from trmq.errors import RemoteRefused
+
+
+async def problems(mq: Client) -> list[str]:
+    await trio.sleep(3)
+    reports = await ask_all(mq, await members_of(mq, "a"))
+    (found,) = describe(reports, 0, await ask_controllers(mq, [report.config for report in reports]))
+    return list(found["problems"])
+
+
+async def test_a_dead_voter_is_a_problem(autojump_clock):
+    async with group("vote") as made, made.lab.connect() as mq:
+        slave = made.others(await made.master())[0]
+        assert await problems(mq) == []
+        made.crash(slave)
+        (problem,) = await problems(mq)
+        assert problem.startswith(f"the voter n{slave}-")
+
+
+def test_different_lists_of_voters_are_a_problem():
+    voters = [{"enableDLegerCommitLog": "true", "dLegerPeers": peers, "dLegerSelfId": "n0"} for peers in ("n0-a:1", "n0-a:1; ", "n0-b:1")]
+    assert voter_problems(voters[:2]) == []
+    assert "different dLegerPeers" in voter_problems(voters)[0]
+
+
+async def test_a_lost_broker_is_a_problem_until_it_is_forgotten_and_so_is_a_dead_controller(autojump_clock):
+    async with group("controller") as made, made.lab.connect() as mq:
+        slave = made.others(await made.master())[0]
+        broker_id, cluster = made[slave].config.broker_id, made[slave].config.broker_cluster_name
+        assert await problems(mq) == []
+        with pytest.raises(RemoteRefused, match="still alive"):
+            await mq.admin.elections.forget([made.controller], cluster, "a", broker_id)
+        made.crash(slave)
+        (problem,) = await problems(mq)
+        assert f"trmq ha forget a {broker_id}" in problem
+        await mq.admin.elections.forget([made.controller], cluster, "a", broker_id)
+        assert await problems(mq) == []
+        made.world.host("n0").crash()
+        assert (await problems(mq))[0] == f"the controller at {made.controller} does not answer"
+        await start_controller(made.world, made.lab.nursery)
+        assert await problems(mq) == []
