@@ -192,8 +192,31 @@ def test_resolved_fills_in_the_machine() -> None:
     assert (everywhere.broker_ip1, everywhere.broker_ip2) == ("192.0.2.9", "192.0.2.9")
 
 
-@pytest.mark.parametrize(("own", "bind"), [("2001:db8::9", "::"), ("::1", "::1")])
-def test_a_broker_with_an_ipv6_address_listens_on_ipv6(own: str, bind: str) -> None:
+@pytest.mark.parametrize(
+    ("text", "warning"),
+    [
+        ("controllerAddr=h:1", "without enableControllerMode=true"),
+        ("dLegerPeers=n0-h:1", "without enableDLegerCommitLog=true"),
+        ("enableControllerMode=true\ncontrollerAddr=10.0.0.1:1", "brokerIP1 is 127.0.0.1"),
+        ("enableDLegerCommitLog=true\ndLegerSelfId=n0\ndLegerPeers=n0-10.0.0.1:1;n1-10.0.0.2:1", "brokerIP1 is 127.0.0.1"),
+        ("enableDLegerCommitLog=true\ndLegerSelfId=n0\ndLegerPeers=n0-localhost:1;n1-[::1]:2;", None),
+        ("enableControllerMode=true\ncontrollerAddr=10.0.0.1:1\nbrokerIP1=10.0.0.3", None),
+        ("", None),
+    ],
+)
+def test_keys_that_cannot_give_a_failover_get_a_warning(text: str, warning: str | None) -> None:
+    found = load_broker(text).config.resolved("vm1", "192.0.2.9").election_warning
+    assert found is None if warning is None else warning in (found or "")
+
+
+def test_a_start_under_elections_drops_a_saved_role() -> None:
+    saved = noted({}, load_broker(), {"brokerRole": "SLAVE", "brokerId": "2", "fileReservedTime": "1"})
+    assert updated(load_broker(), saved)[1] == saved
+    assert list(updated(load_broker("enableControllerMode=true\ncontrollerAddr=h:1"), saved)[1]) == ["fileReservedTime"]
+
+
+@pytest.mark.parametrize(("own", "bind"), [("2001:db8::9", "::"), ("::1", "::1"), ("127.0.0.3", "127.0.0.3"), ("localhost", "127.0.0.1")])
+def test_a_broker_listens_where_its_address_leads(own: str, bind: str) -> None:
     assert BrokerConfig(broker_ip1=own).resolved("vm1", "192.0.2.9").bind_address == bind
 
 

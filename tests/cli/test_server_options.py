@@ -48,6 +48,11 @@ def test_other_options_have_their_types() -> None:
     assert (options.config, options.namesrv_port, options.end_with, options.log_file) == (Path("b.conf"), 0, "stdin", None)
 
 
+def test_a_voter_without_the_list_does_not_start_as_a_master() -> None:
+    with pytest.raises(ConfigError, match="needs dLegerPeers"):
+        load_broker(flags=parse_options("serve", ["--voter", "n0"]).flags)
+
+
 @pytest.mark.parametrize("line", MISTAKES)
 def test_a_mistake_is_named(line: str) -> None:
     command, *words = line.split()

@@ -62,6 +62,8 @@ class Broker(BrokerState):
         self._task_status: trio.TaskStatus[Address] = task_status
         for key, update in self.config_updates.items():
             logger.info("%s=%s, as an admin command set it, instead of %s (%s)", key, update.value, update.instead, update.source)
+        if warning := self.config.election_warning:
+            logger.warning("%s", warning)
         try:
             async with trio.open_nursery() as frame:
                 frame.start_soon(self._stop_when_cancelled)

@@ -65,9 +65,12 @@ SERVERS = {
             enables="enableControllerMode",
         ),
         Option(
-            "--voters LIST", "The group votes for its master: n0-host:port;n1-host:port.", "dLegerPeers", enables="enableDLegerCommitLog"
+            "--voters LIST",
+            "The group votes for its master: n0-host:port;n1-host:port;n2-host:port.",
+            "dLegerPeers",
+            enables="enableDLegerCommitLog",
         ),
-        Option("--voter ID", "This broker's id among the voters, such as n0.", "dLegerSelfId"),
+        Option("--voter ID", "This broker's id among the voters, such as n0.", "dLegerSelfId", enables="enableDLegerCommitLog"),
         Option("--cluster NAME", "Name of the cluster.", "brokerClusterName"),
         BIND,
         *COMMON,
@@ -95,6 +98,10 @@ EXAMPLES = {
   trmq serve --role sync_master --broker-name a -n "10.0.0.5:9876;10.0.0.6:9876"
   trmq serve --role slave --broker-name a --broker-id 1 -n "10.0.0.5:9876;10.0.0.6:9876"
   trmq serve --controller 10.0.0.5:9878 --broker-name a -n 10.0.0.5:9876
+  trmq serve --voters "n0-10.0.0.1:40911;n1-10.0.0.2:40911;n2-10.0.0.3:40911" \\
+      --voter n0 --broker-name a -n 10.0.0.5:9876
+
+Other machines reach a broker only with --set brokerIP1=ITS_ADDRESS.
 """
 }
 

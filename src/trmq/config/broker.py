@@ -201,6 +201,20 @@ class BrokerConfig(ServerConfig):
         return None
 
     @property
+    def election_warning(self) -> str | None:
+        """A likely mistake in the keys of an election, which does not stop the start. Call it on a `resolved` configuration."""
+        if not self.elects:
+            if not self.controller_addr and not self.dleger_peers:
+                return None
+            key, switch = ("controllerAddr", "enableControllerMode") if self.controller_addr else ("dLegerPeers", "enableDLegerCommitLog")
+            return f"{key} has no effect without {switch}=true: no election takes place, and this broker serves as {self.broker_role}"
+        voters = [address for _, address in f.peer_entries(self.dleger_peers)]
+        others = self.controller_addresses if self.enable_controller_mode else voters
+        if is_loopback(self.broker_ip1) and not all(is_loopback(address.rpartition(":")[0].strip("[]")) for address in others):
+            return f"brokerIP1 is {self.broker_ip1}, so brokers on other machines cannot follow this one: set it to this machine's address"
+        return None
+
+    @property
     def controller_addresses(self) -> tuple[str, ...]:
         return f.parse_endpoints(self.controller_addr)
 
@@ -235,7 +249,7 @@ class BrokerConfig(ServerConfig):
         bind, own = self.bind_address, self.broker_ip1
         if not bind:
             loopback, everywhere = ("::1", "::") if ":" in own else (LOOPBACK, "0.0.0.0")
-            bind = loopback if not own or is_loopback(own) else everywhere
+            bind = everywhere if own and not is_loopback(own) else own if own.startswith("127.") else loopback
         if not own:
             own = ip if bind in {"0.0.0.0", "::"} else bind
         return attrs.evolve(

@@ -7,7 +7,8 @@ Apache writes such changes into the configuration file. trmq never writes that f
 A name server keeps its own in `updated-config.json` in its folder.
 
 **The last change wins.** An update overrides file, environment and flags as long as they stay the same for its key. If they later give the
-key another value, or the value comes from another of these sources, the update is dropped.
+key another value, or the value comes from another of these sources, the update is dropped. A start under elections drops a
+saved role, or it would return with the manual mode and choose a former master.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import msgspec
 
 from trmq.errors import ConfigError
 
+from .broker import BrokerConfig
 from .fields import in_java
 from .load import C, Loaded, Setting, attributes, read_value
 
@@ -54,7 +56,8 @@ def noted(updates: Updates, loaded: Loaded[C], done: Mapping[str, str]) -> dict[
 
 def updated(loaded: Loaded[C], updates: Updates, path: str = PATH) -> tuple[Loaded[C], dict[str, Update]]:
     """Apply the updates that are still valid. Returns the configuration and these updates. Raises `ConfigError` for a bad value."""
-    known = {key: update for key, update in updates.items() if key in loaded.origins}
+    elected = ("brokerRole", "brokerId") if isinstance(loaded.config, BrokerConfig) and loaded.config.elects else ()
+    known = {key: update for key, update in updates.items() if key in loaded.origins and key not in elected}
     valid = {key: update for key, update in known.items() if _configured(loaded, key) == (update.instead, update.source)}
     values, origins = {}, dict(loaded.origins)
     for key, update in valid.items():

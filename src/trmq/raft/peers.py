@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 import trio
 
-from trmq.errors import ConfigError, ConnectionLost, DiskFailed, RemoteRefused
+from trmq.errors import ConfigError, ConnectionLost, DiskFailed, RemoteProtocolError
 from trmq.host import Address, Host
 from trmq.remoting import Connection, Limits, RemotingClient, serve_remoting
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -128,7 +128,8 @@ class Peers:
 
     def handle(self, conn: Connection, command: Command) -> None:
         if command.code != RequestCode.TRMQ_RAFT_MESSAGE:
-            raise RemoteRefused(ResponseCode.REQUEST_CODE_NOT_SUPPORTED, f"this port serves only the members in {self.group.keys}Peers")
+            remark = f"this port serves only the members in {self.group.keys}Peers: clients use listenPort"
+            raise RemoteProtocolError(remark, ResponseCode.REQUEST_CODE_NOT_SUPPORTED)
         header = command.header(RaftMessage)
         if problem := self._mismatch(header):
             self._complain(conn, problem)

@@ -13,7 +13,7 @@ import attrs
 import trio
 
 from trmq.broker.lost_tail import LostTail
-from trmq.durable_file import read_file, replace_file
+from trmq.durable_file import read_file, remove_file, replace_file
 from trmq.errors import StoreMismatch, Unreadable
 from trmq.host import Disk
 from trmq.log import Store
@@ -163,12 +163,11 @@ class Failover:
         self.epochs = epochs
 
 
-async def forget_epochs(disk: Disk) -> None:
-    """Remove the file from a store that is used without elections. Its next records belong to no epoch."""
+async def forget_epochs(disk: Disk) -> bool:
+    """Remove the file from a store that is used without elections. Its next records belong to no epoch. Returns whether it was there."""
     if disk.exists(PATH):
         disk.remove(f"{PATH}.bak")
-        disk.remove(PATH)
-        await disk.sync_directory("")
+    return await remove_file(disk, PATH)
 
 
 def _load(disk: Disk) -> EpochList:

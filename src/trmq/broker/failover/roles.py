@@ -24,6 +24,8 @@ from .vote import GroupVote, forget_vote
 
 logger = logging.getLogger("trmq.replica")
 
+IF_UNWANTED = "if that is a mistake, stop the broker, and start it with --voters or --controller"
+
 
 class Elector(Protocol):
     async def own_id(self) -> int:
@@ -95,7 +97,8 @@ async def prepare_store(broker: BrokerState) -> None:
         if broker.last_stop == "new" and not broker.identity.role and not broker.failover.epochs.entries:
             await forget_id(broker.host.disk)
     else:
-        await forget_epochs(broker.host.disk)
+        if await forget_epochs(broker.host.disk):
+            logger.warning("this store ran under elections, and now serves as %s without them: %s", broker.config.broker_role, IF_UNWANTED)
         await forget_position(broker.host.disk)
 
 
