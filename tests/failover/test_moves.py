@@ -73,3 +73,16 @@ async def test_a_vote_from_before_the_move_does_not_let_two_short_logs_win(autoj
             await made.start(name)
         await made.settled()
         assert [await made.read(name) for name in made.names] == [[b"alone"]] * 3
+
+
+async def test_a_last_master_that_starts_too_late_keeps_its_log_and_says_why(autojump_clock, caplog):
+    """The problem begins in the first moments after the election, when a slave logs nothing."""
+    async with group("controller", 2, start=False) as made:
+        await made.lab.start_broker("0", broker_name="a")
+        assert await made.send("0", b"1") == [OK]
+        made.crash("0")
+        for name in "10":
+            await made.start(name)
+            await trio.sleep(5)
+        assert made.log("0")
+        assert 'make this slave the master (see "Move between modes"' in caplog.text

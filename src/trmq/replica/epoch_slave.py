@@ -41,6 +41,7 @@ class EpochSlave(Slave):
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
         self._follower.committed = 0
+        self._unlogged = False
         self._elected_at = self._clock()
 
     def change_master(self) -> None:
@@ -56,9 +57,11 @@ class EpochSlave(Slave):
 
     def _set_problem(self, problem: str) -> None:
         if self._clock() < self._elected_at + PROMOTION_S:
-            self.problem = problem  # it is usual, so it is not logged
-        else:
-            super()._set_problem(problem)
+            self.problem, self._unlogged = problem, True  # it is usual, so it is logged only if it lasts
+            return
+        if self._unlogged:
+            self.problem, self._unlogged = "", False
+        super()._set_problem(problem)
 
     async def finish(self) -> None:
         self._follower.committed = None
