@@ -85,4 +85,4 @@ async def test_a_last_master_that_starts_too_late_keeps_its_log_and_says_why(aut
             await made.start(name)
             await trio.sleep(5)
         assert made.log("0")
-        assert 'make this slave the master (see "Move between modes"' in caplog.text
+        assert "make this slave the master (stop the other brokers, then `trmq ha forget`" in caplog.text

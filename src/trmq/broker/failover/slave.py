@@ -40,7 +40,8 @@ class ElectedJoining(Joining):
 
     def __init__(self, broker: BrokerState, follower: Follower, failover: Failover) -> None:
         super().__init__(broker, follower, broker.identity.was_master)
-        self.rules.how_to_promote = 'see "Move between modes" in docs/failover.md'
+        then = "`trmq ha forget` their ids, and `trmq ha elect`" if broker.config.enable_controller_mode else "start them with empty stores"
+        self.rules.how_to_promote = f"stop the other brokers, then {then}"
         self._failover = failover
         self._asked: tuple[Connection, int] | None = None
         """The connection to the master, and the epoch in which it was elected."""
