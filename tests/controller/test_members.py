@@ -8,6 +8,7 @@ import trio
 from controller.rig import PORT, start_controller
 from failover.group import OK, group, until
 from trmq.errors import RemoteRefused
+from trmq.raft import node
 from trmq.raft.group import parse_group
 from trmq.raft.membership import objection
 
@@ -70,6 +71,41 @@ async def test_a_node_that_missed_a_change_follows_the_leader_that_it_added(auto
         await start(behind[1], "012")
         await until(lambda: "n3" in running[behind].node.raft.election.members, 2)
         assert running["n3"].node.raft.leading
+
+
+async def test_a_new_node_copies_a_snapshot_whose_list_lacks_it(autojump_clock, seed, monkeypatch):
+    monkeypatch.setattr(node, "COMPACT_AFTER", 2)
+    async with group("none", 0, seed) as made, made.lab.connect() as mq:
+        running = {}
+        for names in ("0", "01", "012"):
+            await start_controller(made.world, made.lab.nursery, f"n{names[-1]}", tuple(f"n{one}" for one in names), running)
+            await trio.sleep(0.2)
+            await mq.admin.elections.change_controllers(listed(names))
+            await trio.sleep(1.5)
+        made.world.host("n0").crash()
+        await until(lambda: running["n1"].node.raft.settled or running["n2"].node.raft.settled, 5)
+
+
+async def test_brokers_find_the_next_leader_when_all_nodes_of_their_list_are_gone(autojump_clock, seed):
+    async with group("controller", 2, seed) as made, made.lab.connect() as mq:
+        world, running, change = made.world, {}, mq.admin.elections.change_controllers
+        master = await made.master()
+        for names in ("01", "012"):
+            await start_controller(world, made.lab.nursery, f"n{names[-1]}", tuple(f"n{one}" for one in names), running)
+            await trio.sleep(0.2)
+            await change(listed(names))
+            await trio.sleep(0.3)
+        world.host("n0").crash()
+        await until(lambda: any(one.node.raft.settled for one in running.values()), 5)
+        await start_controller(world, made.lab.nursery, "n0")
+        await trio.sleep(2.5)
+        await change(listed("12"))
+        world.host("n0").crash()
+        leader, other = sorted(running, key=lambda name: not running[name].node.raft.leading)
+        assert running[leader].node.raft.election.transfer(other, trio.current_time())
+        await trio.sleep(2.5)
+        made.crash(master)
+        await until(lambda: not made[made.others(master)[0]].is_slave, 3)
 
 
 @pytest.mark.parametrize(

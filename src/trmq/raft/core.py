@@ -102,7 +102,12 @@ class Raft:
 
     @property
     def changed_members(self) -> tuple[str, ...] | None:
-        """The list of the last change, if any. A change counts as soon as it is in the log, and no longer when it is truncated."""
+        """The list of the last change, if any. A change counts as soon as it is in the log, and no longer when it is truncated.
+
+        A member below its floor is copying old entries. Their lists are older than the one that it was started with, and may lack it.
+        """
+        if self._vote is not None and self._vote.floor is not None and self.log.position() < self._vote.floor:
+            return None
         return self.log.members_at(self.log.last)[1]
 
     def tick(self, now: float) -> None:
@@ -160,7 +165,10 @@ class Raft:
                 if not progress.waiting and (progress.after < self.log.last or progress.commit < self.commit):
                     self._send(member, progress)
         vote, messages = self.election.ready()
-        self._vote = vote or self._vote
+        if vote is not None:
+            before, self._vote = self._vote, vote
+            if before is None or before.floor != vote.floor:
+                self.election.set_members(self._members(), self._now)
         log, change = self.log, None
         if vote is not None or self._new_snapshot or self._taken < log.last:
             assert self._vote is not None

@@ -21,6 +21,8 @@ from trmq.wire.headers.controller import ElectMaster, GetControllerMetadataRespo
 ASK_S = 1.0
 SILENT_S = 5.0
 """A connection without any answer for this long is reset. Sooner would harm: a controller takes a closed connection for a dead broker."""
+NODES_MAX = 16
+"""The most nodes that are taken from a controller's list."""
 
 
 class ControllerClient:
@@ -34,6 +36,8 @@ class ControllerClient:
         self._leader: str | None = None
         self.unlisted: str | None = None
         """The last leader that is not in `addresses`: a node that was added later."""
+        self._learned: list[str] = []
+        """The nodes that were listed together with such a leader. All nodes in `addresses` may be removed later."""
         self._silent_since: dict[str, float] = {}
 
     def _notified(self, conn: Connection, command: Command) -> Answer:
@@ -75,6 +79,7 @@ class ControllerClient:
         async def ask(address: str) -> None:
             with suppress(TrmqError):
                 told = (await self._request(address, RequestCode.CONTROLLER_GET_METADATA_INFO)).header(GetControllerMetadataResponse)
+                self._learn(told)
                 if told.is_leader:
                     found.append(address)
                     nursery.cancel_scope.cancel()
@@ -83,11 +88,17 @@ class ControllerClient:
 
         named: list[str] = []
         async with trio.open_nursery() as nursery:
-            for address in self.addresses:
+            for address in dict.fromkeys((*self.addresses, *self._learned)):
                 nursery.start_soon(ask, address)
         if not found and not named:
             raise ConnectionLost(f"no node of the controller at {';'.join(self.addresses)} names a leader", definite=True)
         return (found or named)[0]
+
+    def _learn(self, told: GetControllerMetadataResponse) -> None:
+        """A list without the leader's address has other ports: those of Apache's jRaft."""
+        nodes = [entry.partition(":")[2] for entry in (told.peers or "").split(";", NODES_MAX)[:NODES_MAX] if entry]
+        if told.controller_leader_address in nodes and told.controller_leader_address not in self.addresses:
+            self._learned = nodes
 
     async def tell(self, address: str, code: int, fields: Header) -> None:
         """Send a one-way request to one node, if it can be reached."""
