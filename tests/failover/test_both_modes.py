@@ -187,3 +187,14 @@ async def test_a_manual_pair_moves_to_elections_and_back_by_its_configuration(au
         assert await made.send("2", b"3") == [OK]
         assert await made.read("2") == [b"1", b"2", b"3"]
         assert not made["2"].host.disk.exists("epochFileCheckpoint")
+
+
+async def test_a_master_whose_flush_hangs_is_replaced(autojump_clock, mode, seed):
+    async with group(mode, seed=seed, flush_disk_type="SYNC_FLUSH", slave_timeout=500, sync_flush_timeout=500) as made:
+        old = await made.master()
+        made[old].host.disk.latency = 1000
+        assert await made.send(old, b"1") != [OK]
+        new = await made.master(but=old, within=13)
+        await trio.sleep(1)
+        assert await made.send(new, b"2") == [OK]
+        made.crash(old)

@@ -25,6 +25,8 @@ logger = logging.getLogger("trmq.replica")
 
 FULL_DISK_S = 1.0
 """A master that cannot write resigns after this time. The pause keeps a group with only full disks from electing without end."""
+STALLED_S = 5.0
+"""Under SYNC_FLUSH, nothing is committed while the master's disk hangs. It resigns after twice this time."""
 
 
 class ElectedMaster(MasterRole):
@@ -92,6 +94,21 @@ class ElectedMaster(MasterRole):
                 broker.store_service.request_flush(broker.store.max_phy)
             except DiskFull as error:
                 await give_up(self._failover, self._rule, error)
+        if broker.store.config.sync_flush:
+            await self._until_stalled()
+            logger.error("a flush takes more than %g s, so this master lets the group elect again: check its disk", STALLED_S)
+            self._failover.resign(self._rule)
+
+    async def _until_stalled(self) -> None:
+        service, store = self._broker.store_service, self._broker.store
+        while True:
+            await service.written.reach(store.flushed + 1)
+            await trio.sleep(STALLED_S)  # so this task does not wake for each flush
+            service.request_flush(end := store.max_phy)
+            with trio.move_on_after(STALLED_S):
+                await service.flushed.reach(end)
+            if store.flushed < end:
+                return
 
     def give_way(self, address: str) -> None:
         """A name server knows a master with a newer epoch."""
