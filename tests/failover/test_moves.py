@@ -73,3 +73,17 @@ async def test_a_vote_from_before_the_move_does_not_let_two_short_logs_win(autoj
             await made.start(name)
         await made.settled()
         assert [await made.read(name) for name in made.names] == [[b"alone"]] * 3
+
+
+async def test_a_store_from_an_earlier_vote_does_not_remove_what_a_manual_master_wrote(autojump_clock, seed):
+    async with group("vote", seed=seed) as made:
+        master = await made.master()
+        await stop_all(made, master)
+        await made.lab.start_broker(master, broker_name="a")
+        assert await made.send(master, b"by hand") == [OK]
+        made.crash(master)
+        for name in made.names:
+            await made.start(name)
+        await trio.sleep(3)
+        assert b"by hand" in made.log(master)
+        assert "written without elections" in made[master].replication.slave.problem

@@ -1,6 +1,7 @@
 """The role of a slave under elections: follow the master of the newest mandate, and truncate the log where their epochs part.
 
-Unlike a slave in a manual group, it needs no operator for that. An elected master has every committed record.
+Unlike a slave in a manual group, it needs no operator for that. An elected master has every committed record. That does not hold for
+records from a time without elections, so only an operator gives those up.
 
 Source: ref:ha#4.4; `AutoSwitchHAClient#doTruncate`.
 """
@@ -91,12 +92,16 @@ class ElectedJoining(Joining):
 
     async def _differs(self, high: int, low: int) -> None:
         log, common = self._broker.store.log, self._common
-        if common is None:
-            await super()._differs(high, low)
-        elif common < log.min_phy:
+        if common is None:  # no election has shown that these records are uncommitted
+            same = await self.rules.records.consistent_point(ApacheMaster(self.client, self.master).holds, low)
+            raise CannotFollow(
+                f"this log was written without elections and ends at {log.max_phy}, but the elected master at {self.master} has "
+                f"{'none of it' if same is None else f'it only up to {same}'}: to keep the rest, stop the group, run `trmq store resync "
+                f"--master-too` on that master's store, and start this broker first; to give it up, {RESYNC} with --master-too"
+            )
+        if common < log.min_phy:
             raise CannotFollow(f"this slave's log diverged from its master's at {common}, before its oldest record: {RESYNC}")
-        else:
-            self._truncate(self.rules.with_room(truncation_for(log.max_phy, self.master, high, common, was_master=True)))
+        self._truncate(self.rules.with_room(truncation_for(log.max_phy, self.master, high, common, was_master=True)))
 
     async def _common_end(self) -> int | None:
         """Ask on the connection of the JOIN. After a restart, the same address may show a log that has lost its end."""
