@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 import trio
 
@@ -117,6 +119,25 @@ async def test_a_learner_copies_but_is_neither_waited_for_nor_elected(autojump_c
         await trio.sleep(3)
         assert made["1"].is_slave
         assert await made.read("1") == [b"1"]
+
+
+async def test_a_member_that_returns_as_a_learner_leaves_the_set(autojump_clock, seed):
+    async with group("controller", 2, seed) as made:
+        master = await made.master()
+        (slave,) = made.others(master)
+        made.cut(master, "n0")  # or the master would remove it during the restart
+        made.crash(slave)
+        made.lab.nursery.start_soon(partial(made.start, slave, async_learner=True))
+        await trio.sleep(0.3)
+        made.world.net.heal()
+        await until(lambda: waits_for(made, master) == 0, 3)
+        assert not made[master].is_slave
+
+
+def test_a_broker_that_skips_the_old_log_must_be_a_learner():
+    keys = {"enable_controller_mode": True, "controller_addr": "n0:9878", "sync_from_last_file": True}
+    assert "must not be elected" in BrokerConfig(**keys).role_problem
+    assert BrokerConfig(**keys, async_learner=True).role_problem is None
 
 
 async def test_a_copy_of_the_masters_store_does_not_start(autojump_clock, seed):

@@ -159,8 +159,7 @@ async def test_a_slave_that_skips_the_old_records_gets_all_entries(autojump_cloc
         await client.heartbeat("g")
         await change_everything(client)
         await made.send("0", bytes(15_000), b"3")
-        await made.start("1", sync_from_last_file=True)
-        await made.master()
+        await made.start("1", sync_from_last_file=True, async_learner=True)
         await trio.sleep(1)
         assert made["1"].store.min_phy > 0
         assert tables(made, "1") == tables(made, "0")

@@ -192,6 +192,10 @@ class BrokerConfig(ServerConfig):
             return "enableControllerMode and enableDLegerCommitLog are both true: choose one way to elect the master"
         if self.ha_master_address:
             return f"haMasterAddress={self.ha_master_address} names a master, but an election chooses it: remove the key"
+        if self.enable_controller_mode and self.sync_from_last_file and not self.async_learner:
+            return (
+                "a broker with syncFromLastFile=true lacks older messages, so it must not be elected: remove it, or set asyncLearner=true"
+            )
         if self.enable_controller_mode:
             return None if self.controller_addr else "enableControllerMode=true needs controllerAddr, the host:port of the controller"
         if self.sync_from_last_file or self.async_learner:

@@ -110,7 +110,7 @@ class SyncStateSet(CommitRule):
         return self.members | ready if ready else None
 
     def note_progress(self) -> set[int]:
-        """Give each slave that has reached its goal a new one. Returns the slaves that lag or are disconnected."""
+        """Give each slave that has reached its goal a new one. Returns those that lag, are disconnected, or have become learners."""
         now, end, acks, learners = self._clock(), self._own_end(), self.replicas.identified, self.learners()
         self._goals = {slave: self._goals.get(slave, (end, now)) for slave in acks}
         self._awaited, self._expected_until = {}, min(self._expected_until, now + CONNECT_S)
@@ -122,7 +122,7 @@ class SyncStateSet(CommitRule):
                     self._joining.add(slave)
             if outside and slave not in self._joining:
                 self._awaited[slave] = self._goals[slave][0]
-        lagging = {slave for slave in self._waited_for() if self._lags(slave, now)}
+        lagging = {slave for slave in self._waited_for() if slave in learners or self._lags(slave, now)}
         self._joining -= lagging
         self._count()
         return lagging
