@@ -7,11 +7,13 @@ import trio
 
 from client.lab import SMALL
 from failover.group import OK, group, until
+from trmq.broker.handlers import offset
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, StoreMismatch
 from trmq.sim.world import World
-from trmq.wire.codes import ResponseCode
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.pull import BEGAN_MS
 
 
 async def test_without_a_majority_nothing_is_stored(autojump_clock, seed):
@@ -26,6 +28,23 @@ async def test_without_a_majority_nothing_is_stored(autojump_clock, seed):
         await until(lambda: made[master].is_slave, 3)
         assert b"refused" not in made.log(master)
         assert await made.read(master) == [b"1"]
+
+
+async def test_a_new_group_does_not_begin_behind_an_uncommitted_record(autojump_clock, seed, monkeypatch):
+    """The next master gives that queue offset to another message, which the group would skip."""
+    monkeypatch.setattr(offset, "YOUNG_BYTES", 0)
+    async with group("vote", seed=seed, slave_timeout=100) as made:
+        old = await made.master()
+        assert await made.send(old, b"1") == [OK]
+        made.cut(old)
+        await made.send(old, b"uncommitted")
+        await until(lambda: made[old].is_slave, 3)
+        await trio.sleep(0.1)
+        client = await made.client(old)
+        await client.heartbeat("g", {"T": "*"})
+        fields = {"consumerGroup": "g", "topic": "T", "queueId": "0", BEGAN_MS: str(made[old].now_ms())}
+        answer = await client.ask(RequestCode.QUERY_CONSUMER_OFFSET, fields)
+        assert (answer.code, answer.ext.get("offset")) == (ResponseCode.SYSTEM_BUSY, None)
 
 
 async def test_a_wiped_voter_does_not_help_a_lagging_one_to_win(autojump_clock, seed):
@@ -55,6 +74,35 @@ async def test_the_preferred_voter_takes_over_when_it_has_the_log(autojump_clock
         await until(lambda: not made["1"].is_slave, 7)
         await made.settled()
         assert await made.read("1") == [b"1"]
+
+
+async def test_a_preferred_voter_that_cannot_serve_leaves_the_role_to_another(autojump_clock, seed):
+    async with group("vote", seed=seed, preferred_leader_id="n1") as made:
+        await trio.sleep(0.5)
+        made.crash("1")
+        await made.master()
+        await made.start("1", broker_ip2="10.9.9.9")  # no slave reaches its HA port
+        await until(lambda: not made["1"].is_slave, 5)
+        master = await made.master(but="1")
+        await trio.sleep(3)
+        assert await made.send(master, b"1") == [OK]
+
+
+async def test_the_first_vote_after_voters_were_removed_needs_all(autojump_clock, seed):
+    async with group("vote", 5, seed) as made:
+        master = await made.master()
+        lagging = made.others(master)[:2]
+        for name in lagging:
+            made.crash(name)
+        assert await made.send(master, b"1") == [OK]
+        for name in list(made.lab.brokers):
+            made.crash(name)
+        made.peers = ";".join(made.peers.split(";")[int(name)] for name in (*lagging, master))
+        for name in (*lagging, master):
+            await made.start(name)
+            await trio.sleep(1.5)
+        await made.settled()
+        assert await made.read(lagging[0]) == [b"1"]
 
 
 @pytest.mark.parametrize(

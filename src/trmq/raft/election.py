@@ -119,7 +119,7 @@ class Election:
         self._followers = Followers(now)
         self._leader_heard = NEVER
         self._patience = self.timeouts.hurry
-        self._transfer_ends = self._preferred_after = NEVER
+        self._transfer_ends = self._preferred_after = self._declines_until = NEVER
         self._resigned = False
         if not self.blank and self._others:
             self._wait(now)
@@ -258,6 +258,11 @@ class Election:
         if self.role is not Role.FOLLOWER and (successor is None or not self.transfer(successor, now)):
             self._step_down(now)
 
+    def decline(self, until: float) -> None:
+        """For a former leader that could not serve: let the others campaign first, and ask for no transfer before `until`."""
+        self._declines_until = until
+        self.deadline += self.timeouts.election
+
     def lost(self, floor: Position, now: float) -> None:
         """The log has lost its end, which was at `floor`. That is the member's floor now, until all others have shown a lower one."""
         self._floor = max(floor, self._floor or floor)
@@ -302,7 +307,8 @@ class Election:
     def _on_heartbeat(self, message: Heartbeat, now: float) -> None:
         """An old leader learns the new term from the answer. That answer confirms no heartbeat: its receiver may lead the new term too."""
         beat, sent = (message.beat, message.sent) if self.from_leader(message, now) else (0, NEVER)
-        self._outbox.append(HeartbeatAnswer(*self._to(message.sender), beat, sent, self.position, self.eligible))
+        willing = self.eligible and now >= self._declines_until
+        self._outbox.append(HeartbeatAnswer(*self._to(message.sender), beat, sent, self.position, willing))
 
     # --- a member without saved state
 

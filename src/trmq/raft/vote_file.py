@@ -13,6 +13,7 @@ from .messages import Vote
 
 class _Content(Owned):
     vote: Vote
+    members: list[str] | None = None
 
 
 class VoteFile:
@@ -22,10 +23,12 @@ class VoteFile:
         self._group = group
 
     def load(self) -> Vote | None:
-        """None if there is no file. Raises `StoreMismatch`."""
+        """None if there is no file, or if members were removed since: a majority of the rest may lack what was committed. So the next
+        election needs all of them, like the first. Raises `StoreMismatch`."""
         found = self._group.read_own(self._disk, self._path, msgspec.json.Decoder(_Content).decode)
-        return None if found is None else found.vote
+        return None if found is None or set(found.members or ()) - self._group.addresses.keys() else found.vote
 
     async def save(self, vote: Vote) -> None:
         """Raises `DiskFull` or `DiskFailed`. The member must then send nothing more."""
-        await replace_file(self._disk, self._path, msgspec.json.encode(_Content(self._group.name, self._group.me, vote)))
+        content = _Content(self._group.name, self._group.me, vote, sorted(self._group.addresses))
+        await replace_file(self._disk, self._path, msgspec.json.encode(content))

@@ -18,6 +18,9 @@ from .mandate import Failover, Mandate
 
 LONELY_S = 5.0
 """A master steps down if no majority is connected to its HA port for this long, although the votes reach it."""
+DECLINE_MIN_S, DECLINE_MAX_S = 10.0, 3600.0
+"""A master that gave up without any commit declines transfers for a time that doubles. As the preferred voter, it would otherwise take the
+role back from each master that works."""
 
 
 class MasterHeartbeat(Heartbeat, frozen=True):
@@ -35,6 +38,7 @@ class Voter:
         """A term, and the client address of its leader."""
         self._rule: Majority | None = None
         self._majority_seen = 0.0
+        self._decline_s = DECLINE_MIN_S
 
     def on_message(self, message: ElectionMessage, now: float) -> None:
         if isinstance(message, MasterHeartbeat) and message.term >= self._leader_at[0]:
@@ -52,8 +56,13 @@ class Voter:
         if rule is not None and election.role is Role.LEADER:
             if rule.has_majority:
                 self._majority_seen = now
+            if rule.committed:
+                self._decline_s = DECLINE_MIN_S
             if rule.over or now > self._majority_seen + LONELY_S:
                 election.see_term(election.term + 1, now)
+                if not rule.committed:
+                    election.decline(now + self._decline_s)
+                    self._decline_s = min(2 * self._decline_s, DECLINE_MAX_S)
         election.tick(now)
         self._fence()
 

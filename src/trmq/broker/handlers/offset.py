@@ -76,6 +76,7 @@ def _beginning(broker: BrokerState, group: str, topic: str, queue_id: int) -> in
     known, queue, since_ms = broker.clients.consumers.get(group), broker.store.queue(topic, queue_id), broker.offsets.since_ms(group, topic)
     if known is None or queue is None or since_ms is None:
         return None
+    broker.check_committed()
     place = broker.store.offset_by_time(topic, queue_id, since_ms)
     return None if {known.consume_type, known.consume_from_where} & NOT_AT_END and place > queue.min_offset else place
 
