@@ -165,7 +165,10 @@ class ControllerTalk(ABC):
             fields = RegisterToController(*self._group, self._failover.own_id, self._broker.public_address, self._broker.now_ms())
             lost = (ResponseCode.CONTROLLER_BROKER_NEED_TO_BE_REGISTERED,)
             if (await self._controller.ask(RequestCode.CONTROLLER_REGISTER_BROKER, fields, also=lost)).code:
-                raise RemoteProtocolError(f"it does not know the id {fields.broker_id}: stop this broker, and remove {PATH} from its store")
+                raise RemoteProtocolError(
+                    f"it does not know the id {fields.broker_id}: stop this broker, and remove {PATH} from its store; if the controller "
+                    "has lost its log, stop the whole group, and start the broker with the newest messages first, or they are lost"
+                )
             self._registered = True
         if not self._beats and self._failover.lost_tail.former is None:
             self._beats, self._stepped_down_at = True, -math.inf
