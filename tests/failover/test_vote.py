@@ -82,8 +82,8 @@ async def test_a_preferred_voter_that_cannot_serve_leaves_the_role_to_another(au
         made.crash("1")
         await made.master()
         await made.start("1", broker_ip2="10.9.9.9")  # no slave reaches its HA port
-        await until(lambda: not made["1"].is_slave, 5)
-        master = await made.master(but="1")
+        await until(lambda: not made["1"].is_slave, 8)
+        master = await made.master(but="1", within=12)
         await trio.sleep(3)
         assert await made.send(master, b"1") == [OK]
 

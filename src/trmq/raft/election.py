@@ -261,7 +261,7 @@ class Election:
     def decline(self, until: float) -> None:
         """For a former leader that could not serve: let the others campaign first, and ask for no transfer before `until`."""
         self._declines_until = until
-        self.deadline += self.timeouts.election
+        self.deadline += PREFERRED_PAUSE * self.timeouts.election
 
     def lost(self, floor: Position, now: float) -> None:
         """The log has lost its end, which was at `floor`. That is the member's floor now, until all others have shown a lower one."""
