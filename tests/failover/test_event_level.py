@@ -17,6 +17,8 @@ from trmq_specs.clause import checks
 
 IN_A_TASK = {"a_former_master_waits_for_the_operator", "a_voter_ignores_its_lost_tail", "a_lost_tail_is_not_saved"}
 """These bugs are seeded in code that only the whole broker runs, or need a damaged log."""
+TABLES = "P-EL-12"
+"""The simulator has no tables, so it cannot judge this clause."""
 ALSO_HERE = {
     "a_timeout_is_a_success": (master, "committed_frames", lambda rule, batch, flushed, held: batch.frames(flushed, held)),
     "old_records_are_committed_by_count": (master.MasterRound, "begin_epoch", lambda self: None),
@@ -27,7 +29,7 @@ RARE = {"old_records_are_committed_by_count": 222, "a_wiped_voter_votes_at_once"
 TRIES = 20_000
 
 
-@pytest.mark.parametrize("name", [name for name in MUTANTS if name not in IN_A_TASK])
+@pytest.mark.parametrize("name", [name for name in MUTANTS if name not in IN_A_TASK and TABLES not in MUTANTS[name].kills])
 def test_a_seeded_bug_breaks_a_clause_that_lists_it(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     mutant, first = MUTANTS[name], RARE.get(name, 0)
     seeds = (seed for seed in range(first, first + TRIES) if mutant.scenarios[0].endswith(draw(seed).mode))
@@ -45,7 +47,7 @@ def test_random_faults_break_no_clause(profile: str, seed: int) -> None:
     """The long profile uses fresh seeds and requires every coverage goal."""
     tally = search.search(range(seed, seed + ENOUGH[search.LEVEL]) if profile == "long" else range(150))
     assert tally.violations == []
-    assert {id for id in ELECTIONS if "-R" not in id} <= set(tally.witnesses)
+    assert {id for id in ELECTIONS if "-R" not in id} - {TABLES} <= set(tally.witnesses)
     assert tally.sometimes["a run with a failover"] > 0.8 * tally.seeds
     assert profile != "long" or never(search.LEVEL, tally.sometimes) == []
 

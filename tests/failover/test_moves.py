@@ -86,3 +86,17 @@ async def test_a_last_master_that_starts_too_late_keeps_its_log_and_says_why(aut
             await trio.sleep(5)
         assert made.log("0")
         assert "make this slave the master (stop the other brokers, then `trmq ha forget`" in caplog.text
+
+
+async def test_a_store_from_an_earlier_vote_does_not_remove_what_a_manual_master_wrote(autojump_clock, seed):
+    async with group("vote", seed=seed) as made:
+        master = await made.master()
+        await stop_all(made, master)
+        await made.lab.start_broker(master, broker_name="a")
+        assert await made.send(master, b"by hand") == [OK]
+        made.crash(master)
+        for name in made.names:
+            await made.start(name)
+        await trio.sleep(3)
+        assert b"by hand" in made.log(master)
+        assert "written without elections" in made[master].replication.slave.problem

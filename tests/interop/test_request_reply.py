@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from pathlib import Path
 from subprocess import PIPE
 
@@ -45,6 +46,8 @@ def test_requests_and_replies_in_both_directions(cluster: Cluster, tmp_path: Pat
                     await through_java(mq, consumer, java)
                     await to_a_missing_requester(mq, consumer)
             finally:
-                await java.communicate(b"\n")
+                with suppress(ProcessLookupError):
+                    java.kill()  # if its start has failed, it reads no input and never ends
+                await java.communicate()
 
     asyncio.run(main())

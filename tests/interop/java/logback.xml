@@ -3,5 +3,6 @@
   <appender name="output" class="org.apache.rocketmq.logging.ch.qos.logback.core.ConsoleAppender">
     <encoder><pattern>%d %p %c - %m%n</pattern></encoder>
   </appender>
+  <logger name="RocketmqPop" level="ERROR"/>
   <root level="WARN"><appender-ref ref="output"/></root>
 </configuration>
