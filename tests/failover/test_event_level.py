@@ -15,7 +15,12 @@ from trmq_lab.reports.merge_runs import join
 from trmq_specs import ELECTIONS
 from trmq_specs.clause import checks
 
-IN_A_TASK = {"a_former_master_waits_for_the_operator", "a_voter_ignores_its_lost_tail", "a_lost_tail_is_not_saved"}
+IN_A_TASK = {
+    "a_former_master_waits_for_the_operator",
+    "a_voter_ignores_its_lost_tail",
+    "a_lost_tail_is_not_saved",
+    "the_floor_ends_before_the_flush",
+}
 """These bugs are seeded in code that only the whole broker runs, or need a damaged log."""
 TABLES = "P-EL-12"
 """The simulator has no tables, so it cannot judge this clause."""

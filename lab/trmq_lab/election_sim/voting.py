@@ -54,6 +54,8 @@ class Voting:
             voter.tick(world.seconds)
             term, (vote, messages) = election.term, election.ready()
             if vote is not None:
+                if self._file.loses_floor(vote):
+                    await node.log.flush()
                 await self._file.save(vote)
             for message in messages:
                 if (target := brokers[message.to]).up:

@@ -21,14 +21,23 @@ class VoteFile:
         self._disk = disk
         self._path = path
         self._group = group
+        self._has_floor = True  # a missing vote protects like a floor
 
     def load(self) -> Vote | None:
         """None if there is no file, or if members were removed since: a majority of the rest may lack what was committed. So the next
         election needs all of them, like the first. Raises `StoreMismatch`."""
         found = self._group.read_own(self._disk, self._path, msgspec.json.Decoder(_Content).decode)
-        return None if found is None or set(found.members or ()) - self._group.addresses.keys() else found.vote
+        if found is None or set(found.members or ()) - self._group.addresses.keys():
+            return None
+        self._has_floor = found.vote.floor is not None
+        return found.vote
+
+    def loses_floor(self, vote: Vote) -> bool:
+        """Whether saving `vote` ends the protection of records that this member has lost. Their new copies must be durable first."""
+        return self._has_floor and vote.floor is None
 
     async def save(self, vote: Vote) -> None:
         """Raises `DiskFull` or `DiskFailed`. The member must then send nothing more."""
         content = _Content(self._group.name, self._group.me, vote, sorted(self._group.addresses))
         await replace_file(self._disk, self._path, msgspec.json.encode(content))
+        self._has_floor = vote.floor is not None

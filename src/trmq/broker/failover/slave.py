@@ -98,8 +98,8 @@ class ElectedJoining(Joining):
             same = await self.rules.records.consistent_point(ApacheMaster(self.client, self.master).holds, low)
             raise CannotFollow(
                 f"this log was written without elections and ends at {log.max_phy}, but the elected master at {self.master} has "
-                f"{'none of it' if same is None else f'it only up to {same}'}: to keep the rest, stop the group, run `trmq store resync "
-                f"--master-too` on that master's store, and start this broker first; to give it up, {RESYNC} with --master-too"
+                f"{'none of it' if same is None else f'it only up to {same}'}: to keep the rest, make this slave the master "
+                f"({self.rules.how_to_promote}); to give it up, {RESYNC} with --master-too"
             )
         if common < log.min_phy:
             raise CannotFollow(f"this slave's log diverged from its master's at {common}, before its oldest record: {RESYNC}")

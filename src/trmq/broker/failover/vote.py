@@ -58,7 +58,6 @@ class GroupVote:
         saved, now = self._file.load(), trio.current_time()
         self._election = Election(group.me, group.addresses, saved, failover.position, host.random, now, preferred=preferred)
         self._voter = Voter(self._election, failover, self._ids, lambda: broker.public_address)
-        self._has_floor = saved is None or saved.floor is not None
         failover.transfer, failover.on_loss = self._transfer, self._note_loss
         self._note_loss()
         self._sent = Broadcast()
@@ -124,10 +123,8 @@ class GroupVote:
                 await self._sent.wait()
 
     async def _flush_for(self, vote: Vote) -> None:
-        """The floor protects records that this voter has lost. It may leave the disk only when their new copies are durable."""
-        if self._has_floor and vote.floor is None:
+        if self._file.loses_floor(vote):
             await self._broker.store_service.flush()
-        self._has_floor = vote.floor is not None
 
     async def _transfer(self, broker_id: int) -> None:
         """Raises `ConfigError`."""
