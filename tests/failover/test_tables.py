@@ -212,7 +212,10 @@ async def test_old_records_skip_no_message_of_a_queue_that_began_again(autojump_
         await client.pull()
         assert await commit(client, 1) == OK
         await client.send("U", bytes(16_000))
-        await made.start("1", sync_from_last_file=True)
+        await made.start("1", sync_from_last_file=True, async_learner=True)
+        await trio.sleep(1)
+        made.crash("1")
+        await made.start("1")  # no longer a learner, so it can be elected
         await made.master()
         await trio.sleep(1)
         made.crash("0")

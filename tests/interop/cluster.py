@@ -45,6 +45,8 @@ APACHE_USED_MAX = 0.9
 
 APACHE_AT_REST: dict[str, Any] = {"timerWheelEnable": "false", "timerFlushIntervalMs": 60_000, "transactionMetricFlushInterval": 300}
 """Without these, an idle broker of Apache's compares 38 MB of its timer wheel every second, and spins until its first flush of metrics."""
+WITH_TIMERS: dict[str, dict[str, Any]] = {"trmq": {}, "apache": {"timerWheelEnable": "true"}}
+"""Apache's broker needs its timer wheel to delete a topic, and to write every file that it has by default."""
 
 _QUICK = [
     *jvm.QUICK,

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from . import jvm
-from .cluster import Cluster
+from .cluster import WITH_TIMERS, Cluster
 
 
 def needs_java(item: pytest.Item) -> bool:
@@ -35,7 +35,7 @@ def java_home(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module", params=["trmq", "apache"])
 def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """A running name server and broker of each kind in turn, one for a whole module."""
-    running = Cluster(request.param, tmp_path_factory.mktemp(request.param)).start()
+    running = Cluster(request.param, tmp_path_factory.mktemp(request.param), **WITH_TIMERS[request.param]).start()
     yield running
     running.stop()
 

@@ -8,20 +8,18 @@ from typing import Any
 
 import pytest
 
-from .cluster import Cluster
+from .cluster import WITH_TIMERS, Cluster
 from .jvm import Driver
 from .test_java_client import wait_until
 
 DIRECTIONS = [("trmq", "apache"), ("apache", "trmq")]
-ALL_FILES: dict[str, dict[str, Any]] = {"trmq": {}, "apache": {"timerWheelEnable": "true"}}
-"""Apache's broker writes and recovers every file that it has by default."""
 
 
 @pytest.mark.parametrize("how", ["clean stop", "kill -9"])
 @pytest.mark.parametrize(("writer", "reader"), DIRECTIONS, ids=[f"{a} to {b}" for a, b in DIRECTIONS])
 def test_same_messages_offsets_and_keys(tmp_path: Path, java_home: Path, writer: str, reader: str, how: str) -> None:
     store = tmp_path / "store"
-    first = Cluster(writer, tmp_path / "writer", store=store, **ALL_FILES[writer]).start()
+    first = Cluster(writer, tmp_path / "writer", store=store, **WITH_TIMERS[writer]).start()
     java = Driver(first.name_server, tmp_path / "driver")
     try:
         java(do="create_topic", topic="moved", queues=4)
@@ -39,7 +37,7 @@ def test_same_messages_offsets_and_keys(tmp_path: Path, java_home: Path, writer:
             first.kill_broker()
         first.stop()
 
-        second = Cluster(reader, tmp_path / "reader", store=store, **ALL_FILES[reader]).start()
+        second = Cluster(reader, tmp_path / "reader", store=store, **WITH_TIMERS[reader]).start()
         try:
             java(do="nameserver", address=second.name_server)
             java(do="close_producers")
