@@ -25,8 +25,6 @@ from trmq.wire.headers.replica import Join, JoinResponse
 from .divergence import Records, Same
 
 Verdict = Literal["follow", "longer", "diverged", "shorter tail"]
-PROMOTE = "brokerRole, brokerId=0"
-"""How an operator makes a slave the master of a manual group."""
 ASK_S = 3.0
 """How long a slave waits for an answer of its master."""
 TAIL_BYTES = 64 * 1024
@@ -67,7 +65,7 @@ def join_request(config: BrokerConfig, log: CommitLog, address: str, store_id: s
     )
 
 
-def truncation_for(end: int, master: str, master_end: int, common: int | None, *, was_master: bool, how: str = PROMOTE) -> TruncationNeeded:
+def truncation_for(end: int, master: str, master_end: int, common: int | None, *, was_master: bool) -> TruncationNeeded:
     """The truncation for a log that equals the master's only up to `common`. Raises `CannotFollow` if the operator must decide."""
     ends = f"this slave's log ends at {end}, that of its master at {master} at {master_end}"
     if common == end <= master_end:
@@ -78,8 +76,8 @@ def truncation_for(end: int, master: str, master_end: int, common: int | None, *
     if common is None or not was_master:
         shared = "they have no record in common" if common is None else f"they are the same up to {common} only"
         raise CannotFollow(
-            f"{ends}, and {shared}: the master lacks a part of this slave's log, so make this slave the master ({how}) "
-            f"to keep it, or {RESYNC} to give it up"
+            f"{ends}, and {shared}: the master lacks a part of this slave's log, so make this slave the master (brokerRole, "
+            f"brokerId=0) to keep it, or {RESYNC} to give it up"
         )
     return TruncationNeeded(common, f"{ends}; both are the same up to {common}", diverged=True)
 
@@ -91,7 +89,6 @@ class SlaveJoin:
         self.records = Records(store.log)
         self.was_master = was_master
         """This store was a master's and has followed no other master since. The driver keeps this in the store's `Identity`."""
-        self.how_to_promote = PROMOTE
         self._store = store
 
     @property
@@ -106,8 +103,7 @@ class SlaveJoin:
     async def truncation(self, master: str, low: int, high: int, same: Same) -> TruncationNeeded:
         """Compare the log with the master's, which reaches from `low` to `high`. Raises `CannotFollow` if the operator must decide."""
         common = await self.records.consistent_point(same, low)
-        end = self._store.max_phy
-        return self.with_room(truncation_for(end, master, high, common, was_master=self.was_master, how=self.how_to_promote))
+        return self.with_room(truncation_for(self._store.max_phy, master, high, common, was_master=self.was_master))
 
     def with_room(self, truncation: TruncationNeeded) -> TruncationNeeded:
         """Return the truncation. Raises `CannotFollow` if the disk has no room for the tail."""

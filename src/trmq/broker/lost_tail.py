@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import msgspec
 
-from trmq.durable_file import read_file, replace_file
+from trmq.durable_file import read_file, remove_file, replace_file
 from trmq.errors import StoreMismatch, Unreadable
 from trmq.host import Disk
 
@@ -57,6 +57,5 @@ class LostTail:
         await replace_file(self._disk, PATH, msgspec.json.encode(self.former))
 
     async def forget(self) -> None:
-        self._disk.remove(PATH)
-        await self._disk.sync_directory("trmq")
+        await remove_file(self._disk, PATH)
         self.former = self.damaged_at = None

@@ -42,7 +42,7 @@ class ElectedJoining(Joining):
     def __init__(self, broker: BrokerState, follower: Follower, failover: Failover) -> None:
         super().__init__(broker, follower, broker.identity.was_master)
         then = "`trmq ha forget` their ids, and `trmq ha elect`" if broker.config.enable_controller_mode else "start them with empty stores"
-        self.rules.how_to_promote = f"stop the other brokers, then {then}"
+        self._how_to_promote = f"stop the other brokers, then {then}"
         self._failover = failover
         self._asked: tuple[Connection, int] | None = None
         """The connection to the master, and the epoch in which it was elected."""
@@ -99,7 +99,7 @@ class ElectedJoining(Joining):
             raise CannotFollow(
                 f"this log was written without elections and ends at {log.max_phy}, but the elected master at {self.master} has "
                 f"{'none of it' if same is None else f'it only up to {same}'}: to keep the rest, make this slave the master "
-                f"({self.rules.how_to_promote}); to give it up, {RESYNC} with --master-too"
+                f"({self._how_to_promote}); to give it up, {RESYNC} with --master-too"
             )
         if common < log.min_phy:
             raise CannotFollow(f"this slave's log diverged from its master's at {common}, before its oldest record: {RESYNC}")
