@@ -97,9 +97,19 @@ def test_the_promise_of_an_elected_master_does_not_depend_on_its_later_role(role
 async def test_an_elected_master_that_restarts_is_not_taken_for_the_master() -> None:
     members, old = BrokerWatcher.__new__(BrokerWatcher), WatchedBroker("a:1", GROUP, 0, VOTERS, state="down")
     members.plan, members.observer, members.changed = PLAN, Observer(TOPIC, "cg"), trio.lowlevel.ParkingLot()
-    members.known = {"a:1": old}
-    members._answers("a:1")
+    members.known, members.mended_s = {"a:1": old}, 0.0
+    members._answers("a:1", 1.0)
     assert not members.all_groups_have_a_master()
+
+
+async def test_a_master_whose_death_no_probe_has_seen_must_answer_again() -> None:
+    members = BrokerWatcher.__new__(BrokerWatcher)
+    members.changed, members.mended_s = trio.lowlevel.ParkingLot(), 2.0
+    members.known = {"a:1": WatchedBroker("a:1", GROUP, 0)}
+    members._answers("a:1", 1.9)
+    assert not members.all_groups_have_a_master()
+    members._answers("a:1", 2.1)
+    assert members.all_groups_have_a_master()
 
 
 @pytest.mark.parametrize(("probes", "faults"), [(2, {"kill"}), (9, {"kill", "disk"})])

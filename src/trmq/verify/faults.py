@@ -103,7 +103,7 @@ class Injector:
         fault, command = self._open
         self._open = None
         with trio.CancelScope(shield=True):
-            fault.mended = self.members.observer.now
+            fault.mended = self.members.mended_s = self.members.observer.now
             self.members.struck_at = None
             await self._command("resume" if fault.kind == "pause" else "restart", command)
 

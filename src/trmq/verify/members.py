@@ -43,6 +43,8 @@ class WatchedBroker:
     version: str = ""
     state: str = UP
     away: list[tuple[str, float, float]] = attrs.field(factory=list)
+    seen_s: float = 0.0
+    """When the last probe that it answered was sent."""
 
     @property
     def role(self) -> str:
@@ -87,6 +89,8 @@ class BrokerWatcher:
         self.struck_at: int | None = None
         self.struck_s = 0.0
         """When the fault command finished."""
+        self.mended_s = 0.0
+        """When the last fault was undone. An older answer does not show that a broker runs."""
         self.pausing = False
         self.changed = trio.lowlevel.ParkingLot()
 
@@ -100,7 +104,8 @@ class BrokerWatcher:
         return sorted({member.group for member in self.known.values()})
 
     def all_groups_have_a_master(self) -> bool:
-        return all((master := self.master(group)) is not None and master.state == UP for group in self.groups)
+        masters = map(self.master, self.groups)
+        return all(master is not None and master.state == UP and master.seen_s >= self.mended_s for master in masters)
 
     def away(self) -> list[WatchedBroker]:
         return [member for member in self.known.values() if member.state != UP]
@@ -120,7 +125,7 @@ class BrokerWatcher:
                 await self._introduce(info)
 
     async def _introduce(self, info: BrokerInfo) -> None:
-        member = WatchedBroker(info.address, info.broker_name, info.broker_id)
+        member = WatchedBroker(info.address, info.broker_name, info.broker_id, seen_s=self.observer.now)
         try:
             member.config = await self.client.admin.broker_config(info.address)
             runtime = await self.client.admin.broker_runtime(info.address)
@@ -167,7 +172,7 @@ class BrokerWatcher:
             asked = self.observer.now
             try:
                 await self.remoting.request(address, RequestCode.GET_BROKER_RUNTIME_INFO, timeout=PROBE_TIMEOUT)
-                self._answers(address)
+                self._answers(address, asked)
             except ConnectionLost as error:
                 if error.definite:
                     self._is_away(address, DOWN, asked)
@@ -178,16 +183,17 @@ class BrokerWatcher:
                 pass
             await trio.sleep(PROBE_EVERY)
 
-    def _answers(self, address: str) -> None:
+    def _answers(self, address: str, asked: float) -> None:
         member = self.known[address]
-        if member.state == UP:
+        seen, member.seen_s = member.seen_s, asked
+        if member.state == UP and seen >= self.mended_s:
             return
         was, member.state = member.state, UP
         if was == DOWN:
             if member.election and not member.broker_id:
                 member.broker_id, member.config = 1, {**member.config, "brokerRole": SLAVE}  # the next look finds its real id
             self._serves(member)
-        elif member.away[-1][0] == PAUSED:
+        elif was != UP and member.away[-1][0] == PAUSED:
             self.observer.events.append(NodeResumed(address, self.observer.now))
         self.changed.unpark_all()
 
