@@ -84,6 +84,8 @@ SHELL: tuple[str, ...] = (
     "a slave was read from",  # the cores have no consumers
 )
 FAILOVER_MOMENTS = ("a vote", "a change of epochs", "a truncation", "a recovery", "a new master", "a join", "a change at the controller")
+SHELL_MOMENTS = tuple(moment for moment in FAILOVER_MOMENTS if moment != "a join")
+ELECTED_SHELL = (*(f"a fault during {moment}" for moment in SHELL_MOMENTS), "two masters at once", "a crash inside a disk call")
 ELECTED_CORES: tuple[str, ...] = (
     *(f"a fault during {moment}" for moment in FAILOVER_MOMENTS),
     "two masters at once",
@@ -97,12 +99,12 @@ ELECTED_CORES: tuple[str, ...] = (
     "a proposal got no answer",
 )
 SOMETIMES: Mapping[str, tuple[str, ...]] = MappingProxyType(
-    {"cores": (*BOTH, *CORES), "shell": (*BOTH, *SHELL), "elected-cores": ELECTED_CORES}
+    {"cores": (*BOTH, *CORES), "shell": (*BOTH, *SHELL), "elected-cores": ELECTED_CORES, "elected-shell": ELECTED_SHELL}
 )
 """Level -> the goals of a search of `ENOUGH` seeds with random faults and deployments."""
 BY_HAND: tuple[str, ...] = ("killed while it started",)
 """Goals of level "shell" that fewer than one seed in 1,000 reaches. Scenarios in `tests/chaos/scenarios` reach them."""
-ENOUGH: Mapping[str, int] = MappingProxyType({"cores": 10_000, "shell": 4_000, "elected-cores": 5_000})
+ENOUGH: Mapping[str, int] = MappingProxyType({"cores": 10_000, "shell": 4_000, "elected-cores": 5_000, "elected-shell": 200})
 """The rarest goals (a saved tail, a refused start) occur in one seed of 1,000 at L2 and one of 400 at L3. The chance to miss one in this
 many seeds is below 1 in 20,000."""
 

@@ -230,20 +230,34 @@ def record(options: SearchOptions, first: int, tally: Tally, wall_s: float, prof
     }
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="python -m trmq_lab.search", description="Play and judge many seeds.")
-    parser.add_argument("--level", choices=sorted(CHUNK), default="cores")
-    parser.add_argument("--seeds", type=int, default=10_000, help="number of seeds")
-    parser.add_argument("--first", type=int, default=0)
+def seeds_parser(module: str, description: str, seeds: int) -> argparse.ArgumentParser:
+    """A parser with the options that all searches have."""
+    parser = argparse.ArgumentParser(prog=f"python -m trmq_lab.{module}", description=description)
+    parser.add_argument("--seeds", type=int, default=seeds, help="number of seeds")
+    parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--jobs", type=int, default=2)
     parser.add_argument("--out", type=Path, help="write the figures to this file, as JSON")
+    parser.add_argument("--commit", default="", help="the commit, written to the file")
+    return parser
+
+
+def write_figures(given: argparse.Namespace, level: str, figures: dict[str, Any]) -> None:
+    """Write the file of `--out` for a search that has no further options. `trmq_lab.reports.merge_runs` can merge such files."""
+    if given.out is not None:
+        content = {"level": level, "every": 1, "length": 0, "profile": "long", "first_seed": given.first, "commit": given.commit}
+        content |= {"date": datetime.now(UTC).strftime("%Y-%m-%d"), "never": coverage_goals.never(level, figures["sometimes"])}
+        given.out.write_text(json.dumps(content | figures, indent=1, sort_keys=True) + "\n")
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    parser = seeds_parser("search", "Play and judge many seeds.", 10_000)
+    parser.add_argument("--level", choices=sorted(CHUNK), default="cores")
     parser.add_argument("--mode", choices=MODES)
     parser.add_argument("--flush", choices=FLUSHES)
     parser.add_argument("--faults", help="kinds of fault, separated by commas (default: random)")
     parser.add_argument("--length", type=int, default=12, help="maximum number of steps in a scenario")
     parser.add_argument("--every", type=int, default=1, help="judge every n-th seed by all clauses, the others by a few")
     parser.add_argument("--profile", default="long", help="a name for the run, written to the file")
-    parser.add_argument("--commit", default="", help="the commit, written to the file")
     given = parser.parse_args(arguments)
     faults = None if given.faults is None else tuple(part for part in given.faults.split(",") if part)
     options = SearchOptions(given.level, given.mode, given.flush, faults, given.length, given.every)

@@ -7,6 +7,7 @@ import pytest
 from chaos import kept
 from failover.mutants import MUTANTS
 from failover.stories import SCENARIOS
+from trmq_lab.coverage_goals import never
 from trmq_lab.elections import search
 from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.play import play
@@ -47,11 +48,11 @@ def test_a_seeded_bug_is_caught_by_every_clause_that_lists_it(name: str, monkeyp
 def test_random_faults_break_no_clause(profile: str, seed: int) -> None:
     """The long profile uses fresh seeds and requires every coverage goal."""
     tally = search.ElectionTally()
-    for found in search.search_all(range(seed, seed + 2 * search.ENOUGH_SEEDS), 2) if profile == "long" else search.search_all((0, 10), 1):
+    for found in search.search_all(range(seed, seed + 400), 2) if profile == "long" else search.search_all((0, 10), 1):
         tally.add(found)
     assert tally.violations == []
     assert tally.witnesses["P-EL-4"]
-    assert profile != "long" or not [goal for goal in search.GOALS if not tally.sometimes[goal]]
+    assert profile != "long" or not never(search.LEVEL, tally.sometimes)
 
 
 def test_a_seed_is_one_run() -> None:

@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
-import argparse
 import gc
-import json
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
-from datetime import UTC, datetime
-from pathlib import Path
 from typing import Any
 
 from trmq_lab.coverage_goals import ENOUGH, never
 from trmq_lab.election_sim.play import draw, play
-from trmq_lab.search import DISTINCT_MAX, NEVER, VIOLATED, Tally, collect_less_often, counts, say, violation_line
+from trmq_lab.search import (
+    DISTINCT_MAX,
+    NEVER,
+    VIOLATED,
+    Tally,
+    collect_less_often,
+    counts,
+    say,
+    seeds_parser,
+    violation_line,
+    write_figures,
+)
 from trmq_specs import ELECTIONS
 from trmq_specs.clause import Verdict
 from trmq_specs.history import History
@@ -63,22 +70,14 @@ def show(seed: int) -> None:
         say(f"{getattr(event, 'at', 0.0):9.4f} {event!r}")
 
 
-def record(given: argparse.Namespace, tally: Tally, wall_s: float) -> dict[str, Any]:
-    """The result as JSON data, which `trmq_lab.reports.merge_runs` can merge."""
+def figures(tally: Tally, wall_s: float) -> dict[str, Any]:
     content = {name: getattr(tally, name) for name in ("seeds", "events", "hits", "sometimes", "witnesses", "violations")}
-    content |= {"simulated_s": round(tally.simulated_s, 1), "wall_s": round(wall_s, 1), "busy_s": round(tally.busy_s, 1)}
-    content |= {"level": LEVEL, "every": 1, "length": 0, "profile": "long", "first_seed": given.first, "commit": given.commit}
-    return content | {"date": datetime.now(UTC).strftime("%Y-%m-%d"), "never": never(LEVEL, tally.sometimes)}
+    return content | {"simulated_s": round(tally.simulated_s, 1), "wall_s": round(wall_s, 1), "busy_s": round(tally.busy_s, 1)}
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="python -m trmq_lab.election_sim", description="Strike the decisions of automatic failover.")
-    parser.add_argument("--seeds", type=int, default=ENOUGH[LEVEL], help="number of runs")
-    parser.add_argument("--first", type=int, default=0, help="the first seed")
-    parser.add_argument("--jobs", type=int, default=2)
+    parser = seeds_parser("election_sim", "Strike the decisions of automatic failover.", ENOUGH[LEVEL])
     parser.add_argument("--show", action="store_true", help="print the events of the first seed")
-    parser.add_argument("--out", type=Path, help="write the figures to this file, as JSON")
-    parser.add_argument("--commit", default="", help="the commit, written to the file")
     given = parser.parse_args(arguments)
     if given.show:
         show(given.first)
@@ -91,12 +90,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
             break
         if not tally.seeds % 5_000:
             say(f"{tally.seeds} of {given.seeds} seeds, {tally.distinct()} violations")
-    content = record(given, tally, time.monotonic() - began)
+    write_figures(given, LEVEL, figures(tally, time.monotonic() - began))
     say(f"{tally.seeds} seeds, {tally.events} events, {tally.simulated_s:.0f} simulated s, {tally.busy_s:.1f} s of processor time")
     say(f"fault hits: {counts(tally.hits)}\ncoverage goals reached: {counts(tally.sometimes)}\nwitnesses: {counts(tally.witnesses)}")
     say(f"{tally.distinct()} violations; play one again: --first N --seeds 1 --show" if tally.violations else "no violation")
-    if missed := content["never"] if tally.seeds >= ENOUGH[LEVEL] else []:
+    if missed := never(LEVEL, tally.sometimes) if tally.seeds >= ENOUGH[LEVEL] else []:
         say(f"coverage goals missed: {', '.join(missed)}")
-    if given.out is not None:
-        given.out.write_text(json.dumps(content, indent=1, sort_keys=True) + "\n")
     return VIOLATED if tally.violations else NEVER if missed else 0

@@ -5,5 +5,5 @@ hosts (`servers`). Clients send to every broker and read from every broker, what
 quickly, and many wait for an election, a truncation or a recovery. At the end all faults are healed (`play`).
 
 The clauses of `trmq_specs.elections` judge every run. `--seeds 1 --first N --show` prints the events and the servers' log of one run.
-Exit code 1: a clause was violated, or a server failed. Exit code 3: a long search missed one of `search.GOALS`.
+Exit code 1: a clause was violated, or a server failed. Exit code 3: a long search missed one of its coverage goals.
 """

@@ -10,12 +10,12 @@ import trio
 from trmq.wire.codes import RequestCode
 from trmq.wire.headers.controller import ElectMaster
 from trmq.wire.headers.replica import TransferMaster
+from trmq_lab.coverage_goals import SHELL_MOMENTS
 from trmq_lab.elections.clients import Clients
 from trmq_lab.elections.servers import CONTROLLER_PORT, GROUP, Servers, Stop
 from trmq_specs.elections import HEALS_S
 from trmq_specs.history import FaultBegan, FaultsHealed
 
-MOMENTS = ("a vote", "a change of epochs", "a truncation", "a recovery", "a new master", "a change at the controller")
 LASTS_S = (0.0, 0.05, 0.3, 1.2, 2.5, 2.5, 4.0)
 REBOOT_S = 5.0
 HOUR_MS = 3_600_000
@@ -51,7 +51,7 @@ class Faults:
     async def _moment(self) -> str | None:
         """Wait for a random time, or for a step of a failover. Returns the node of that step."""
         servers, rng, found = self._servers, self._rng, list[str]()
-        wanted = rng.sample(MOMENTS, rng.choice((0, 2, 3)))
+        wanted = rng.sample(SHELL_MOMENTS, rng.choice((0, 2, 3)))
 
         def seen(moment: str, node: str) -> None:
             if moment in wanted and not found:

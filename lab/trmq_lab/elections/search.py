@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import argparse
 import gc
-import json
 import logging
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
-from pathlib import Path
 from typing import Any
 
 import attrs
@@ -18,18 +15,16 @@ import trio
 
 from trmq.sim.determinism import RUNS_ON
 from trmq_lab.cluster import root
-from trmq_lab.elections.faults import MOMENTS
+from trmq_lab.coverage_goals import ENOUGH, never
 from trmq_lab.elections.plan import draw
 from trmq_lab.elections.play import Played, play
-from trmq_lab.search import NEVER, VIOLATED, say
+from trmq_lab.search import NEVER, VIOLATED, say, seeds_parser, write_figures
 from trmq_specs import ELECTIONS
 from trmq_specs.clause import Verdict
 from trmq_specs.history import RecordRead
 
 FAILED = "a server failed"
-GOALS = (*(f"a fault during {moment}" for moment in MOMENTS), "two masters at once", "a crash inside a disk call")
-ENOUGH_SEEDS = 200
-"""A search of this length must reach every goal."""
+LEVEL = "elected-shell"
 
 
 @attrs.define
@@ -97,12 +92,8 @@ def show(seed: int) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="python -m trmq_lab.elections", description="Strike a group that elects its master at random.")
-    parser.add_argument("--seeds", type=int, default=ENOUGH_SEEDS, help="number of runs")
-    parser.add_argument("--first", type=int, default=0, help="the first seed")
-    parser.add_argument("--jobs", type=int, default=2)
+    parser = seeds_parser("elections", "Strike a group that elects its master at random.", ENOUGH[LEVEL])
     parser.add_argument("--show", action="store_true", help="print the events of the first seed, and the log of its servers")
-    parser.add_argument("--out", type=Path, help="write the figures to this file, as JSON")
     given = parser.parse_args(arguments)
     if given.show:
         show(given.first)
@@ -116,8 +107,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     say(f"{tally.runs} runs, {len(tally.violations)} violations, {time.monotonic() - began:.0f} s")
     for name, count in [*sorted(tally.sometimes.items()), *((id, tally.witnesses[id]) for id in ELECTIONS)]:
         say(f"  {count:7} {name}")
-    if missing := [goal for goal in GOALS if not tally.sometimes[goal] and tally.runs >= ENOUGH_SEEDS]:
+    if missing := never(LEVEL, tally.sometimes) if tally.runs >= ENOUGH[LEVEL] else []:
         say(f"coverage goals missed: {', '.join(missing)}")
-    if given.out is not None:
-        given.out.write_text(json.dumps(attrs.asdict(tally, recurse=False), indent=1, sort_keys=True) + "\n")
+    figures = {name: getattr(tally, name) for name in ("sometimes", "witnesses", "violations")}
+    write_figures(given, LEVEL, figures | {"seeds": tally.runs, "wall_s": round(time.monotonic() - began, 1)})
     return VIOLATED if tally.violations else NEVER if missing else 0

@@ -105,7 +105,7 @@ def decode_table(data: bytes, kind: type[T]) -> Steps[T]:
         if len(data) > LONG_BYTES:
             yield
         found: dict[str, Any] = {}
-        for field in msgspec.structs.fields(cast(Any, kind)):
+        for field in _fields(cast(Any, kind)):
             text = members.get(field.encode_name)
             if text is not None and get_origin(field.type) is dict and get_args(field.type)[0] is str:
                 found[field.name] = yield from map_in_steps(text, get_args(field.type)[1])
@@ -226,6 +226,7 @@ def _encode(value: Any, quoted_keys: bool) -> bytes:
 
 
 _sorted_encoder = msgspec.json.Encoder(order="sorted")
+_fields = cache(msgspec.structs.fields)  # it evaluates the annotations at every call
 
 
 @cache
