@@ -32,6 +32,8 @@ CLUSTER_INFO, RUNTIME_INFO = 106, 28
 PAUSE_S = 0.005
 """Between two sends of one sender."""
 RETRY_S = 20
+POLL_MS = 1000
+"""How often the Java client asks for its route. Its default is 30 s."""
 WINDOW = {"duplicateWindowKeys": 100_000}
 STORED = (0, 10, 11, 12)
 """The response codes that clients take for a success."""
@@ -170,13 +172,18 @@ class Rounds:
         self.answers: dict[str, list[Answer]] = {"trmq": self.own.answers, "Java": []}
         self.pauses: defaultdict[str, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
         self.counts: Counter[str] = Counter()
+        self.polled_ms = 0
         self._checked = dict.fromkeys(self.answers, 0)
 
-    def begin(self) -> None:
+    def begin(self, poll_ms: int) -> None:
         elected_master(self.group)
-        wait_for(lambda: self.java(do="send", topic=TOPIC, poll=1000, timeout=3000, messages=[{"body": "x"}]), "a first message")
+        wait_for(lambda: self.java(do="send", topic=TOPIC, poll=poll_ms, timeout=3000, messages=[{"body": "x"}]), "a first message")
         self.java(do="load", topic=TOPIC, threads=4, pause_us=PAUSE_S * 1e6, insist=True)
+        self.polled_ms = now_ms()
         self.own.start()
+
+    def load_until(self, ms: float) -> None:
+        wait_for(lambda: now_ms() >= ms, "the time of the next fault", 120)
 
     def play(self, fault: str) -> None:
         """`interop.rounds` lists the faults."""
@@ -221,6 +228,7 @@ class Rounds:
             first = self._answer_from(client, began, lambda port: port != old.port)
             last = max(one["ended"] for one in answers if port_of(one) == old.port and one["ended"] <= min(first, began + 50))
             self.pauses[fault][client].append(first - last)
+            self.polled_ms = max(self.polled_ms, first)
         acked: list[Answer] = []
         for client, answers in self.answers.items():
             acked += (new := answers[self._checked[client] :])
@@ -273,15 +281,20 @@ class Rounds:
         self.counts["stored more than once, as P-EL-R1 allows"], self.counts["delivered more than once"] = len(twice), len(again)
 
 
-def play(group: Group, faults: Iterable[str], network: Network | None = None) -> Rounds:
-    """Start the group, play the rounds, check them, and stop the group."""
+def play(group: Group, faults: Sequence[str], network: Network | None = None, poll_ms: int = POLL_MS) -> Rounds:
+    """Start the group, play the rounds, check them, and stop the group.
+
+    A round ends with a poll of the Java client. With a long `poll_ms`, the faults are spread evenly over the time until the next poll.
+    """
     with ExitStack() as stack:
         stack.callback(group.stop)
         group.start()
         rounds = Rounds(group, stack.enter_context(closing(Driver(group.name_server, group.folder / "driver"))), network)
         stack.callback(setattr, rounds.own, "runs", False)
-        rounds.begin()
-        for fault in faults:
+        rounds.begin(poll_ms)
+        for number, fault in enumerate(faults):
+            if poll_ms > POLL_MS:
+                rounds.load_until(rounds.polled_ms + poll_ms * (number + 0.5) / len(faults))
             rounds.play(fault)
         rounds.check()
     return rounds

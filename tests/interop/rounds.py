@@ -1,6 +1,6 @@
 """Rounds of faults on three real brokers in each mode, with cuts of the network. Prints the times without a master as a table.
 
-    PYTHONPATH=tests python -m interop.rounds [--rounds 100] [--modes vote,controller] [--faults kill,cut] [--no-window]
+    PYTHONPATH=tests python -m interop.rounds [--rounds 100] [--modes vote,controller] [--faults kill,cut] [--no-window] [--poll 1000]
 
 kill, pause, stop   SIGKILL, SIGSTOP and SIGTERM
 cut                 the master loses everybody
@@ -22,17 +22,17 @@ from itertools import cycle, islice
 from pathlib import Path
 
 from . import jvm, network
-from .elections import WINDOW, Rounds, play, table, three_brokers
+from .elections import POLL_MS, WINDOW, Rounds, play, table, three_brokers
 
 FAULTS = ("kill", "pause", "cut", "kill", "cut-peers", "stop", "kill", "cut-servers")
 
 
-def run(mode: str, faults: list[str], *, window: bool) -> Rounds:
+def run(mode: str, faults: list[str], *, window: bool, poll_ms: int) -> Rounds:
     folder = Path(tempfile.mkdtemp(prefix=f"rounds-{mode}-"))
     print(f"{mode}: stores and logs are in {folder}", flush=True)
     group = three_brokers(mode, folder, **(WINDOW if window else {}))
     with closing(network.Network(group.brokers)) as net:
-        rounds = play(group, faults, net)
+        rounds = play(group, faults, net, poll_ms)
     shutil.rmtree(folder)
     return rounds
 
@@ -43,6 +43,7 @@ def main() -> None:
     parser.add_argument("--modes", default="vote,controller")
     parser.add_argument("--faults", default=",".join(FAULTS), help="they are played in turn")
     parser.add_argument("--no-window", action="store_true", help="leave duplicateWindowKeys at 0")
+    parser.add_argument("--poll", type=int, default=POLL_MS, help="ms between the Java client's requests for its route")
     options = parser.parse_args()
     faults = options.faults.split(",")
     if unknown := set(faults) - set(FAULTS):
@@ -53,7 +54,7 @@ def main() -> None:
     network.enter()
     logging.getLogger("trmq").setLevel(logging.ERROR)  # the client warns of each lost broker
     faults = list(islice(cycle(faults), options.rounds))
-    print(table({mode: run(mode, faults, window=not options.no_window) for mode in options.modes.split(",")}))
+    print(table({mode: run(mode, faults, window=not options.no_window, poll_ms=options.poll) for mode in options.modes.split(",")}))
 
 
 if __name__ == "__main__":
