@@ -56,9 +56,13 @@ class Group:
     async def master(self, but: str | None = None, within: float = 10.0) -> str:
         """Wait until a broker serves as the master, and a slave counts for its sends."""
 
+        def has_slave(broker: Broker) -> bool:
+            alone = self.mode == "controller" and len(broker.failover.serving.rule.members) == 1
+            return broker.replication.policy.size() > 1 and broker.replication.replicas.connected > 0 and not alone
+
         def found() -> list[str]:
             brokers = [(name, broker) for name, broker in self.lab.brokers.items() if name != but and not broker.is_slave]
-            return [name for name, broker in brokers if broker.replication.policy.size() > 1 and broker.replication.replicas.connected]
+            return [name for name, broker in brokers if has_slave(broker)]
 
         await until(lambda: bool(found()), within)
         return found()[0]

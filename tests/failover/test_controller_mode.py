@@ -41,6 +41,19 @@ async def test_a_master_that_is_alone_in_its_set_never_says_send_ok(autojump_clo
         assert (b"alone" in made.log(master)) == (least == 1)
 
 
+async def test_the_copy_of_a_slave_that_cannot_be_elected_brings_no_send_ok(autojump_clock, seed):
+    """After a power cut the master would be elected again, and the slave would truncate the message."""
+    async with group("controller", 2, seed) as made:
+        master = await made.master()
+        (slave,) = made.others(master)
+        made.cut(slave)
+        await made.send(master, b"1")
+        await trio.sleep(1)
+        made.world.net.heal(f"broker-{master}", f"broker-{slave}")
+        await until(lambda: waits_for(made, master) == 1, 10)
+        assert await made.send(master, b"2") == [ResponseCode.SLAVE_NOT_AVAILABLE]
+
+
 async def test_a_slave_outside_the_set_is_not_elected(autojump_clock, seed):
     async with group("controller", 2, seed) as made:
         master = await made.master()

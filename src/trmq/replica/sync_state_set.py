@@ -150,7 +150,7 @@ class SyncStateSet(CommitRule):
         end = min(self._own_end(), self.replicas.held(self._quorum))
         if end > self.committed:
             self.committed = end
-        if end > self.copied and self._quorum.size >= self._copies:
+        if end > self.copied and len(self.members) >= self._copies:  # no election saves the copy of a slave that is only joining
             self.copied = end
         if self._awaited and any(self.replicas.identified.get(slave, -1) >= goal for slave, goal in self._awaited.items()):
             self._awaited = {}
