@@ -46,6 +46,23 @@ async def test_a_store_that_has_nothing_but_its_id_is_not_elected(autojump_clock
         assert await made.read(slave) == [b"1"]
 
 
+async def test_a_claim_that_a_kill_has_left_does_not_bring_the_old_id_back(autojump_clock):
+    """`trmq store resync` removes the id, so that a store without a log is not elected."""
+    async with group("controller", 2) as made:
+        await whole(made)
+        made.crash("1")
+        host = made.world.host("broker-1")
+        host.disk.remove(ID_PATH)
+        host.disk.latency = 0.05
+        made.lab.nursery.start_soon(made.start, "1")
+        await until(lambda: host.disk.exists(ID_PATH), 5)
+        host.crash("kill")
+        old = (await made.start("1")).failover.own_id
+        made.crash("1")
+        made.world.host("broker-1").disk.remove(ID_PATH)
+        assert (await made.start("1")).failover.own_id != old
+
+
 async def test_a_copy_of_a_running_slave_does_not_follow_in_its_name(autojump_clock, seed):
     async with group("controller", 2, seed) as made:
         master = await whole(made)

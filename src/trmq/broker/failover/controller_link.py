@@ -25,6 +25,7 @@ import trio
 from trmq.broker.cluster_lookup import is_master
 from trmq.broker.state import BrokerState
 from trmq.config import BrokerConfig
+from trmq.durable_file import remove_file
 from trmq.errors import ConfigError, ConnectionLost, DiskFull, RemoteProtocolError, RemoteRefused, RequestTimeout
 from trmq.log import Store
 from trmq.replica.sync_state_set import SyncStateSet
@@ -36,7 +37,7 @@ from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.controller import AlterSyncStateSet, ElectMaster, GetReplicaInfo, GetReplicaInfoResponse, RegisterToController
 from trmq.wire.headers.route import BrokerHeartbeat
 
-from .broker_id import PATH, claim_id, saved_id
+from .broker_id import CLAIM_PATH, PATH, claim_id, saved_id
 from .mandate import Failover, Mandate
 
 logger = logging.getLogger("trmq.replica")
@@ -246,6 +247,7 @@ class ControllerLink(ControllerTalk):
             except (*NO_ANSWER, DiskFull) as error:
                 self._complain(f"this new broker waits for an id from the controller: {error}")
                 await trio.sleep(self._config.broker_heartbeat_interval / 1000)
+        await remove_file(disk, CLAIM_PATH)  # a kill may have left it, and it would bring this id back to an emptied store
         return found
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
