@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from failover.group import OK, Group, group, until
+from trmq.broker.failover.roles import ElectedRoles
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError
@@ -86,6 +87,31 @@ async def test_a_winner_that_never_serves_is_replaced_by_the_former_master(autoj
         await until(lambda: not made[master].is_slave, 3)
         assert await made.send(master, b"2") == [ResponseCode.SLAVE_NOT_AVAILABLE]
         assert await made.read(master) == [b"1", b"2"]
+
+
+async def test_a_winner_whose_disk_hangs_is_replaced(autojump_clock, seed):
+    async with group("controller", seed=seed) as made:
+        old = await made.master()
+        await until(lambda: waits_for(made, old) == 2, 2)
+        hung, sound = made.others(old)
+        await trio.sleep(0.1)
+        made[hung].host.disk.latency = 1000
+        made.crash(old)
+        await until(lambda: made[hung].failover.mandate.rule is not None, 1)
+        await until(lambda: not made[sound].is_slave, 7)
+        made.crash(hung)
+
+
+async def test_brokers_whose_promotions_all_take_long_get_a_master(autojump_clock, monkeypatch):
+    async def slowly(roles: ElectedRoles) -> None:
+        await trio.sleep(7)
+
+    async with group("controller") as made:
+        old = await made.master()
+        await until(lambda: waits_for(made, old) == 2, 2)
+        monkeypatch.setattr(ElectedRoles, "fit_tables", slowly)
+        made.crash(old)
+        await until(lambda: any(made[name].failover.mandate.rule and made[name].replication.master for name in made.others(old)), 60)
 
 
 @pytest.mark.parametrize(("late_s", "code"), [(0.3, OK), (1.5, ResponseCode.SLAVE_NOT_AVAILABLE)])

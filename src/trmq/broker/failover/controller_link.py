@@ -47,6 +47,8 @@ PAUSE_S = 0.005
 """The shortest time between two queries. Any peer can send a notice."""
 STEP_DOWN_S = 10.0
 """The time between two attempts to step down. Apache's controller may notice a silent broker only at its next scan, after 5 s."""
+SERVE_S = 5.0
+"""A winner that does not serve within this time resigns, if another member is alive. The time then doubles, because all may be slow."""
 NOT_ALTERED = frozenset(
     {
         ResponseCode.CONTROLLER_FENCED_MASTER_EPOCH,
@@ -80,6 +82,7 @@ class ControllerTalk(ABC):
         self._beats = False
         """Whether heartbeats are sent. The controller elects only a broker that sends them."""
         self._stepped_down_at = -math.inf
+        self._serve_s, self._serve_by = SERVE_S, math.inf
 
     @abstractmethod
     def _beat_soon(self) -> None:
@@ -203,13 +206,19 @@ class ControllerTalk(ABC):
         if not isinstance(rule, SyncStateSet) or failover.mandate.epoch != epoch:
             rule = SyncStateSet(self._config, failover.own_id, failover.own_end, self._clock, failover.wake.set)
             failover.assign(Mandate(epoch, self._broker.public_address, rule))
+            self._serve_by = self._clock() + self._serve_s
         failover.problem = ""
         rule.expect(alive)
         rule.confirmed(members.sync_state_set, members.sync_state_set_epoch, asked_at)
         if rule.on_change is not None and (proposal := rule.propose()) is not None:  # a master that stops must leave its slaves in the set
             await self._alter(epoch, rule, proposal)
         if rule.on_change is not None:
+            self._serve_s, self._serve_by = SERVE_S, math.inf
             rule.on_change()
+        elif self._clock() > self._serve_by and alive - {failover.own_id}:
+            logger.error("this broker was elected, but does not serve yet, so it lets the group elect again: check its disk")
+            self._serve_s *= 2
+            failover.resign(rule)
         if rule.stuck:
             failover.resign(rule)
 
