@@ -197,25 +197,34 @@ async def test_old_records_do_not_undo_the_changes_of_a_time_without_elections(a
         assert (made[old].groups.get("g"), made[old].offsets.table) == (None, {})
 
 
+async def consume_and_leave_behind(made: Group, properties: dict[str, str]) -> None:
+    """Broker 0 has a consumed message of T, and then begins its second segment."""
+    await made.start("0")
+    await until(lambda: not made["0"].is_slave, 5)
+    await trio.sleep(0.1)
+    client = await made.client("0")
+    await client.heartbeat("g")
+    await client.send("T", b"old", properties)
+    await trio.sleep(6)
+    await client.pull()
+    assert await commit(client, 1) == OK
+    await client.send("U", bytes(16_000))
+
+
+async def start_without_the_queue(made: Group, name: str, *, learns_s: float) -> None:
+    await made.start(name, sync_from_last_file=True, async_learner=True)
+    await trio.sleep(learns_s)
+    made.crash(name)
+    await made.start(name)  # no longer a learner, so it can be elected
+
+
 @pytest.mark.parametrize("delayed", [False, True])
 async def test_old_records_skip_no_message_of_a_queue_that_began_again(autojump_clock, delayed):
     """The new master lacks the queue, and restarts before it has saved its position."""
     properties = {"DELAY": "2"} if delayed else {}
     async with group("controller", size=2, start=False, mapped_file_size_commit_log=1 << 14, in_sync_replicas=1) as made:
-        await made.start("0")
-        await until(lambda: not made["0"].is_slave, 5)
-        await trio.sleep(0.1)
-        client = await made.client("0")
-        await client.heartbeat("g")
-        await client.send("T", b"old", properties)
-        await trio.sleep(6)
-        await client.pull()
-        assert await commit(client, 1) == OK
-        await client.send("U", bytes(16_000))
-        await made.start("1", sync_from_last_file=True, async_learner=True)
-        await trio.sleep(1)
-        made.crash("1")
-        await made.start("1")  # no longer a learner, so it can be elected
+        await consume_and_leave_behind(made, properties)
+        await start_without_the_queue(made, "1", learns_s=1)
         await made.master()
         await trio.sleep(1)
         made.crash("0")
@@ -227,6 +236,34 @@ async def test_old_records_skip_no_message_of_a_queue_that_began_again(autojump_
         await until(lambda: not made["1"].is_slave, 10)
         await trio.sleep(6)
         assert (await made.read("1"), made["1"].offsets.query("g", "T", 0)) == ([b"new"], 0)
+
+
+@pytest.mark.parametrize("delayed", [False, True])
+async def test_offsets_that_an_earlier_start_has_lowered_get_a_record_too(autojump_clock, delayed):
+    """Broker 1 lowers them, restarts, and is elected. Broker 2 applies the old records again at its next start."""
+    properties = {"DELAY": "2"} if delayed else {}
+    async with group("controller", start=False, mapped_file_size_commit_log=1 << 14, in_sync_replicas=1) as made:
+        await consume_and_leave_behind(made, properties)
+        await start_without_the_queue(made, "1", learns_s=change_reader.SAVE_S + 1)
+        await start_without_the_queue(made, "2", learns_s=0)
+        made.cut("0")
+        made.cut("1", "n0")
+        for name in made.names:
+            made.crash(name)
+        await made.start("1")
+        made.crash("1")
+        made.world.net.heal()
+        await made.start("1")
+        await until(lambda: not made["1"].is_slave, 10)
+        await made.start("2")
+        await made.master()
+        assert (await (await made.client("1")).send("T", b"new", properties)).code == OK
+        made.crash("2")
+        made.crash("1")
+        await made.start("2")
+        await until(lambda: not made["2"].is_slave, 10)
+        await trio.sleep(6)
+        assert (await made.read("2"), made["2"].offsets.query("g", "T", 0)) == ([b"new"], 0)
 
 
 @pytest.mark.usefixtures("only_the_log")

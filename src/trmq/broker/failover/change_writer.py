@@ -129,6 +129,19 @@ class ChangeWriter:
                 level.lowered = False
                 self._note((Delay, ""), WHOLE)
 
+    async def _note_zeros(self) -> None:
+        """An earlier process or round may have lowered offsets, and ended before their record was committed. They may be many, so sends do
+        not wait for them. Only a log that has lost its beginning can lack a queue."""
+        if not self._store.min_phy:
+            return
+        self._note((Delay, ""), WHOLE)
+        table = self._tables.offsets.table
+        for count, key in enumerate(list(table), 1):
+            if zeros := [queue_id for queue_id, offset in table.get(key, {}).items() if not offset]:
+                self._note((Offset, key), zeros)
+            if not count % KEYS_A_STEP:
+                await trio.lowlevel.checkpoint()
+
     def arrived(self, queue_id: int, max_offset: int) -> None:
         self._committed.advance(max_offset)
 
@@ -206,6 +219,7 @@ class ChangeWriter:
             if self._due:
                 await self.write()
             task_status.started()
+            await self._note_zeros()
             while True:
                 await self._changed.wait()
                 with trio.move_on_after(GATHER_S):
