@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from failover.group import OK, Group, group, until
+from trmq.broker.failover.roles import ElectedRoles
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError
@@ -39,6 +40,19 @@ async def test_a_master_that_is_alone_in_its_set_never_says_send_ok(autojump_clo
         await until(lambda: waits_for(made, master) == 0, 3)
         assert await made.send(master, b"alone") == [code]
         assert (b"alone" in made.log(master)) == (least == 1)
+
+
+async def test_the_copy_of_a_slave_that_cannot_be_elected_brings_no_send_ok(autojump_clock, seed):
+    """After a power cut the master would be elected again, and the slave would truncate the message."""
+    async with group("controller", 2, seed) as made:
+        master = await made.master()
+        (slave,) = made.others(master)
+        made.cut(slave)
+        await made.send(master, b"1")
+        await trio.sleep(1)
+        made.world.net.heal(f"broker-{master}", f"broker-{slave}")
+        await until(lambda: waits_for(made, master) == 1, 10)
+        assert await made.send(master, b"2") == [ResponseCode.SLAVE_NOT_AVAILABLE]
 
 
 async def test_a_slave_outside_the_set_is_not_elected(autojump_clock, seed):
@@ -73,6 +87,31 @@ async def test_a_winner_that_never_serves_is_replaced_by_the_former_master(autoj
         await until(lambda: not made[master].is_slave, 3)
         assert await made.send(master, b"2") == [ResponseCode.SLAVE_NOT_AVAILABLE]
         assert await made.read(master) == [b"1", b"2"]
+
+
+async def test_a_winner_whose_disk_hangs_is_replaced(autojump_clock, seed):
+    async with group("controller", seed=seed) as made:
+        old = await made.master()
+        await until(lambda: waits_for(made, old) == 2, 2)
+        hung, sound = made.others(old)
+        await trio.sleep(0.1)
+        made[hung].host.disk.latency = 1000
+        made.crash(old)
+        await until(lambda: made[hung].failover.mandate.rule is not None, 1)
+        await until(lambda: not made[sound].is_slave, 7)
+        made.crash(hung)
+
+
+async def test_brokers_whose_promotions_all_take_long_get_a_master(autojump_clock, monkeypatch):
+    async def slowly(roles: ElectedRoles) -> None:
+        await trio.sleep(7)
+
+    async with group("controller") as made:
+        old = await made.master()
+        await until(lambda: waits_for(made, old) == 2, 2)
+        monkeypatch.setattr(ElectedRoles, "fit_tables", slowly)
+        made.crash(old)
+        await until(lambda: any(made[name].failover.mandate.rule and made[name].replication.master for name in made.others(old)), 60)
 
 
 @pytest.mark.parametrize(("late_s", "code"), [(0.3, OK), (1.5, ResponseCode.SLAVE_NOT_AVAILABLE)])

@@ -25,6 +25,7 @@ import trio
 from trmq.broker.cluster_lookup import is_master
 from trmq.broker.state import BrokerState
 from trmq.config import BrokerConfig
+from trmq.durable_file import remove_file
 from trmq.errors import ConfigError, ConnectionLost, DiskFull, RemoteProtocolError, RemoteRefused, RequestTimeout
 from trmq.log import Store
 from trmq.replica.sync_state_set import SyncStateSet
@@ -36,7 +37,7 @@ from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.controller import AlterSyncStateSet, ElectMaster, GetReplicaInfo, GetReplicaInfoResponse, RegisterToController
 from trmq.wire.headers.route import BrokerHeartbeat
 
-from .broker_id import PATH, claim_id, saved_id
+from .broker_id import CLAIM_PATH, PATH, claim_id, saved_id
 from .mandate import Failover, Mandate
 
 logger = logging.getLogger("trmq.replica")
@@ -46,6 +47,8 @@ PAUSE_S = 0.005
 """The shortest time between two queries. Any peer can send a notice."""
 STEP_DOWN_S = 10.0
 """The time between two attempts to step down. Apache's controller may notice a silent broker only at its next scan, after 5 s."""
+SERVE_S = 5.0
+"""A winner that does not serve within this time resigns, if another member is alive. The time then doubles, because all may be slow."""
 NOT_ALTERED = frozenset(
     {
         ResponseCode.CONTROLLER_FENCED_MASTER_EPOCH,
@@ -79,6 +82,7 @@ class ControllerTalk(ABC):
         self._beats = False
         """Whether heartbeats are sent. The controller elects only a broker that sends them."""
         self._stepped_down_at = -math.inf
+        self._serve_s, self._serve_by = SERVE_S, math.inf
 
     @abstractmethod
     def _beat_soon(self) -> None:
@@ -202,13 +206,19 @@ class ControllerTalk(ABC):
         if not isinstance(rule, SyncStateSet) or failover.mandate.epoch != epoch:
             rule = SyncStateSet(self._config, failover.own_id, failover.own_end, self._clock, failover.wake.set)
             failover.assign(Mandate(epoch, self._broker.public_address, rule))
+            self._serve_by = self._clock() + self._serve_s
         failover.problem = ""
         rule.expect(alive)
         rule.confirmed(members.sync_state_set, members.sync_state_set_epoch, asked_at)
         if rule.on_change is not None and (proposal := rule.propose()) is not None:  # a master that stops must leave its slaves in the set
             await self._alter(epoch, rule, proposal)
         if rule.on_change is not None:
+            self._serve_s, self._serve_by = SERVE_S, math.inf
             rule.on_change()
+        elif self._clock() > self._serve_by and alive - {failover.own_id}:
+            logger.error("this broker was elected, but does not serve yet, so it lets the group elect again: check its disk")
+            self._serve_s *= 2
+            failover.resign(rule)
         if rule.stuck:
             failover.resign(rule)
 
@@ -246,6 +256,7 @@ class ControllerLink(ControllerTalk):
             except (*NO_ANSWER, DiskFull) as error:
                 self._complain(f"this new broker waits for an id from the controller: {error}")
                 await trio.sleep(self._config.broker_heartbeat_interval / 1000)
+        await remove_file(disk, CLAIM_PATH)  # a kill may have left it, and it would bring this id back to an emptied store
         return found
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
