@@ -12,6 +12,7 @@ from trmq.broker.service import Broker
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, StoreMismatch
 from trmq.sim.world import World
+from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import BEGAN_MS
 
@@ -45,6 +46,22 @@ async def test_a_new_group_does_not_begin_behind_an_uncommitted_record(autojump_
         fields = {"consumerGroup": "g", "topic": "T", "queueId": "0", BEGAN_MS: str(made[old].now_ms())}
         answer = await client.ask(RequestCode.QUERY_CONSUMER_OFFSET, fields)
         assert (answer.code, answer.ext.get("offset")) == (ResponseCode.SYSTEM_BUSY, None)
+
+
+async def test_a_batch_that_is_half_committed_is_not_stored_again(autojump_clock):
+    async with group("vote", duplicate_window_keys=100, slave_timeout=100) as made:
+        master = await made.master()
+        slave, other = made.others(master)
+        made.crash(other)
+        assert await made.send(master, b"1") == [OK]
+        await trio.sleep(0.1)
+        client, store = await made.client(master), made[master].store
+        start, body = store.max_phy, encode_batch([(7, bytes(20_000), b"UNIQ_KEY\x01k%d\x02" % number) for number in range(20)])
+        with made[slave].store_service.written.watching(lambda _: made.world.net.cut(f"broker-{master}", f"broker-{slave}", one_way=True)):
+            await client.send("T", body, code=320, batch=True)
+        assert start < store.confirm < store.max_phy
+        await client.send("T", body, code=320, batch=True)
+        assert store.find_queue("T", 0).next_offset == 21
 
 
 async def test_a_wiped_voter_does_not_help_a_lagging_one_to_win(autojump_clock, seed):

@@ -111,6 +111,11 @@ class Store(StoreReader):
         return self.log.min_phy
 
     @property
+    def dispatched(self) -> int:
+        """The start of the first record that waits for dispatch. `confirm` may lie inside a batch, which is dispatched whole."""
+        return self._waiting[0][3] if self._waiting else self.confirm
+
+    @property
     def writable(self) -> bool:
         return self.refuse_writes is None and not self.closed
 
@@ -465,7 +470,7 @@ class Store(StoreReader):
             max_phy=self.max_phy,
             flushed=self.flushed,
             confirm=self.confirm,
-            dispatched=self._waiting[0][3] if self._waiting else self.confirm,
+            dispatched=self.dispatched,
             waiting_for_dispatch=len(self._waiting),
             queues_open=len(self._queues),
             segments=len(self.log.segments),

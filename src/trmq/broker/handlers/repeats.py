@@ -189,8 +189,8 @@ def _read(broker: BrokerState, draft: Draft, phy: int) -> StoredMessage | None:
 
 
 def _is_queued(store: Store, stored: StoredMessage) -> bool:
-    """Whether consumers get this record. `recent_keys` can take a part of a body for a record, but only below `confirm`."""
-    if stored.phy_offset >= store.confirm or stored.sys_flag & TRANSACTION_MASK in UNQUEUED:
+    """Whether consumers get this record. `recent_keys` can take a part of a body for a record, but only below `dispatched`."""
+    if stored.phy_offset >= store.dispatched or stored.sys_flag & TRANSACTION_MASK in UNQUEUED:
         return True
     queue = store.queue(stored.topic, stored.queue_id)
     unit = None if queue is None else queue.unit(stored.queue_offset)
