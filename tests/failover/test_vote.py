@@ -105,6 +105,30 @@ async def test_a_preferred_voter_that_cannot_serve_leaves_the_role_to_another(au
         assert await made.send(master, b"1") == [OK]
 
 
+async def test_a_master_without_room_hands_over_to_a_voter_that_has_some(autojump_clock, seed):
+    async with group("vote", seed=seed, clean_resource_interval=500) as made:
+        old = await made.master()
+        full, roomy = made.others(old)
+        for name in (old, full):
+            made[name].host.disk.usage = lambda folder: 0.92
+        await until(lambda: not made[roomy].is_slave, 7)
+        assert await made.send(await made.master(), b"1") == [OK]
+
+
+async def test_a_group_without_room_has_a_master_and_serves_consumers(autojump_clock, seed):
+    async with group("vote", seed=seed, clean_resource_interval=500) as made:
+        old = await made.master()
+        assert await made.send(old, b"1") == [OK]
+        for name in made.names:
+            made.crash(name)
+        for name in made.others(old):
+            made.world.host(f"broker-{name}").disk.usage = lambda folder: 0.92
+            await made.start(name)
+        await trio.sleep(3)
+        master = await made.master()
+        assert (await made.read(master), await made.send(master, b"2")) == ([b"1"], [ResponseCode.SERVICE_NOT_AVAILABLE])
+
+
 async def test_the_first_vote_after_voters_were_removed_needs_all(autojump_clock, seed):
     async with group("vote", 5, seed) as made:
         master = await made.master()

@@ -85,6 +85,7 @@ class MemoryStore:
     min_phy = base = 0
     segment_size = end = 1 << 20
     segments = (None,)
+    refuse_writes = None
 
     def __init__(self, world: World, disk: Files) -> None:
         self._world, self.disk, self.sync_flush = world, disk, world.plan.sync_flush

@@ -104,6 +104,8 @@ class Election:
         """It has no saved state, and still waits for the answers of the members in `awaited`."""
         self.transferring: str | None = None
         """The member that is taking over. Meanwhile the leader must append nothing."""
+        self.reluctant = False
+        """Set while this member would serve badly. It takes no transfer, and as the leader it hands over to any willing follower."""
         self.deadline = now
         """The time for the next `tick`. Any call may change it."""
         self._voted_for = saved.voted_for if saved else None
@@ -307,7 +309,7 @@ class Election:
     def _on_heartbeat(self, message: Heartbeat, now: float) -> None:
         """An old leader learns the new term from the answer. That answer confirms no heartbeat: its receiver may lead the new term too."""
         beat, sent = (message.beat, message.sent) if self.from_leader(message, now) else (0, NEVER)
-        willing = self.eligible and now >= self._declines_until
+        willing = self.eligible and not self.reluctant and now >= self._declines_until
         self._outbox.append(HeartbeatAnswer(*self._to(message.sender), beat, sent, self.position, willing))
 
     # --- a member without saved state
@@ -404,12 +406,11 @@ class Election:
     def _hand_over(self, answer: HeartbeatAnswer, now: float) -> None:
         if not answer.eligible:
             return
+        wanted = self.reluctant or answer.sender == self.preferred
         if answer.sender == self.transferring:
             if answer.position >= self.position:
                 self._outbox.append(TakeOver(*self._to(answer.sender)))
-        elif (
-            answer.sender == self.preferred and not self.transferring and now >= self._preferred_after and self._followers.keeps_up(answer)
-        ):
+        elif wanted and not self.transferring and now >= self._preferred_after and self._followers.keeps_up(answer):
             self.transfer(answer.sender, now)
 
     def _end_transfer(self, now: float) -> None:

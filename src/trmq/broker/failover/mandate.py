@@ -99,6 +99,11 @@ class Failover:
         """The end of the copy that this broker may count as a replica."""
         return self._store.flushed if self._store.config.sync_flush else self._store.log.max_phy
 
+    @property
+    def lacks_room(self) -> bool:
+        """Whether the disk is so full that this broker would refuse sends."""
+        return self._store.refuse_writes is not None
+
     def position(self) -> tuple[int, int]:
         """The epoch of the last record, and the end of the undamaged log. Elections compare logs by it."""
         end = self._store.max_phy if self.lost_tail.damaged_at is None else self.lost_tail.damaged_at

@@ -89,7 +89,7 @@ class ElectedMaster(MasterRole):
         broker.nursery.start_soon(broker.note_role)
         if broker.config.enable_dleger_commit_log:
             try:
-                broker.put(Draft(self._reader.topic, 0, b"epoch %d" % self._failover.serving.epoch, {}))
+                self._append_first_record()
                 await broker.commit()
                 broker.store_service.request_flush(broker.store.max_phy)
             except DiskFull as error:
@@ -98,6 +98,15 @@ class ElectedMaster(MasterRole):
             await self._until_stalled()
             logger.error("a flush takes more than %g s, so this master lets the group elect again: check its disk", STALLED_S)
             self._failover.resign(self._rule)
+
+    def _append_first_record(self) -> None:
+        """The disk's limit for sends does not apply. Without this record, consumers could not read what the group has."""
+        store = self._broker.store
+        refusal, store.refuse_writes = store.refuse_writes, None
+        try:
+            self._broker.put(Draft(self._reader.topic, 0, b"epoch %d" % self._failover.serving.epoch, {}))
+        finally:
+            store.refuse_writes = refusal
 
     async def _until_stalled(self) -> None:
         service, store = self._broker.store_service, self._broker.store
