@@ -129,6 +129,20 @@ async def test_a_group_without_room_has_a_master_and_serves_consumers(autojump_c
         assert (await made.read(master), await made.send(master, b"2")) == ([b"1"], [ResponseCode.SERVICE_NOT_AVAILABLE])
 
 
+async def test_no_epoch_is_used_again_after_voters_were_removed(autojump_clock, seed):
+    """Only the removed master has a record of its epoch, because no slave reaches it."""
+    async with group("vote", 3, seed, broker_ip2="10.9.9.9") as made:
+        await until(lambda: any(broker.store.max_phy for broker in made.lab.brokers.values()), 3)
+        old = next(name for name in made.names if made[name].store.max_phy)
+        epoch = made[old].failover.epochs.last_number
+        for name in made.names:
+            made.crash(name)
+        made.peers, made.config = ";".join(made.peers.split(";")[int(name)] for name in made.others(old)), {}
+        for name in made.others(old):
+            await made.start(name)
+        assert made[await made.master()].failover.epochs.last_number > epoch
+
+
 async def test_the_first_vote_after_voters_were_removed_needs_all(autojump_clock, seed):
     async with group("vote", 5, seed) as made:
         master = await made.master()

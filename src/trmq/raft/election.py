@@ -334,7 +334,7 @@ class Election:
         answers, self._survey, self._survey_token = self._survey.values(), {}, self._dice.getrandbits(62)
         self._floor = max((answer.position for answer in answers), default=None)
         if self.blank:
-            self.blank, self.term, self._voted_for = False, max((answer.term for answer in answers), default=0), self.me
+            self.blank, self.term, self._voted_for = False, max([self.term, *(answer.term for answer in answers)]), self.me
             self._patience = self.timeouts.hurry
             self._wait(now)
             if not answers:

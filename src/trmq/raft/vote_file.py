@@ -21,12 +21,15 @@ class VoteFile:
         self._disk = disk
         self._path = path
         self._group = group
+        self.term = 0
+        """The term that `load` found, also if it returned None. A member must keep it, or a removed leader's term is used again."""
         self._has_floor = True  # a missing vote protects like a floor
 
     def load(self) -> Vote | None:
         """None if there is no file, or if members were removed since: a majority of the rest may lack what was committed. So the next
         election needs all of them, like the first. Raises `StoreMismatch`."""
         found = self._group.read_own(self._disk, self._path, msgspec.json.Decoder(_Content).decode)
+        self.term = 0 if found is None else found.vote.term
         if found is None or set(found.members or ()) - self._group.addresses.keys():
             return None
         self._has_floor = found.vote.floor is not None

@@ -57,6 +57,7 @@ class GroupVote:
         self._file = VoteFile(host.disk, PATH, group)
         saved, now = self._file.load(), trio.current_time()
         self._election = Election(group.me, group.addresses, saved, failover.position, host.random, now, preferred=preferred)
+        self._election.term = max(self._election.term, self._file.term)
         self._voter = Voter(self._election, failover, self._ids, lambda: broker.public_address)
         failover.transfer, failover.on_loss = self._transfer, self._note_loss
         self._note_loss()
