@@ -7,6 +7,7 @@ import trio
 
 from client.lab import SMALL
 from failover.group import OK, group, until
+from trmq.broker.failover.changes import log_topic
 from trmq.broker.handlers import offset
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig
@@ -127,6 +128,25 @@ async def test_a_group_without_room_has_a_master_and_serves_consumers(autojump_c
         await trio.sleep(3)
         master = await made.master()
         assert (await made.read(master), await made.send(master, b"2")) == ([b"1"], [ResponseCode.SERVICE_NOT_AVAILABLE])
+
+
+async def test_a_winner_with_a_damaged_queue_of_changes_gives_way_and_repairs_it(autojump_clock):
+    async with group("vote") as made:
+        old = await made.master()
+        lagging, dead = made.others(old)
+        made.crash(lagging)  # so only the old master can win
+        assert await made.send(old, b"1") == [OK]
+        made.crash(dead)
+        made[old].stop()
+        await trio.sleep(2)
+        path = f"consumequeue/{log_topic(made[old].config)}/0/{0:020d}"
+        made.crash(old)
+        made.world.host(f"broker-{old}").disk.remove(path)
+        for name in (old, lagging, dead):
+            await made.start(name)
+            await trio.sleep(1.5)
+        await made.settled()
+        assert await made.read(old) == [b"1"]
 
 
 async def test_no_epoch_is_used_again_after_voters_were_removed(autojump_clock, seed):

@@ -12,6 +12,7 @@ from trmq.broker.loading import prepare_master_tables
 from trmq.broker.master_role import MasterRole
 from trmq.broker.state import BrokerState
 from trmq.errors import DiskFull
+from trmq.log.index_files import UNUSABLE
 from trmq.replica.commit import CommitRule
 from trmq.replica.epoch_transfer import EpochMasterEnd
 from trmq.replica.sync_state_set import SyncStateSet
@@ -94,6 +95,8 @@ class ElectedMaster(MasterRole):
                 broker.store_service.request_flush(broker.store.max_phy)
             except DiskFull as error:
                 await give_up(self._failover, self._rule, error)
+            except UNUSABLE as error:  # its tables may lack changes, so no slave may copy them; as a slave, it repairs the queue
+                await give_up(self._failover, self._rule, error, pause_s=0)
         if broker.store.config.sync_flush:
             await self._until_stalled()
             logger.error("a flush takes more than %g s, so this master lets the group elect again: check its disk", STALLED_S)
@@ -135,7 +138,7 @@ class ElectedMaster(MasterRole):
         await super().finish()
 
 
-async def give_up(failover: Failover, rule: CommitRule, error: DiskFull) -> None:
+async def give_up(failover: Failover, rule: CommitRule, error: Exception, pause_s: float = FULL_DISK_S) -> None:
     logger.error("this broker was elected, but cannot begin its epoch, so it lets the group elect again: %s", error)
-    await trio.sleep(FULL_DISK_S)
+    await trio.sleep(pause_s)
     failover.resign(rule)
