@@ -10,7 +10,7 @@ import attrs
 import pytest
 
 from process.server import Server, trmq
-from trmq.cli.ha import BrokerReport, describe, rows
+from trmq.cli.ha import BrokerReport, describe, rows, show_groups
 from trmq.client.admin import BrokerInfo
 from trmq.wire.bodies.report import HAClientRuntimeInfo, HAConnectionRuntimeInfo, HARuntimeInfo
 
@@ -97,6 +97,15 @@ def test_the_tables_of_a_healthy_group() -> None:
     ]
     assert [list(row.values()) for row in slaves] == [["a", "h:9", 4000, "1000 B", "2.0 KiB", "yes"]]
     assert [list(row.values()) for row in links] == [["a", 1, "h:2", "connected", "2.0 KiB", "1.5 s ago", "0.5 s ago"]]
+
+
+def test_the_table_shows_brokers_with_and_without_an_epoch(capsys: pytest.CaptureFixture[str]) -> None:
+    """A silent broker names no epoch. Neither does Apache's, nor one of a manual group."""
+    silent = BrokerReport(BrokerInfo("C", "a", 0, "h:1"), error="no answer")
+    show_groups(describe([silent, slave(haEpoch="7")], NOW))
+    lines = [line.split() for line in capsys.readouterr().out.splitlines()]
+    assert ["a", "1", "h:3", "SLAVE", "7", "up", "4000"] in lines
+    assert ["a", "0", "h:1", "no", "answer"] in lines
 
 
 def test_what_is_wrong_is_a_sentence() -> None:

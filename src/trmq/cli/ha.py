@@ -427,21 +427,22 @@ def show_groups(groups: Sequence[Mapping[str, Any]]) -> None:
 def rows(groups: Sequence[Mapping[str, Any]], now: int) -> tuple[list[dict[str, Any]], list[dict[str, Any]], list[dict[str, Any]]]:
     """The three tables: members, slaves as masters see them, links as slaves see them."""
     members, slaves, links = [], [], []
+    epochs = any("epoch" in member for group in groups for member in group["members"])
     for group in groups:
         for member in group["members"]:
             where = {"broker": group["broker"], "id": member["id"]}
-            members.append(where | member_row(member))
+            members.append(where | member_row(member, epochs))
             slaves += [slave_row(group, slave) for slave in member["slaves"]]
             if (link := member["link"]) is not None:
                 links.append(where | link_row(link, now))
     return members, slaves, links
 
 
-def member_row(member: Mapping[str, Any]) -> dict[str, Any]:
+def member_row(member: Mapping[str, Any], with_epoch: bool) -> dict[str, Any]:
     return {
         "address": member["address"],
         "role": member["role"],
-        **({"epoch": member["epoch"]} if "epoch" in member else {}),
+        **({"epoch": member.get("epoch")} if with_epoch else {}),
         "state": "up" if member["alive"] else "no answer",
         "max offset": member["max_offset"],
         "lag": "" if member["lag_bytes"] is None else amount(member["lag_bytes"]),
