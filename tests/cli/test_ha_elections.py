@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from controller.rig import start_controller
-from failover.group import group
+from failover.group import OK, group
 from trmq.cli.ha import ask_all, describe, members_of
 from trmq.cli.ha_elections import ask_controllers, voter_problems
 from trmq.client import Client
@@ -51,3 +51,13 @@ async def test_a_lost_broker_is_a_problem_until_it_is_forgotten_and_so_is_a_dead
         assert (await problems(mq))[0] == f"the controller at {made.controller} does not answer"
         await start_controller(made.world, made.lab.nursery)
         assert await problems(mq) == []
+
+
+@pytest.mark.parametrize(("copies", "too_few"), [("2", True), ("all", True), ("1", False)])
+async def test_a_set_that_is_too_small_for_send_ok_is_a_problem(autojump_clock, copies, too_few):
+    async with group("controller", 2, start=False, in_sync_replicas=copies) as made, made.lab.connect() as mq:
+        await made.start("0")
+        await made.start("1", async_learner=True)
+        found = await problems(mq)
+        assert found == ["SEND_OK needs 2 brokers in the SyncStateSet (inSyncReplicas), and it has 1"] * too_few
+        assert (await made.send("0", b"1") != [OK]) == too_few

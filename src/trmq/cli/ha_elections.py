@@ -57,7 +57,17 @@ def controller_problems(name: str, controller: Mapping[str, Any], configs: Mappi
             found.append(f"{who} sends no heartbeats: start it, or run `trmq ha forget {name} {broker['id']}` if its store is gone")
         elif not broker["in_set"] and configs.get(broker["address"], {}).get("asyncLearner") != "true":
             found.append(f"{who} is not in the SyncStateSet, so it cannot be elected")
-    return found
+    return found + _too_few_copies(controller["brokers"], configs)
+
+
+def _too_few_copies(brokers: Sequence[Mapping[str, Any]], configs: Mapping[str, Config]) -> list[str]:
+    """The value `all` of inSyncReplicas means two or more."""
+    master = next((configs.get(broker["address"], {}) for broker in brokers if broker["master"]), {})
+    copies, size = master.get("inSyncReplicas", "0"), sum(broker["in_set"] for broker in brokers)
+    need = int(copies) if copies.isdecimal() else 2
+    if size >= need:
+        return []
+    return [f"SEND_OK needs {need} brokers in the SyncStateSet (inSyncReplicas), and it has {size}"]
 
 
 def voter_problems(configs: Sequence[Config]) -> list[str]:
