@@ -61,3 +61,15 @@ async def test_a_set_that_is_too_small_for_send_ok_is_a_problem(autojump_clock, 
         found = await problems(mq)
         assert found == ["SEND_OK needs 2 brokers in the SyncStateSet (inSyncReplicas), and it has 1"] * too_few
         assert (await made.send("0", b"1") != [OK]) == too_few
+
+
+async def test_after_the_whole_set_is_forgotten_the_status_names_the_command_that_elects(autojump_clock):
+    async with group("controller", 2, start=False) as made, made.lab.connect() as mq:
+        cluster = (await made.start("0")).config.broker_cluster_name
+        await trio.sleep(1)
+        made.crash("0")
+        address = (await made.start("1")).public_address
+        assert (await problems(mq))[-1].endswith("so it cannot be elected")
+        await mq.admin.elections.forget([made.controller], cluster, "a", 1)
+        assert f"`trmq ha elect {address}`" in (await problems(mq))[-1]
+        await mq.admin.elections.elect(address)

@@ -51,12 +51,14 @@ def controller_problems(name: str, controller: Mapping[str, Any], configs: Mappi
     found = [f"the controller at {address} does not answer" for address, state in controller["nodes"].items() if state == "no answer"]
     if controller["error"]:
         found.append(f"no new master can be elected: {controller['error']}")
+    has_set = any(broker["in_set"] for broker in controller["brokers"])
     for broker in controller["brokers"]:
         who = f"broker {broker['id']} at {broker['address']}"
         if not broker["alive"]:
             found.append(f"{who} sends no heartbeats: start it, or run `trmq ha forget {name} {broker['id']}` if its store is gone")
         elif not broker["in_set"] and configs.get(broker["address"], {}).get("asyncLearner") != "true":
-            found.append(f"{who} is not in the SyncStateSet, so it cannot be elected")
+            by_hand = f"only `trmq ha elect {broker['address']}` makes it the master; it may lack messages"
+            found.append(f"{who} is not in the SyncStateSet, so {'it cannot be elected' if has_set else by_hand}")
     return found + _too_few_copies(controller["brokers"], configs)
 
 
