@@ -209,6 +209,14 @@ def test_keys_that_cannot_give_a_failover_get_a_warning(text: str, warning: str 
     assert found is None if warning is None else warning in (found or "")
 
 
+def test_a_voter_does_not_vote_on_its_port_for_slaves() -> None:
+    """Only a master opens that port. So the voter would start, and stop when it is elected."""
+    voter = "enableDLegerCommitLog=true\ndLegerPeers=n0-a:10912;n1-a:40911;n2-a:40912\ndLegerSelfId="
+    with pytest.raises(ConfigError, match="dLegerPeers gives n0 the port 10912"):
+        load_broker(voter + "n0")
+    load_broker(voter + "n1")
+
+
 def test_a_start_under_elections_drops_a_saved_role() -> None:
     saved = noted({}, load_broker(), {"brokerRole": "SLAVE", "brokerId": "2", "fileReservedTime": "1"})
     assert updated(load_broker(), saved)[1] == saved

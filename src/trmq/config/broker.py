@@ -202,6 +202,9 @@ class BrokerConfig(ServerConfig):
             return "enableDLegerCommitLog=true needs the whole log on every voter: set syncFromLastFile and asyncLearner to false"
         if not self.dleger_peers or not self.dleger_self_id:
             return "enableDLegerCommitLog=true needs dLegerPeers (n0-host:port;n1-host:port;n2-host:port) and dLegerSelfId (such as n0)"
+        me, port = self.dleger_self_id, self.ha_listen_port
+        if port and dict(f.peer_entries(self.dleger_peers)).get(me, "").endswith(f":{port}"):
+            return f"dLegerPeers gives {me} the port {port}, which a master needs for its slaves (haListenPort): use another, such as 40911"
         return None
 
     @property
