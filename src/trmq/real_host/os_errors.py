@@ -47,6 +47,8 @@ def listen_error_message(ip: str, port: int, key: str, error: OSError) -> str:
         return f"port {port} is in use on {ip or 'this machine'}: stop the other process or set {key} to a free port"
     if code in REFUSED:
         return f"port {port} may not be opened by this user: set {key} to a port above 1023"
+    if code == errno.EADDRNOTAVAIL and key.endswith("Peers"):
+        return f"{ip} is not an address of this machine: check {key.removesuffix('Peers')}SelfId, and that member's entry in {key}"
     if code == errno.EADDRNOTAVAIL:
         return f"bindAddress {ip} is not an address of this machine: give one of its own, or 0.0.0.0 for all"
     return f"cannot listen on {ip}:{port}: {error}; change bindAddress or {key}"
