@@ -9,6 +9,7 @@ import pytest
 
 from trmq.cli.common import ago, amount
 from trmq.cli.delivery_account import Account, summary
+from trmq.cli.dev import default_folder
 from trmq.cli.dev_table import BrokerStatus, event_line, problems_of, row_of, rows_of, state_of
 from trmq.cli.nodes import SMALL, ClusterShape, plan, wanted_ports
 from trmq.cli.server_options import parse_options
@@ -72,6 +73,11 @@ def fleet_of(shape: ClusterShape) -> Supervisor:
 
 def runtime(end: int, puts: int) -> dict[str, str]:
     return {"commitLogMaxOffset": str(end), "msgPutTotalTodayNow": str(puts)}
+
+
+def test_each_mode_has_its_own_default_folder() -> None:
+    assert len({default_folder(mode) for mode in ("manual", "controller", "raft")}) == 3
+    assert default_folder("manual") == Path("trmq-dev")
 
 
 def test_rows_of_a_cluster() -> None:

@@ -32,7 +32,7 @@ def dev(
     mode: Mode = "manual",
     role: Literal["sync_master", "async_master"] = "sync_master",
     base_port: int | None = None,
-    folder: Path = Path("./trmq-dev"),
+    folder: Path | None = None,
     flush: Literal["sync", "async"] = "async",
     restart: Switch = True,
     set: Settings = None,
@@ -58,7 +58,7 @@ def dev(
     base_port
         Port of the name server; brokers take PORT+10, PORT+20, ... Default: free ports from 9876 and 10911 on.
     folder
-        Stores and logs of all nodes.
+        Stores and logs of all nodes. Default: ./trmq-dev, or ./trmq-dev-MODE if the master is elected.
     flush
         Answer a send before (async) or after (sync) it is on disk (flushDiskType). Applies to masters and slaves.
     restart
@@ -67,7 +67,7 @@ def dev(
         Any other configuration key of the brokers, as KEY=VALUE; may be repeated.
     """
     shape = ClusterShape(groups, (1 if mode == "manual" else 2) if slaves is None else slaves, role, flush, pairs_of(set), mode)
-    here = folder_of(folder)
+    here = folder_of(folder or default_folder(mode))
     received: list[int] = []
 
     async def main() -> None:
@@ -88,6 +88,11 @@ def dev(
     trio.run(main)
     del lock
     return EXIT_INTERRUPTED if received[:1] == [signal.SIGINT] else 0
+
+
+def default_folder(mode: Mode) -> Path:
+    """A store moves to another mode only in the right order. The third store of an earlier run could win with an old log."""
+    return Path("trmq-dev" if mode == "manual" else f"trmq-dev-{mode}")
 
 
 async def end_on_signal(received: list[int], scope: trio.CancelScope, supervisor: Supervisor) -> None:
