@@ -48,7 +48,9 @@ async def test_a_lost_broker_is_a_problem_until_it_is_forgotten_and_so_is_a_dead
         await mq.admin.elections.forget([made.controller], cluster, "a", broker_id)
         assert await problems(mq) == []
         made.world.host("n0").crash()
-        assert (await problems(mq))[0] == f"the controller at {made.controller} does not answer"
+        silent, no_election = await problems(mq)
+        assert silent == f"the controller at {made.controller} does not answer"
+        assert f"no node of the controller at {made.controller} answers: " in no_election
         await start_controller(made.world, made.lab.nursery)
         assert await problems(mq) == []
 

@@ -77,8 +77,11 @@ class ControllerClient:
         found: list[str] = []
 
         async def ask(address: str) -> None:
-            with suppress(TrmqError):
+            try:
                 told = (await self._request(address, RequestCode.CONTROLLER_GET_METADATA_INFO)).header(GetControllerMetadataResponse)
+            except TrmqError as error:
+                failed[address] = error
+            else:
                 self._learn(told)
                 if told.is_leader:
                     found.append(address)
@@ -87,11 +90,14 @@ class ControllerClient:
                     named.append(told.controller_leader_address)
 
         named: list[str] = []
+        failed: dict[str, TrmqError] = {}
+        nodes = list(dict.fromkeys((*self.addresses, *self._learned)))
         async with trio.open_nursery() as nursery:
-            for address in dict.fromkeys((*self.addresses, *self._learned)):
+            for address in nodes:
                 nursery.start_soon(ask, address)
         if not found and not named:
-            raise ConnectionLost(f"no node of the controller at {';'.join(self.addresses)} names a leader", definite=True)
+            what = f"answers: {failed[nodes[0]]}" if nodes and len(failed) == len(nodes) else "names a leader: a majority of them must run"
+            raise ConnectionLost(f"no node of the controller at {';'.join(self.addresses)} {what}", definite=True)
         return (found or named)[0]
 
     def _learn(self, told: GetControllerMetadataResponse) -> None:
