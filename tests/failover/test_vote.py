@@ -199,3 +199,12 @@ async def test_a_store_of_apaches_dledger_is_refused(autojump_clock):
     host.disk.open("dledger-n0/data/00000000000000000000").close()
     with pytest.raises(StoreMismatch, match="dledger-n0 in the store is a log of Apache's DLedger"):
         await Broker(host, BrokerConfig(**SMALL)).run()
+
+
+async def test_four_voters_elect_a_master_and_warn_of_their_number(autojump_clock, caplog):
+    caplog.set_level("INFO", "trmq")
+    async with group("vote", 4) as made:
+        assert await made.send(await made.master(), b"1") == [OK]
+    assert caplog.text.count("dLegerPeers has 4 members") == 4
+    assert "with an empty log" in caplog.text
+    assert "offset None" not in caplog.text

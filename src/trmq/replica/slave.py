@@ -217,7 +217,8 @@ class Slave:
         reporter = self._reporter = Reporter(self._host, service, stream, session)
         reporter.send(session.hello(service.store.flushed, service.durable_flushed))
         self.master, self.problem, self._repeats = master, "", RepeatFilter()
-        logger.info("following %s from offset %s", master.name, self._follower.end)
+        end = self._follower.end
+        logger.info("following %s %s", master.name, "with an empty log" if end is None else f"from offset {end}")
         self._changed()
         return session, reporter
 
