@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 import trio
 
+from controller.rig import start_controller
 from failover.group import OK, Group, group, until
 from trmq.broker.failover.roles import ElectedRoles
 from trmq.broker.service import Broker
@@ -198,3 +199,24 @@ async def test_the_controller_elects_the_slave_that_an_operator_names(autojump_c
         slave = made.others(master)[1]
         await mq.admin.elections.elect(made.lab.address(slave))
         assert await made.master(but=master) == slave
+
+
+@pytest.mark.parametrize("favourite", ["1", "2"])
+async def test_the_priority_of_a_broker_decides_between_equal_logs(autojump_clock, favourite):
+    async with group("controller", start=False) as made:
+        for name in made.names:
+            await made.start(name, broker_election_priority=1 if name == favourite else 2)
+            await trio.sleep(0.5)
+        await until(lambda: len(made["0"].failover.mandate.rule.members) == 3, 2)
+        made.crash("0")
+        assert await made.master(but="0") == favourite
+
+
+async def test_the_key_for_unclean_elections_lets_a_broker_outside_the_set_win(autojump_clock):
+    async with group("controller", 2, start=False) as made:
+        made.controller = await start_controller(made.world, made.lab.nursery, "n1", enable_elect_unclean_master=True)
+        await made.start("0")
+        await until(lambda: not made["0"].is_slave, 2)
+        made.crash("0")
+        await made.start("1")
+        await until(lambda: not made["1"].is_slave, 3)
