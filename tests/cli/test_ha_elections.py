@@ -10,7 +10,8 @@ from failover.group import OK, group
 from trmq.cli.ha import ask_all, describe, members_of
 from trmq.cli.ha_elections import ask_controllers, voter_problems
 from trmq.client import Client
-from trmq.errors import RemoteRefused
+from trmq.errors import ConfigError, RemoteRefused
+from trmq.wire.codes import RequestCode
 
 
 async def problems(mq: Client) -> list[str]:
@@ -75,3 +76,11 @@ async def test_after_the_whole_set_is_forgotten_the_status_names_the_command_tha
         await mq.admin.elections.forget([made.controller], cluster, "a", 1)
         assert f"`trmq ha elect {address}`" in (await problems(mq))[-1]
         await mq.admin.elections.elect(address)
+
+
+async def test_a_transfer_from_apaches_master_names_the_command_that_works(autojump_clock):
+    async with group("controller", 2) as made, made.lab.connect() as mq:
+        master = made[name := await made.master()]
+        master.handlers = {code: handler for code, handler in master.handlers.items() if code != RequestCode.TRMQ_TRANSFER_MASTER}
+        with pytest.raises(ConfigError, match="trmq ha elect"):
+            await mq.admin.elections.transfer(master.public_address, made[made.others(name)[0]].public_address)

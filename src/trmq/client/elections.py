@@ -12,12 +12,12 @@ import attrs
 import trio
 
 from trmq.config.fields import peer_entries
-from trmq.errors import ConfigError, ConnectionLost, TrmqError
+from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError
 from trmq.nursery import first_cause
 from trmq.route.controller_client import ASK_S, ControllerClient
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.controller import BrokerReplicasInfo, EpochEntryCache, ReplicasInfo
-from trmq.wire.codes import RequestCode
+from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.controller import ChangeControllers, CleanBrokerData, GetControllerMetadataResponse
 
 from .instance import Instance
@@ -54,8 +54,13 @@ class Elections:
     async def transfer(self, master: str, slave: str) -> None:
         """Let a trmq master hand its role and its consumer offsets to a slave. Returns when that slave serves as the master."""
         broker_id = (await self._slave(slave))["brokerId"]
-        with suppress(ConnectionLost):  # the master closes its connections when it becomes a slave
-            await self._instance.ask(master, RequestCode.TRMQ_TRANSFER_MASTER, {"brokerId": broker_id}, timeout=CHANGE_S)
+        try:
+            with suppress(ConnectionLost):  # the master closes its connections when it becomes a slave
+                await self._instance.ask(master, RequestCode.TRMQ_TRANSFER_MASTER, {"brokerId": broker_id}, timeout=CHANGE_S)
+        except RemoteRefused as error:
+            if error.code != ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
+                raise
+            raise ConfigError(f"the master at {master} is Apache's, and cannot hand over: ask the controller (trmq ha elect)") from None
         await until_role(self._instance, slave, "SYNC_MASTER", 0)
 
     async def elect(self, slave: str) -> None:
