@@ -208,3 +208,29 @@ async def test_four_voters_elect_a_master_and_warn_of_their_number(autojump_cloc
     assert caplog.text.count("dLegerPeers has 4 members") == 4
     assert "with an empty log" in caplog.text
     assert "offset None" not in caplog.text
+
+
+async def test_the_first_record_waits_for_a_held_write_at_the_end_of_a_segment(autojump_clock):
+    """A winner whose log has lost its beginning writes the progress of delayed messages before that record."""
+
+    async def hand_over(old: str, new: str) -> int:
+        """The number of bytes that the promotion writes."""
+        before = made[old].store.max_phy
+        await made[old].failover.transfer(int(new) + 1)
+        await trio.sleep(2)
+        return made[new].store.max_phy - before
+
+    async with group("vote", mapped_file_size_commit_log=1 << 14) as made:
+        old = await made.master()
+        new = made.others(old)[0]
+        assert await made.send(old, bytes(9000), bytes(9000)) == [OK, OK]
+        await trio.sleep(2)
+        for name in made.names:
+            assert await made[name].store_service.cleaner.clean(made[name].now_ms(), at_once=True, due=True)
+        written, before = await hand_over(old, new), made[new].store.max_phy
+        await made.send(new, b"1")
+        end = made[new].store.max_phy
+        await made.send(new, bytes((2 << 14) - end - written - (end - before)))
+        made[old].host.disk.hold = lambda: 0.05
+        await hand_over(new, old)
+        assert await made.send(old, b"2") == [OK]

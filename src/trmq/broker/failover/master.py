@@ -12,6 +12,7 @@ from trmq.broker.loading import prepare_master_tables
 from trmq.broker.master_role import MasterRole
 from trmq.broker.state import BrokerState
 from trmq.errors import DiskFull
+from trmq.host import Held
 from trmq.log.index_files import UNUSABLE
 from trmq.replica.commit import CommitRule
 from trmq.replica.epoch_transfer import EpochMasterEnd
@@ -90,7 +91,8 @@ class ElectedMaster(MasterRole):
         broker.nursery.start_soon(broker.note_role)
         if broker.config.enable_dleger_commit_log:
             try:
-                self._append_first_record()
+                while (held := self._append_first_record()) is not None:
+                    await held.over()
                 await broker.commit()
                 broker.store_service.request_flush(broker.store.max_phy)
             except DiskFull as error:
@@ -102,14 +104,18 @@ class ElectedMaster(MasterRole):
             logger.error("a flush takes more than %g s, so this master lets the group elect again: check its disk", STALLED_S)
             self._failover.resign(self._rule)
 
-    def _append_first_record(self) -> None:
-        """The disk's limit for sends does not apply. Without this record, consumers could not read what the group has."""
+    def _append_first_record(self) -> Held | None:
+        """Returns what to wait for if the log is busy. The disk's limit for sends does not apply: without this record, consumers could not
+        read what the group has."""
         store = self._broker.store
         refusal, store.refuse_writes = store.refuse_writes, None
         try:
             self._broker.put(Draft(self._reader.topic, 0, b"epoch %d" % self._failover.serving.epoch, {}))
+        except Held as held:
+            return held
         finally:
             store.refuse_writes = refusal
+        return None
 
     async def _until_stalled(self) -> None:
         service, store = self._broker.store_service, self._broker.store
