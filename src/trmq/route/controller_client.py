@@ -19,8 +19,8 @@ from trmq.wire.headers import Header
 from trmq.wire.headers.controller import ElectMaster, GetControllerMetadataResponse
 
 ASK_S = 1.0
-SILENT_S = 5.0
-"""A connection without any answer for this long is reset. Sooner would harm: a controller takes a closed connection for a dead broker."""
+TIMEOUTS_MAX = 4
+"""A connection is reset after this many timeouts in a row. Sooner would harm: a controller takes a closed connection for a dead broker."""
 NODES_MAX = 16
 """The most nodes that are taken from a controller's list."""
 
@@ -38,7 +38,7 @@ class ControllerClient:
         """The last leader that is not in `addresses`: a node that was added later."""
         self._learned: list[str] = []
         """The nodes that were listed together with such a leader. All nodes in `addresses` may be removed later."""
-        self._silent_since: dict[str, float] = {}
+        self._timeouts: dict[str, int] = {}
 
     def _notified(self, conn: Connection, command: Command) -> Answer:
         self._on_notice()
@@ -61,15 +61,15 @@ class ControllerClient:
         await self.ask(RequestCode.CONTROLLER_ELECT_MASTER, ElectMaster(cluster, group, broker_id, True, self._wall_ms()))
 
     async def _request(self, address: str, code: int, fields: Header | None = None, body: bytes = b"") -> Command:
-        since = self._silent_since.setdefault(address, trio.current_time())
         try:
             answer = await self._client.request(address, code, fields, body, timeout=ASK_S)
         except RequestTimeout:
-            if trio.current_time() > since + SILENT_S:
-                self._silent_since.pop(address, None)
+            self._timeouts[address] = self._timeouts.get(address, 0) + 1
+            if self._timeouts[address] >= TIMEOUTS_MAX:
+                del self._timeouts[address]
                 self._client.abandon(address)
             raise
-        self._silent_since.pop(address, None)
+        self._timeouts.pop(address, None)
         return answer
 
     async def _find_leader(self) -> str:

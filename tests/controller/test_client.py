@@ -1,0 +1,36 @@
+"""How a broker finds the controller's leader, and when it resets a connection."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import trio
+
+from controller.rig import PORT, controllers
+from trmq.errors import TrmqError
+from trmq.route.controller_client import ControllerClient
+from trmq.wire.codes import RequestCode
+from trmq.wire.headers.controller import GetNextBrokerId
+
+
+async def ask(client: ControllerClient) -> None:
+    await client.ask(RequestCode.CONTROLLER_GET_NEXT_BROKER_ID, GetNextBrokerId("c", "g"))
+
+
+async def test_only_a_long_silence_resets_a_connection(autojump_clock):
+    """A controller takes a closed connection for a dead broker. The search for the leader cancels its questions to slower nodes."""
+    async with controllers(1) as rig:
+        client = ControllerClient(rig.world.host("broker"), rig.nursery, [f"n0:{PORT}"], lambda: None)
+        await ask(client)
+        conn = await client._client.connection(f"n0:{PORT}")
+        rig.world.host("n0").pause()
+        with trio.move_on_after(0.1):
+            await ask(client)
+        await trio.sleep(60)
+        closed = []
+        for _ in range(6):
+            with suppress(TrmqError):
+                await ask(client)
+            closed.append(conn.closed)
+        rig.world.host("n0").resume()
+        assert (closed[:3], closed[-1]) == ([False] * 3, True)
