@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+import pytest
 import trio
 
-from controller.rig import PORT, controllers
-from trmq.errors import TrmqError
+from controller.rig import PORT, controllers, start_controller
+from trmq.errors import ConnectionLost, TrmqError
 from trmq.route.controller_client import ControllerClient
 from trmq.wire.codes import RequestCode
 from trmq.wire.headers.controller import GetNextBrokerId
@@ -34,3 +35,20 @@ async def test_only_a_long_silence_resets_a_connection(autojump_clock):
             closed.append(conn.closed)
         rig.world.host("n0").resume()
         assert (closed[:3], closed[-1]) == ([False] * 3, True)
+
+
+async def test_another_controller_at_the_address_of_a_former_node_is_not_asked(autojump_clock):
+    """It may have a broker group of the same name, whose master this broker would follow."""
+    async with controllers(1, 3) as rig:
+        leader = await rig.leader()
+        listed, reused = (name for name in rig.names if name != leader)
+        await trio.sleep(1)
+        client = ControllerClient(rig.world.host("broker"), rig.nursery, [f"{listed}:{PORT}"], lambda: None)
+        await ask(client)
+        for name in (leader, reused):
+            rig.crash(name)
+        rig.world.host(reused).disk.remove(f"controller-{reused}.log")
+        await start_controller(rig.world, rig.nursery, reused, controller_group="other")
+        for _ in range(3):
+            with pytest.raises(ConnectionLost):
+                await ask(client)

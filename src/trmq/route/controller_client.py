@@ -38,6 +38,8 @@ class ControllerClient:
         """The last leader that is not in `addresses`: a node that was added later."""
         self._learned: list[str] = []
         """The nodes that were listed together with such a leader. All nodes in `addresses` may be removed later."""
+        self._group: str | None = None
+        """The name of their group. The address of a removed node may belong to another controller by now."""
         self._timeouts: dict[str, int] = {}
 
     def _notified(self, conn: Connection, command: Command) -> Answer:
@@ -82,6 +84,8 @@ class ControllerClient:
             except TrmqError as error:
                 failed[address] = error
             else:
+                if address not in self.addresses and told.group != self._group:
+                    return
                 self._learn(told)
                 if told.is_leader:
                     found.append(address)
@@ -104,7 +108,7 @@ class ControllerClient:
         """A list without the leader's address has other ports: those of Apache's jRaft."""
         nodes = [entry.partition(":")[2] for entry in (told.peers or "").split(";", NODES_MAX)[:NODES_MAX] if entry]
         if told.controller_leader_address in nodes and told.controller_leader_address not in self.addresses:
-            self._learned = nodes
+            self._learned, self._group = nodes, told.group
 
     async def tell(self, address: str, code: int, fields: Header) -> None:
         """Send a one-way request to one node, if it can be reached."""
