@@ -220,3 +220,32 @@ async def test_the_key_for_unclean_elections_lets_a_broker_outside_the_set_win(a
         made.crash("0")
         await made.start("1")
         await until(lambda: not made["1"].is_slave, 3)
+
+
+async def test_a_master_without_room_is_replaced_by_a_member_that_has_some(autojump_clock, seed):
+    async with group("controller", seed=seed, clean_resource_interval=500) as made:
+        old = await made.master()
+        await until(lambda: waits_for(made, old) == 2, 2)
+        assert await made.send(old, b"1") == [OK]
+        epoch, roomy = made[old].failover.mandate.epoch, made.others(old)[1]
+        for name in made.names:
+            made[name].host.disk.usage = lambda folder: 0.92
+        await trio.sleep(5)
+        assert made[old].failover.mandate.epoch == epoch
+        made[roomy].host.disk.usage = lambda folder: 0.1
+        await until(lambda: not made[roomy].is_slave, 5)
+        assert await made.send(await made.master(), b"2") == [OK]
+        assert await made.read(roomy) == [b"1", b"2"]
+
+
+async def test_a_member_that_cannot_serve_leaves_the_role_to_a_master_without_room(autojump_clock):
+    async with group("controller", 2, clean_resource_interval=500) as made:
+        old = await made.master()
+        assert await made.send(old, b"1") == [OK]
+        await trio.sleep(1)
+        epoch = made[old].failover.mandate.epoch
+        made[made.others(old)[0]].host.disk.inodes = 0
+        made[old].host.disk.usage = lambda folder: 0.92
+        await trio.sleep(15)
+        assert made[old].failover.mandate.epoch <= epoch + 2
+        assert await made.read(old) == [b"1"]

@@ -61,6 +61,15 @@ class Elector:
             return None
         return self.best(self.group.in_sync) or (self.best(self.group.members) if self.unclean else None)
 
+    def relief(self) -> int | None:
+        """If the master's disk is too full for sends: a member of the set that has room, and the best log."""
+        heard = {id: last for id in self.group.in_sync if self.alive(id) and (last := self.liveness.last(self.group, id))}
+        full = heard.get(self.group.master or 0)
+        if full is None or full.has_room is not False:
+            return None
+        top = max((one.epoch, one.max_offset) for one in heard.values())
+        return self.best(id for id, one in heard.items() if one.has_room and (one.epoch, one.max_offset) == top)
+
     def led_by(self, master: int | None) -> BrokerGroup:
         """The group in its next epoch. The set stays, with its dead members: each has every committed record, and the winner may never
         serve. The winner removes them when it serves. An Apache broker, and a winner from outside the set, begin alone.
@@ -77,7 +86,9 @@ class Elector:
 
     def repaired(self) -> BrokerGroup | None:
         """The group after the election that it needs now, if any. The first election waits for a broker's request."""
-        if self.has_master or not self.group.master_epoch or self.awaited:
+        if self.has_master:
+            return None if (relief := self.relief()) is None else self.led_by(relief)
+        if not self.group.master_epoch or self.awaited:
             return None
         successor = self.successor()
         return None if successor is None and self.group.master is None else self.led_by(successor)

@@ -31,6 +31,7 @@ class Heard:
     priority: int
     closed: bool = False
     keeps_set: bool = False
+    has_room: bool | None = None
 
 
 class Liveness:
@@ -57,7 +58,7 @@ class Liveness:
         timeout = max(0, beat.heartbeat_timeout_mills or 0) / 1000 or TIMEOUT_SECONDS
         priority = LAST_PRIORITY if beat.election_priority is None else beat.election_priority
         heard = Heard(member.address, link, timeout, now + timeout, beat.epoch or 0, beat.max_offset or 0, priority)
-        heard.keeps_set = bool(beat.trmq_keeps_set)
+        heard.keeps_set, heard.has_room = bool(beat.trmq_keeps_set), beat.trmq_has_room
         self._heard.setdefault(group.name, {})[beat.broker_id or 0] = heard
         return True
 

@@ -49,6 +49,8 @@ STEP_DOWN_S = 10.0
 """The time between two attempts to step down. Apache's controller may notice a silent broker only at its next scan, after 5 s."""
 SERVE_S = 5.0
 """A winner that does not serve within this time resigns, if another member is alive. The time then doubles, because all may be slow."""
+DECLINE_S = 60.0
+"""A broker that has stepped down does not offer its room for this long. It may be unable to serve, and a full master serves consumers."""
 NOT_ALTERED = frozenset(
     {
         ResponseCode.CONTROLLER_FENCED_MASTER_EPOCH,
@@ -81,7 +83,7 @@ class ControllerTalk(ABC):
         self._registered = False
         self._beats = False
         """Whether heartbeats are sent. The controller elects only a broker that sends them."""
-        self._stepped_down_at = -math.inf
+        self._stepped_down_at = self._declines_until = -math.inf
         self._serve_s, self._serve_by = SERVE_S, math.inf
 
     @abstractmethod
@@ -107,7 +109,7 @@ class ControllerTalk(ABC):
         config, failover = self._config, self._failover
         if failover.lost_tail.former is not None:
             return
-        epoch, end = failover.position()
+        (epoch, end), declines = failover.position(), self._clock() < self._declines_until
         fields = BrokerHeartbeat(
             cluster_name=config.broker_cluster_name,
             broker_addr=self._broker.public_address,
@@ -119,6 +121,7 @@ class ControllerTalk(ABC):
             heartbeat_timeout_mills=config.controller_heartbeat_timeout_ms,
             election_priority=config.broker_election_priority,
             trmq_keeps_set=True,
+            trmq_has_room=None if declines and not failover.lacks_room else not failover.lacks_room,
         )
         await self._controller.tell(address, RequestCode.BROKER_HEARTBEAT, fields)
 
@@ -189,7 +192,7 @@ class ControllerTalk(ABC):
 
     async def _step_down(self, epoch: int) -> None:
         """Show the controller a broker that dies: one heartbeat, then a closed connection."""
-        self._beats = False
+        self._beats, self._declines_until = False, self._clock() + DECLINE_S
         self._failover.problem = f"this broker was the master of epoch {epoch}, and waits for a new election"
         if self._clock() > self._stepped_down_at + STEP_DOWN_S:
             self._stepped_down_at = self._clock()

@@ -69,7 +69,10 @@ class QueryDataVersionResponse(Header):
 
 
 class BrokerHeartbeat(Header):
-    """904 (sic: `heartbeatTimeoutMills`). With `trmqKeepsSet`, the broker can become the master of a SyncStateSet with other members."""
+    """904 (sic: `heartbeatTimeoutMills`). With `trmqKeepsSet`, the broker can become the master of a SyncStateSet with other members.
+
+    `trmqHasRoom` is false if its disk is too full for sends, and true if it can take over from such a master.
+    """
 
     cluster_name: str
     broker_addr: str
@@ -81,6 +84,7 @@ class BrokerHeartbeat(Header):
     heartbeat_timeout_mills: Int64 | None = None
     election_priority: Int32 | None = None
     trmq_keeps_set: bool | None = None
+    trmq_has_room: bool | None = None
 
 
 class GetBrokerMemberGroup(Header):
