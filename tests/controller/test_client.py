@@ -52,3 +52,21 @@ async def test_another_controller_at_the_address_of_a_former_node_is_not_asked(a
         for _ in range(3):
             with pytest.raises(ConnectionLost):
                 await ask(client)
+
+
+async def test_the_timeouts_of_an_earlier_outage_do_not_count(autojump_clock):
+    async with controllers(1, 3) as rig:
+        leader, net = await rig.leader(), rig.world.net
+        slow = next(name for name in rig.names if name != leader)
+        client = ControllerClient(rig.world.host("broker"), rig.nursery, [f"{name}:{PORT}" for name in (leader, slow)], lambda: None)
+        conn = await client._client.connection(f"{slow}:{PORT}")
+        await ask(client)
+        net.cut("broker", slow)
+        for _ in range(2):
+            net.cut("broker", leader)
+            for _ in range(3):
+                with pytest.raises(TrmqError):
+                    await ask(client)
+            net.heal("broker", leader)
+            await ask(client)
+        assert not conn.closed

@@ -53,6 +53,7 @@ class ControllerClient:
         answer = await self._request(leader, code, fields, body)
         if answer.code != ResponseCode.CONTROLLER_NOT_LEADER:
             self._leader = leader
+            self._timeouts.clear()  # the other nodes may not be asked again for days
             self.unlisted = None if leader in self.addresses else leader
         if answer.code != ResponseCode.SUCCESS and answer.code not in also:
             raise RemoteRefused(answer.code, answer.remark or "")
