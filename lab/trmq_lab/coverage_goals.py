@@ -97,6 +97,7 @@ ELECTED_CORES: tuple[str, ...] = (
     "a master stepped down",
     "a master died while its set was changing",
     "a proposal got no answer",
+    "a new master recognised a retry",
 )
 SOMETIMES: Mapping[str, tuple[str, ...]] = MappingProxyType(
     {"cores": (*BOTH, *CORES), "shell": (*BOTH, *SHELL), "elected-cores": ELECTED_CORES, "elected-shell": ELECTED_SHELL}

@@ -99,10 +99,10 @@ class Survival:
 
 
 def with_survival(history: History) -> Iterator[tuple[object, Survival]]:
-    """Each event, with the model after it. Nothing if the history is not that of a group with elections."""
+    """Each fault, answer and change of the set, with the model after it. Nothing if the group has no elections."""
     for group in history.all(GroupFormed):
         model = Survival(group)
-        for event in history.events:
+        for event in history.of(GroupFormed, GroupWhole, FaultBegan, NodeStopped, SendAcknowledged, SyncStateSetChanged):
             model.step(event)
             yield event, model
 
@@ -154,7 +154,8 @@ def one_master_per_epoch(history: History) -> Witnesses:
 
 @clause(
     "P-EL-2",
-    "A master's epoch is durable before it serves. In the final logs, each promised record lies in an epoch of the master that answered.",
+    "A master's epoch is durable before it serves. In the final logs, each promised record lies in an epoch of the master that answered."
+    " Exception: the answer to a retry that a window recognised.",
     source="ref:ha-semantics#P-EP-1",
     upstream="an epoch that starts where the last one starts is dropped (ref:ha#H15)",
     modes=ELECTED,
@@ -166,7 +167,7 @@ def records_carry_their_epoch(history: History) -> Witnesses:
         yield began, began.saved == began.epoch
     for seen in last_seen(history).values():
         for ack in promised(history):
-            if ack.node and holds(seen.data, ack):
+            if ack.node and not ack.repeats and holds(seen.data, ack):
                 epoch = max((number for number, start in seen.epochs if start <= ack.log_offset), default=0)
                 yield (ack, seen), masters.get(epoch) == ack.node
 
@@ -255,9 +256,9 @@ def read_is_kept(history: History) -> Witnesses:
 )
 def a_majority_has_it(history: History) -> Witnesses:
     forgot: dict[str, float] = {}
-    for event, model in with_survival(history):
+    for event, model in with_survival(history) if any(group.mode == "vote" for group in history.all(GroupFormed)) else ():
         forgot |= {stop.node: stop.at for stop in model.forgot}
-        if isinstance(event, SendAcknowledged) and model.group.mode == "vote" and event.began > model.promised_from:
+        if isinstance(event, SendAcknowledged) and event.began > model.promised_from:
             counted = event.holders | {node for node, at in forgot.items() if at >= event.began} | {stop.node for stop in model.forgot}
             yield event, 2 * len(counted) > len(model.group.brokers)
 
@@ -282,7 +283,7 @@ def a_majority_has_it(history: History) -> Witnesses:
 def members_have_everything(history: History) -> Witnesses:
     members: tuple[str, ...] = ()
     acks: list[SendAcknowledged] = []
-    for event, model in with_survival(history):
+    for event, model in with_survival(history) if any(history.all(SyncStateSetChanged)) else ():
         excused = {stop.node for stop in model.forgot} | model.damaged
         if isinstance(event, SendAcknowledged):
             acks.append(event)
@@ -321,7 +322,8 @@ def the_set_changes_in_order(history: History) -> Witnesses:
 
 @clause(
     "P-EL-9",
-    "After a master has begun to serve, no master of an earlier epoch gives a success code to a send that begins later.",
+    "After a master has begun to serve, no master of an earlier epoch gives a success code to a send that begins later."
+    " Exception: a retry whose first copy it has committed (P-EL-4).",
     source="ref:ha-semantics#P-FENCE-1, #P-FENCE-2",
     upstream="a master that is cut off goes on acknowledging (ref:ha#H20)",
     modes=ELECTED,
@@ -333,7 +335,7 @@ def the_deposed_acknowledge_nothing(history: History) -> Witnesses:
     for event in history.of(MasterBegan, SendAcknowledged):
         if isinstance(event, MasterBegan):
             masters.append(event)
-        elif isinstance(event, SendAcknowledged) and event.node:
+        elif isinstance(event, SendAcknowledged) and event.node and not event.repeats:
             own = max((master.epoch for master in masters if master.node == event.node), default=-1)
             yield event, own >= max((master.epoch for master in masters if master.at < event.began), default=0)
 

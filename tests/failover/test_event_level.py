@@ -8,9 +8,11 @@ from pathlib import Path
 import pytest
 
 from failover.mutants import MUTANTS
+from failover.window_bugs import ANSWERS_AT_ONCE, STORE_TWICE
 from trmq_lab.coverage_goals import ENOUGH, never
 from trmq_lab.election_sim import master, search
 from trmq_lab.election_sim.play import draw, play
+from trmq_lab.election_sim.retries import CLAUSES, limits
 from trmq_lab.reports.merge_runs import join
 from trmq_specs import ELECTIONS
 from trmq_specs.clause import checks
@@ -30,8 +32,12 @@ ALSO_HERE = {
 }
 """These bugs change a call that the simulator makes itself."""
 RARE = {"old_records_are_committed_by_count": 222, "a_wiped_voter_votes_at_once": 696, "an_unanswered_proposal_is_forgotten": 351}
+RARE["the_window_ignores_a_truncation"] = 2334
 """Seeded bug -> a seed that shows it. If the runs change, the test goes on with the next seeds, and takes longer."""
 TRIES = 20_000
+WINDOW_BUGS = {name: (plant, {"P-ONCE-1"}) for name, plant in STORE_TWICE.items()} | {
+    "a_retry_is_answered_at_once": (ANSWERS_AT_ONCE, {"P-EL-6", "P-EL-7"})
+}
 
 
 @pytest.mark.parametrize("name", [name for name in MUTANTS if name not in IN_A_TASK and TABLES not in MUTANTS[name].kills])
@@ -47,13 +53,25 @@ def test_a_seeded_bug_breaks_a_clause_that_lists_it(name: str, monkeypatch: pyte
     assert search.search([found["seed"]]).violations == []
 
 
-@checks(*ELECTIONS)
+@pytest.mark.parametrize("name", WINDOW_BUGS)
+def test_a_seeded_bug_of_the_window_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    (plant, clauses), first = WINDOW_BUGS[name], RARE.get(name, 0)
+    with monkeypatch.context() as patch:
+        plant(patch)
+        seeds = filter(limits, range(first, first + TRIES))
+        found = next((one for seed in seeds for one in search.search([seed]).violations if one["clause"] in clauses), None)
+    assert found is not None
+    assert search.search([found["seed"]]).violations == []
+
+
+@checks(*ELECTIONS, "P-ONCE-1", "P-ONCE-2")
 def test_random_faults_break_no_clause(profile: str, seed: int) -> None:
     """The long profile uses fresh seeds and requires every coverage goal."""
     tally = search.search(range(seed, seed + ENOUGH[search.LEVEL]) if profile == "long" else range(150))
     assert tally.violations == []
-    assert {id for id in ELECTIONS if "-R" not in id} - {TABLES} <= set(tally.witnesses)
+    assert {id for id in ELECTIONS + CLAUSES if "-R" not in id} - {TABLES} <= set(tally.witnesses)
     assert tally.sometimes["a run with a failover"] > 0.8 * tally.seeds
+    assert tally.sometimes["a new master recognised a retry"]
     assert profile != "long" or never(search.LEVEL, tally.sometimes) == []
 
 

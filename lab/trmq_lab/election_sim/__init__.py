@@ -6,6 +6,8 @@
     faults      their moments and their ends      broker       drives `Failover` through the rounds
     play        one run                           master       drives the `CommitRule`, `MasterSessions` and `PendingAcks`
     search      many runs                         slave        drives JOIN, the handshake and `EpochSession`
+    retries     the window's events               window       drives `Duplicates` and `repeated`
 
-The clauses that judge a run are those of `trmq_lab.elections`, which runs the whole servers.
+The clauses that judge a run are those of `trmq_lab.elections`, which runs the whole servers. A run with windows
+also has those of the broker's window.
 """

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any, cast
 
+from trmq.broker.duplicates import window_tasks
 from trmq_lab.election_sim.controller import ControllerNode
 from trmq_lab.election_sim.master import MasterRound
 from trmq_lab.election_sim.node import Node, Observer
+from trmq_lab.election_sim.retries import open_window
 from trmq_lab.election_sim.slave import SlaveRound
 from trmq_lab.election_sim.talking import Talking
 from trmq_lab.election_sim.voting import Voting
@@ -27,6 +30,7 @@ class Broker(Node):
     def start(self) -> None:
         self.up = True
         self.open_store()
+        self.window = open_window(self)
         self.elector = Voting(self) if self._controller is None else Talking(self, self._controller)
         Task(self.world, self, self._serve_all())
 
@@ -35,6 +39,8 @@ class Broker(Node):
         failover.own_id = await self.elector.own_id()
         while True:
             role = self.role = await self._take_role()
+            tasks = await window_tasks(self.window and self.window.duplicates, master=isinstance(role, MasterRound))
+            running = [Task(self.world, self, cast(Any, task())) for task in tasks]
             role.begin()
             if first:
                 first = False
@@ -45,6 +51,8 @@ class Broker(Node):
             await self.leaving.wait()
             self.role = None
             role.end()
+            for task in running:
+                task.cancel()
             await log.flush()
             log.end_at(log.max_phy)
 

@@ -11,11 +11,12 @@ from functools import lru_cache, partial
 from trmq.broker.failover.mandate import PATH as EPOCHS
 from trmq.controller.state import BrokerGroup
 from trmq.replica.epochs import EpochList
+from trmq_lab.election_sim import retries
 from trmq_lab.election_sim.broker import Broker
 from trmq_lab.election_sim.controller import ControllerNode
 from trmq_lab.election_sim.master import SUCCESS, MasterRound
 from trmq_lab.election_sim.node import GROUP, Node
-from trmq_lab.election_sim.store import SIZE, message
+from trmq_lab.election_sim.store import SIZE, TOPIC, message
 from trmq_lab.election_sim.talking import given_id
 from trmq_lab.election_sim.voting import first_vote
 from trmq_lab.election_sim.world import Wake, World
@@ -32,7 +33,7 @@ from trmq_specs.history import (
     TopicDrained,
 )
 
-TOPIC, CONSUMERS = "queue", "g"
+CONSUMERS = "g"
 NEW_GROUPS, LOST_ANSWERS = 0.1, 0.05
 """The share of runs that begin with empty stores, and of answers that do not reach the producer."""
 MESSAGES_MAX = 99
@@ -46,8 +47,9 @@ def _last_epoch(saved: bytes) -> int:
 class Send:
     """A stored message that waits for its answer."""
 
-    def __init__(self, group: Group, node: Broker, began: float, record: bytes, offset: int) -> None:
+    def __init__(self, group: Group, node: Broker, began: float, record: bytes, offset: int, repeats: bool) -> None:
         self._group, self._node, self._began, self._record, self._offset = group, node, began, record, offset
+        self._repeats = repeats
 
     def post(self, frames: bytes, /, *, soon: bool) -> None:
         group, world, found = self._group, self._node.world, message(self._record)
@@ -56,7 +58,8 @@ class Send:
             world.sometimes["a send was not committed in time"] += 1
             return
         holders = frozenset([name for name, node in group.brokers.items() if node.log.kept().startswith(self._record, self._offset)])
-        world.note(SendAcknowledged(found[0], self._node.name, found[1], self._offset, holders, self._began, world.seconds))
+        world.note(SendAcknowledged(found[0], self._node.name, found[1], self._offset, holders, self._began, world.seconds, self._repeats))
+        retries.note_answer(self._node, *found, self._offset)
         group.last_success = max(group.last_success, self._began)
         group.changed()
         if world.random() < LOST_ANSWERS:
@@ -168,8 +171,10 @@ class Group:
                 self._deliver(node, id, self.world.seconds)
 
     def _deliver(self, node: Broker, id: str, began: float) -> None:
-        if isinstance(node.role, MasterRound) and not node.role.send(id, partial(Send, self, node, began)):
-            self.world.sometimes["a master refused a send"] += 1
+        if isinstance(node.role, MasterRound):
+            retries.note_send(node, id)
+            if not node.role.send(id, partial(Send, self, node, began)):
+                self.world.sometimes["a master refused a send"] += 1
 
     # --- readers
 
@@ -196,6 +201,7 @@ class Group:
     def list_queues(self) -> None:
         now = self.world.seconds
         for name, node in self.brokers.items():
+            retries.note_log(node)
             if node.role is not None and not node.failover.unsure:
                 self.world.note(QueueListed(name, _listed(node.log.data[: node.log.confirm]), now))
         self.world.note(TopicDrained(CONSUMERS, TOPIC, now))

@@ -4,26 +4,27 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, cast
 
 from trmq.broker.failover.answers import committed_frames
 from trmq.broker.join_protocol import answer_join
 from trmq.broker.pending_acks import AnswerSink, PendingAcks, PendingBatch, Stored
+from trmq.broker.replication import Replication
 from trmq.errors import RemoteProtocolError
 from trmq.replica.commit import CommitRule
 from trmq.replica.epoch_transfer import EpochMasterEnd
 from trmq.replica.master_session import MasterSession, MasterSessions
 from trmq.replica.sync_state_set import SyncStateSet
 from trmq.replica.write_policy import ElectedPolicy
-from trmq.wire.command import Command
 from trmq.wire.headers.replica import Join
 from trmq_lab.election_sim.node import Node
 from trmq_lab.election_sim.store import QUEUE, record
+from trmq_lab.election_sim.window import REQUEST, first_offset
 from trmq_lab.election_sim.world import Line
 
 SUCCESS = b"success"
 """The answer with any code that a client does not retry."""
-REQUEST = Command(0, 0)
 EPOCHS = "the epochs, please"
 
 
@@ -46,6 +47,9 @@ class MasterRound:
         )
         if isinstance(rule, SyncStateSet):
             rule.learners = self._sessions.learners
+        if node.window is not None:
+            parts = SimpleNamespace(policy=self._policy, master=SimpleNamespace(sessions=self._sessions))
+            node.window.can_vouch_for = partial(Replication.can_vouch_for, cast(Replication, parts))
         self.lines: dict[Line, MasterSession | None] = {}
         self._told: dict[MasterSession, int] = {}
         """The confirm offset in the last frame. Only a heartbeat with a newer one is sent."""
@@ -70,16 +74,25 @@ class MasterRound:
 
     # --- sends
 
-    def send(self, id: str, client: Callable[[bytes, int], AnswerSink]) -> bool:
-        """Returns whether the message is stored. `client` gets the record and its offset, and says where the answer goes."""
+    def send(self, id: str, client: Callable[[bytes, int, bool], AnswerSink]) -> bool:
+        """Returns whether the message is stored. `client` says where the answer goes.
+
+        It gets the record that the answer describes, its offset, and whether that is the first copy of a retry.
+        """
         if self._policy.refusal():
             return False
-        log = self._log
-        data = record(id, self.epoch, log.data.count(QUEUE), log.max_phy)
-        sink = client(data, log.max_phy)
-        log.append(data)
-        self._written()
-        answers = [Stored(REQUEST, SUCCESS, log.max_phy, waits=True)]
+        log, window = self._log, self._node.window
+        if window is not None and (again := window.repeated(id)) is not None:
+            epoch = self._node.failover.epochs.at(offset := first_offset(again)).number
+            self._world.sometimes["a new master recognised a retry"] += epoch < self.epoch
+            sink = client(record(id, epoch, again.queue_offset, offset), offset, True)
+            answers = [Stored(REQUEST, SUCCESS, again.end, again.waits)]
+        else:
+            data = record(id, self.epoch, log.data.count(QUEUE), log.max_phy)
+            sink = client(data, log.max_phy, False)
+            log.append(data)
+            self._written()
+            answers = [Stored(REQUEST, SUCCESS, log.max_phy, waits=True)]
         for frame in self._acks.add(PendingBatch(sink, answers, self._world.seconds, self._policy.quorum())):
             sink.post(frame, soon=False)
         return True

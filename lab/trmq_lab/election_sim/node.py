@@ -14,6 +14,7 @@ from trmq.host import Disk
 from trmq.log import Store
 from trmq.signals import Signal
 from trmq_lab.election_sim.store import Files, MemoryStore
+from trmq_lab.election_sim.window import Window
 from trmq_lab.election_sim.world import Wake, World
 from trmq_lab.event_sim.world import Machine, S
 
@@ -66,12 +67,14 @@ class Node(Machine):
         self.store, self.disk = cast(Store, self.log), cast(Disk, self.files)
         self.store_id = "0"
         self.role: Role | None = None
+        self.window: Window | None = None
         self.truncate_at: int | None = None
         self._flushing = False
 
     def open_store(self) -> None:
         """Recovery syncs what it finds."""
         self.log.end_at(self.log.max_phy)
+        self.log.grown = Wake()
         self.files.durable = dict(self.files.now)
         self.wake, self.leaving, self.truncate_at, self._flushing = Wake(), Wake(), None, False
         self.failover = Failover(self.store, LostTail(self.disk), self.leaving.set)

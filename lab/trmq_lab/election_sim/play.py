@@ -7,6 +7,7 @@ from functools import partial
 
 from trmq_lab.election_sim.faults import DEPOSING, KINDS, Faults
 from trmq_lab.election_sim.group import Group
+from trmq_lab.election_sim.window import without_trio
 from trmq_lab.election_sim.world import Task, World
 from trmq_lab.elections.plan import Plan
 from trmq_lab.event_sim.world import Machine, S
@@ -37,10 +38,11 @@ def play(plan: Plan) -> World:
     """Returns the world at its end. It has the history and the counts. Raises `TimeoutError` for a run that does not end."""
     world, host = World(plan), Machine("faults", 10)
     group = Group(world)
-    for server in group.servers:
-        server.start()
-    Task(world, host, _story(group, Faults(group, host)))
-    world.run(END_S * S, lambda: world.events > EVENTS_MAX)
+    with without_trio(world.clock):
+        for server in group.servers:
+            server.start()
+        Task(world, host, _story(group, Faults(group, host)))
+        world.run(END_S * S, lambda: world.events > EVENTS_MAX)
     if not world.simulated_s:
         raise TimeoutError(f"the run has not ended after {world.events} events and {world.seconds:.0f} s")
     return world

@@ -10,6 +10,7 @@ from typing import Any
 
 from trmq_lab.coverage_goals import ENOUGH, never
 from trmq_lab.election_sim.play import draw, play
+from trmq_lab.election_sim.retries import CLAUSES, limits
 from trmq_lab.search import (
     DISTINCT_MAX,
     NEVER,
@@ -40,7 +41,7 @@ def search(seeds: Sequence[int]) -> Tally:
         except Exception as error:
             broken[f"raised {type(error).__name__}"] = error
         else:
-            verdict.judge(History(tuple(world.history)), ELECTIONS)
+            verdict.judge(History(tuple(world.history)), ELECTIONS + CLAUSES if limits(seed) else ELECTIONS)
             while verdict.violations:
                 clause, broken[clause], _ = verdict.violations.pop()
             tally.events += world.events
@@ -48,6 +49,7 @@ def search(seeds: Sequence[int]) -> Tally:
             tally.hits.update(world.hits)
             tally.sometimes.update(world.sometimes)
             tally.sometimes[f"a run with {plan.mode}"] += 1
+            tally.sometimes["a run with windows"] += limits(seed) is not None
             tally.sometimes["a run with a failover"] += world.sometimes["a failover"] > 0
             del world
         tally.violations += [{"seed": seed, "clause": id, "witness": str(one)[:400], "plan": str(plan)} for id, one in broken.items()]

@@ -8,18 +8,23 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from functools import lru_cache
+from types import SimpleNamespace
+from typing import Any
 
+from trmq.message import UNIQ_KEY, encode_properties
 from trmq.record import encode_record
-from trmq_lab.election_sim.world import World, sleep
+from trmq_lab.election_sim.world import Wake, World, sleep
 
-QUEUE, MARKS, HOST = b"queue", b"marks", bytes(8)
+TOPIC = "queue"
+QUEUE, MARKS, HOST = TOPIC.encode(), b"marks", bytes(8)
 FIELDS = struct.Struct(">20xq60x5s")
 
 
 @lru_cache(1 << 15)
 def record(id: str, epoch: int, queue_offset: int, offset: int) -> bytes:
     """Without an id, the record that begins an epoch. The epoch stands for the store time, so that two masters write different bytes."""
-    return encode_record(QUEUE if id else MARKS, 0, queue_offset, offset, id.encode() or bytes(5), b"", 0, 0, 0, HOST, epoch, HOST)
+    topic, name, body = (QUEUE, UNIQ_KEY, id) if id else (MARKS, "-" * len(UNIQ_KEY), "-----")
+    return encode_record(topic, 0, queue_offset, offset, body.encode(), encode_properties({name: body}), 0, 0, 0, HOST, epoch, HOST)
 
 
 SIZE = len(record("", 0, 0, 0))
@@ -79,19 +84,38 @@ class Files:
             self.durable |= changed
 
 
-class MemoryStore:
+class MemoryLog:
+    """What a window needs of a store. It has no consume queues, so no record counts as dispatched."""
+
+    min_phy = dispatched = 0
+    segment_size = record_bytes_max = 1 << 20
+
+    def __init__(self, data: bytes = b"") -> None:
+        self.config = self.log = self
+        self.disk: Any = SimpleNamespace()
+        self.data, self.max_phy, self.grown = data, len(data), Wake()
+
+    @property
+    def next_phy(self) -> int:
+        return self.max_phy
+
+    def read(self, at: int, size: int) -> memoryview | None:
+        return memoryview(self.data)[at : at + size] if at + size <= self.max_phy else None
+
+
+class MemoryStore(MemoryLog):
     """It is also its own configuration, its log and the log's only segment."""
 
-    min_phy = base = 0
-    segment_size = end = 1 << 20
+    base, end = 0, MemoryLog.segment_size
+    disk: Files
     segments = (None,)
     refuse_writes = None
 
     def __init__(self, world: World, disk: Files) -> None:
+        super().__init__()
         self._world, self.disk, self.sync_flush = world, disk, world.plan.sync_flush
-        self.config = self.log = self.blocks = self.file = self
-        self.data = b""
-        self.max_phy = self.flushed = self.confirm = 0
+        self.blocks = self.file = self
+        self.flushed = self.confirm = 0
         self.confirm_limit: int | None = None
 
     def segment_at(self, _offset: int) -> MemoryStore:
@@ -108,6 +132,7 @@ class MemoryStore:
     def append(self, records: bytes | memoryview) -> None:
         self.data += records
         self.max_phy = len(self.data)
+        self.grown.set()
 
     def end_at(self, end: int) -> None:
         """The state after a truncation, a recovery or a round: the whole log is durable and dispatched."""

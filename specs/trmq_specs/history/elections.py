@@ -49,7 +49,8 @@ class SyncStateSetChanged:
 class SendAcknowledged:
     """A client got a success code for a send that it began at `began`. `node` is "" if the client does not know who answered.
 
-    `holders` are the brokers that have the record at this moment; under SYNC_FLUSH, durably.
+    `holders` are the brokers that have the record at this moment; under SYNC_FLUSH, durably. `repeats`: the broker's window recognised
+    a retry, so the offsets are those of the first copy.
     """
 
     id: str
@@ -59,6 +60,7 @@ class SendAcknowledged:
     holders: frozenset[str]
     began: float
     at: float = 0.0
+    repeats: bool = False
 
 
 @event
