@@ -10,10 +10,12 @@ import pytest
 
 from controller.random_requests import MUTANTS as CONTROLLER_MUTANTS
 from failover.mutants import MUTANTS as ELECTION_MUTANTS
+from failover.window_bugs import ANSWERS_AT_ONCE, STORE_TWICE
 from levels import runs
 from raft.seeded_bugs import BUGS as RAFT_BUGS
 from trmq_lab.small_scope.controller import GAP, ONE_EPOCH, STALE, ControllerModel
 from trmq_lab.small_scope.logs import LOST, MISLABELLED, TWO_MASTERS
+from trmq_lab.small_scope.retries import TWICE, WRONG_ANSWER, RetryModel
 from trmq_lab.small_scope.search import explore
 from trmq_lab.small_scope.vote import VoteModel
 
@@ -24,6 +26,7 @@ SCOPES = {
     "vote-wiped": (VoteModel(records=1, epochs=1, wipes=1), VoteModel(wipes=1)),
     "controller": (ControllerModel(records=1, epochs=2), ControllerModel()),
     "controller-apache": (ControllerModel(records=1, epochs=2, apache=True), ControllerModel(apache=True)),
+    "retries": (RetryModel(keys=2, epochs=2), RetryModel()),
 }
 """The scope at every commit, and the complete one."""
 LOSING = {
@@ -34,6 +37,7 @@ LOSING = {
 SEEDS = {name: bug.plant for name, bug in RAFT_BUGS.items()} | {
     name: mutant.seed for name, mutant in (ELECTION_MUTANTS | CONTROLLER_MUTANTS).items()
 }
+SEEDS |= STORE_TWICE | {"a_retry_is_answered_at_once": ANSWERS_AT_ONCE}
 BUGS = {
     "two_votes_in_one_term": (VoteModel(0, 1), TWO_MASTERS),
     "a_vote_is_not_saved": (VoteModel(0, 1), TWO_MASTERS),
@@ -54,11 +58,14 @@ BUGS = {
     "a_stale_proposal_is_accepted": (ControllerModel(0, 1), STALE),
     "a_change_keeps_the_epoch_of_the_set": (ControllerModel(0, 1), ONE_EPOCH),
     "any_broker_may_be_elected": (ControllerModel(1, 2), LOST),
+    "a_retry_is_answered_at_once": (RetryModel(1, 1), WRONG_ANSWER),
+    **dict.fromkeys(STORE_TWICE, (RetryModel(1, 3), TWICE)),
 }
 STEPS = {
     "vote": {"is elected", "refuses its vote", "truncates", "reports", "loses power"},
     "vote-wiped": {"gets the last answer", "asks again"},
     "controller": {"is elected", "has its proposal accepted", "truncates", "commits", "loses power"},
+    "retries": {"recognises a retry of an earlier epoch", "truncates", "reads the keys", "loses power"},
 }
 
 
