@@ -39,7 +39,7 @@ class Broker(Node):
         failover.own_id = await self.elector.own_id()
         while True:
             role = self.role = await self._take_role()
-            tasks = await window_tasks(self.window and self.window.duplicates, master=isinstance(role, MasterRound))
+            tasks = await window_tasks(self.window.duplicates if self.window else None, master=isinstance(role, MasterRound))
             running = [Task(self.world, self, cast(Any, task())) for task in tasks]
             role.begin()
             if first:
