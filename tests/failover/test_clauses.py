@@ -6,7 +6,8 @@ import pytest
 
 from chaos import kept
 from failover.mutants import MUTANTS
-from failover.stories import SCENARIOS
+from failover.stories import SCENARIOS, an_answer_is_lost
+from failover.window_bugs import STORE_TWICE
 from trmq_lab.coverage_goals import never
 from trmq_lab.elections import search
 from trmq_lab.elections.plan import Plan
@@ -53,6 +54,16 @@ def test_random_faults_break_no_clause(profile: str, seed: int) -> None:
     assert tally.violations == []
     assert tally.witnesses["P-EL-4"]
     assert profile != "long" or not never(search.LEVEL, tally.sometimes)
+
+
+@checks("P-ONCE-1")
+def test_a_new_master_without_the_keys_of_its_log_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    def broken() -> list[str]:
+        return [found["clause"] for found in search.judge(play(Plan(1, window=True), an_answer_is_lost)).violations]
+
+    assert broken() == []
+    STORE_TWICE["window_is_not_read_from_the_log"](monkeypatch)
+    assert broken() == ["P-ONCE-1"]
 
 
 def test_a_seed_is_one_run() -> None:

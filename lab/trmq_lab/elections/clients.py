@@ -6,9 +6,11 @@ from contextlib import suppress
 from itertools import count
 
 import trio
+from msgspec.structs import replace
 
 import trmq
 from trmq.errors import TrmqError
+from trmq.message import UNIQ_KEY, encode_properties
 from trmq.record import decode_records
 from trmq.remoting import RemotingClient
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -21,7 +23,17 @@ from trmq_lab.clients import TOPIC
 from trmq_lab.cluster import NAMES, SEGMENT
 from trmq_lab.elections.servers import GROUP, Servers, until
 from trmq_lab.network_tap import PORT
-from trmq_specs.history import MessageHandled, QueueListed, RecordRead, SendAcknowledged, TopicDrained
+from trmq_specs.history import (
+    LogRecord,
+    LogSnapshot,
+    MessageHandled,
+    QueueListed,
+    RecordRead,
+    SendAcknowledged,
+    SendAttempted,
+    SendReceived,
+    TopicDrained,
+)
 
 SUCCESS = (ResponseCode.SUCCESS, ResponseCode.FLUSH_DISK_TIMEOUT, ResponseCode.FLUSH_SLAVE_TIMEOUT, ResponseCode.SLAVE_NOT_AVAILABLE)
 """The codes that Apache's clients do not retry."""
@@ -53,6 +65,7 @@ class Clients:
         self.sending = True
         self.acknowledged: set[str] = set()
         self._handled: set[str] = set()
+        self._keys: set[str] = set()
         self._servers, self._events = servers, servers.events
         self._host = servers.world.host("client", "10.0.9.1")
         self._remoting = RemotingClient(self._host, servers.nursery, connect_timeout=1.0)
@@ -79,17 +92,24 @@ class Clients:
     async def send(self, node: str, body: bytes = b"") -> bool:
         """Returns whether a success code came."""
         body, began = body or self.new_body(), trio.current_time()
-        answer = await self.ask(node, RequestCode.SEND_MESSAGE_V2, SEND, body)
+        id, fields = id_of(body), SEND
+        repeats = id in self._keys
+        if self._servers.plan.window:
+            self._keys.add(id)
+            self._events += SendAttempted(id, "client", GROUP, 0, topic=TOPIC, at=began), SendReceived(id, node, at=began)
+            fields = replace(SEND, properties=encode_properties({UNIQ_KEY: id}).decode())
+        answer = await self.ask(node, RequestCode.SEND_MESSAGE_V2, fields, body)
         if answer is None or answer.code not in SUCCESS:
             return False
-        self._note_success(id_of(body), node, int(answer.ext["queueOffset"]), answer.ext["msgId"], began)
+        self._note_success(id, node, int(answer.ext["queueOffset"]), answer.ext["msgId"], began, repeats=repeats)
         return True
 
-    def _note_success(self, id: str, node: str, queue_offset: int, message_id: str, began: float) -> None:
+    def _note_success(self, id: str, node: str, queue_offset: int, message_id: str, began: float, *, repeats: bool = False) -> None:
+        """`repeats`: a window may have recognised the send. The client cannot tell."""
         servers, offset = self._servers, int(message_id[-16:], 16)
         holders = frozenset(name for name in servers.brokers if id.encode() in servers.kept(name, offset, SEGMENT // 16))
         self.acknowledged.add(id)
-        self._events.append(SendAcknowledged(id, node, queue_offset, offset, holders, began, trio.current_time()))
+        self._events.append(SendAcknowledged(id, node, queue_offset, offset, holders, began, trio.current_time(), repeats))
 
     def send_soon(self) -> None:
         """Start a send to each broker that takes itself for the master, so that a fault finds records on their way."""
@@ -145,6 +165,9 @@ class Clients:
             records += [(one.id, one.log_offset) for one in found]
         if found is not None:
             self._events.append(QueueListed(node, tuple(records), trio.current_time()))
+            if self._servers.plan.window:
+                listed = tuple(LogRecord(id, (TOPIC, 0), number, offset, 0, 0) for number, (id, offset) in enumerate(records))
+                self._events.append(LogSnapshot(node, GROUP, 0, 0, b"", listed, trio.current_time()))
 
     # --- applications
 

@@ -29,6 +29,8 @@ class Plan:
     """trmq's producer and a consumer group run too."""
     preferred: bool = False
     """One broker is the preferred master."""
+    window: bool = False
+    """The brokers have a window over UNIQ_KEY, which no key leaves during a run."""
     patience_s: float = HEALS_S
     """How long the run waits for the group to heal."""
 
@@ -38,7 +40,7 @@ class Plan:
 
     def __str__(self) -> str:
         chooser = f"{self.controllers} controllers" if self.controllers else "vote"
-        also = [name for name in ("sync_flush", "reckless", "applications", "preferred") if getattr(self, name)]
+        also = [name for name in ("sync_flush", "reckless", "applications", "preferred", "window") if getattr(self, name)]
         return ", ".join([f"elections seed {self.seed}: {self.brokers} brokers", chooser, *also, "/".join(self.kinds)])
 
 
@@ -58,4 +60,5 @@ def draw(seed: int) -> Plan:
         reckless=rng.random() < 0.3 and not sync_flush,
         applications=rng.random() < 0.25,
         preferred=rng.random() < 0.15,
+        window=rng.random() < 0.3,
     )

@@ -25,6 +25,7 @@ from trmq_specs.history import RecordRead
 
 FAILED = "a server failed"
 LEVEL = "elected-shell"
+CLAUSES = (*ELECTIONS, "P-ONCE-1")
 
 
 @attrs.define
@@ -44,7 +45,7 @@ class ElectionTally:
 
 
 def judge(played: Played) -> ElectionTally:
-    verdict, first = Verdict().judge(played.history, ELECTIONS), dict[str, object]()
+    verdict, first = Verdict().judge(played.history, CLAUSES), dict[str, object]()
     for clause, witness in [(FAILED, failure) for failure in played.failures] + [found[:2] for found in verdict.violations]:
         first.setdefault(clause, witness)
     violations = [{"clause": clause, "witness": str(witness)[:500], "plan": played.history.origin} for clause, witness in first.items()]
@@ -105,7 +106,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         for one in found.violations:
             say(f"{one['plan']}: {one['clause']} broken by {one['witness']}")
     say(f"{tally.runs} runs, {len(tally.violations)} violations, {time.monotonic() - began:.0f} s")
-    for name, count in [*sorted(tally.sometimes.items()), *((id, tally.witnesses[id]) for id in ELECTIONS)]:
+    for name, count in [*sorted(tally.sometimes.items()), *((id, tally.witnesses[id]) for id in CLAUSES)]:
         say(f"  {count:7} {name}")
     if missing := never(LEVEL, tally.sometimes) if tally.runs >= ENOUGH[LEVEL] else []:
         say(f"coverage goals missed: {', '.join(missing)}")

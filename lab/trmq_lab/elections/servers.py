@@ -24,7 +24,17 @@ from trmq.sim.world import SimHost, World
 from trmq_lab.cluster import NAMES, SEGMENT, SMALL, root
 from trmq_lab.disks import DiskLog
 from trmq_lab.elections.plan import Plan
-from trmq_specs.history import EpochsSeen, Event, GroupFormed, GroupWhole, MasterBegan, NodeStopped, SyncStateSetChanged
+from trmq_specs.history import (
+    BrokerRemembers,
+    BrokerStarted,
+    EpochsSeen,
+    Event,
+    GroupFormed,
+    GroupWhole,
+    MasterBegan,
+    NodeStopped,
+    SyncStateSetChanged,
+)
 
 Stop = Literal["kill", "os", "power", "disk"]
 GROUP = "a"
@@ -32,6 +42,7 @@ VOTE_PORT, CONTROLLER_PORT = 40911, 9878
 LOOK_S = 0.05
 KEYS = {"broker_name": GROUP, "slave_read_enable": True, "clean_file_forcibly_enable": False, "auto_create_topic_enable": False}
 """A full disk must delete no record, and a send must not hide that a master has lost the topic."""
+WINDOW_KEYS, WINDOW_S = 10_000, 3_600
 WRITES = {"trmq/vote": "a vote", EPOCHS: "a change of epochs", "trmq/tail": "a truncation"}
 """The beginning of a path -> the moment that a write to it shows."""
 
@@ -63,6 +74,8 @@ class Servers:
         self.nodes = (*self.brokers, *self.controllers, "names")
         self.ips = {name: f"10.0.{1 + (name in self.controllers)}.{int(name[1:]) + 1}" for name in self.nodes[:-1]} | {"names": NAMES}
         self.events: list[Event] = [GroupFormed(plan.mode, self.brokers, plan.sync_flush)]
+        for number, name in enumerate(self.brokers if plan.window else (), 1):
+            self.events += BrokerStarted(name, GROUP, number, "SLAVE", plan.sync_flush), BrokerRemembers(name, WINDOW_KEYS, WINDOW_S)
         self.failures: list[str] = []
         self.sometimes: Counter[str] = Counter()
         self.serving: dict[str, Broker] = {}
@@ -125,6 +138,8 @@ class Servers:
     def _keys(self, name: str) -> dict[str, Any]:
         plan, keys = self.plan, SMALL | KEYS
         keys["flush_disk_type"] = "SYNC_FLUSH" if plan.sync_flush else "ASYNC_FLUSH"
+        if plan.window:
+            keys |= {"duplicate_window_keys": WINDOW_KEYS, "duplicate_window_ms": WINDOW_S * 1000}
         if plan.controllers:
             keys |= {"enable_controller_mode": True, "broker_election_priority": int(name[1:]) if plan.preferred else 1}
             keys["controller_addr"] = ";".join(f"{self.ips[node]}:{CONTROLLER_PORT}" for node in self.controllers)
