@@ -180,6 +180,51 @@ async def test_the_first_vote_after_voters_were_removed_needs_all(autojump_clock
         assert await made.read(lagging[0]) == [b"1"]
 
 
+async def test_voters_that_only_answered_under_a_longer_list_do_not_elect_without_the_third(autojump_clock):
+    """0 and 1 save no vote while the list is long, because they die before its first election."""
+    async with group("vote") as made:
+        await made.settled()
+        for name in made.names:
+            made.crash(name)
+        short = made.peers
+        made.peers += "".join(f";n{name}-{made.world.host(f'broker-{name}').ip}:40911" for name in "34")
+        made.cut("2", "broker-3", "broker-4")
+        for name in "23401":
+            await made.start(name)
+            await trio.sleep(0.5)
+            if name in "01":
+                made.crash(name)
+        made.world.net.heal()
+        assert await made.send(await made.master(), b"1") == [OK]
+        for name in "234":
+            made.crash(name)
+        made.peers = short
+        for name in "012":
+            await made.start(name)
+            await trio.sleep(2)
+        assert await made.read(await made.master()) == [b"1"]
+
+
+async def test_removed_voters_that_return_do_not_elect_with_a_lagging_one(autojump_clock):
+    async with group("vote", 5) as made:
+        await made.settled()
+        for name in made.names:
+            made.crash(name)
+        long, made.peers = made.peers, ";".join(made.peers.split(";")[:3])
+        for name in "012":
+            await made.start(name)
+        await made.settled()
+        made.crash("2")
+        assert await made.send(await made.master(), b"1") == [OK]
+        for name in "01":
+            made.crash(name)
+        made.peers = long
+        for name in "23401":
+            await made.start(name)
+            await trio.sleep(1.5)
+        assert await made.read(await made.master()) == [b"1"]
+
+
 @pytest.mark.parametrize(
     ("keys", "named"),
     [

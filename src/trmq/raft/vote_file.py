@@ -23,17 +23,27 @@ class VoteFile:
         self._group = group
         self.term = 0
         """The term that `load` found, also if it returned None. A member must keep it, or a removed leader's term is used again."""
+        self._other_list = False
         self._has_floor = True  # a missing vote protects like a floor
 
     def load(self) -> Vote | None:
-        """None if there is no file, or if members were removed since: a majority of the rest may lack what was committed. So the next
-        election needs all of them, like the first. Raises `StoreMismatch`."""
+        """None if there is no file, or if the list of members has changed since: a majority of the new list may lack what was committed.
+        So the next election needs all of them, like the first. Raises `StoreMismatch`."""
         found = self._group.read_own(self._disk, self._path, msgspec.json.Decoder(_Content).decode)
         self.term = 0 if found is None else found.vote.term
-        if found is None or set(found.members or ()) - self._group.addresses.keys():
+        self._other_list = found is not None and found.members not in (None, sorted(self._group.addresses))
+        if found is None or self._other_list:
             return None
         self._has_floor = found.vote.floor is not None
         return found.vote
+
+    async def drop_old_list(self) -> None:
+        """Call this before the first message. One answer may let a new list elect without this member, so its old vote must not count
+        again if the old list returns. Raises like `save`."""
+        if self._other_list:
+            content = _Content(self._group.name, self._group.me, Vote(self.term, None, None), [])
+            await replace_file(self._disk, self._path, msgspec.json.encode(content))
+            self._other_list = False
 
     def loses_floor(self, vote: Vote) -> bool:
         """Whether saving `vote` ends the protection of records that this member has lost. Their new copies must be durable first."""
