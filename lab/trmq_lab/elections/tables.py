@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import trio
 
+from trmq.broker.service import Broker
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.bodies.route import TopicConfig
@@ -23,6 +24,11 @@ GROUPS = {"commit": "TOOLS_CONSUMER", "reset": "SELF_TEST_C_GROUP"}
 """Every broker has them."""
 
 
+def _queue_end(broker: Broker) -> int:
+    queue = broker.store.queue(TOPIC, 0)
+    return 0 if queue is None else queue.max_offset
+
+
 class Operator:
     """It makes one change at a time."""
 
@@ -32,10 +38,17 @@ class Operator:
 
     async def change(self, node: str, entry: str, value: int) -> None:
         began, events = trio.current_time(), self._servers.events
-        events.append(EntryChanged(entry, value, False, began, began))
+        events += [EntryChanged(entry, one, False, began, began) for one in self._may_store(node, entry, value)]
         answer = await self._ask_to_change(node, entry, value)
         if answer is not None and answer.code == ResponseCode.SUCCESS:
             events.append(EntryChanged(entry, value, True, began, trio.current_time()))
+
+    def _may_store(self, node: str, entry: str, value: int) -> range:
+        """A slave lowers a commit to the end of its queue, which may grow while the request is on its way."""
+        broker, lowest = self._servers.serving.get(node), value
+        if entry == "commit" and broker is not None and broker.is_slave:
+            lowest = min(value, _queue_end(broker))
+        return range(lowest, value + 1)
 
     async def _ask_to_change(self, node: str, entry: str, value: int) -> Command | None:
         ask = self._clients.ask
@@ -90,7 +103,5 @@ class Operator:
                     checked = epoch if all([await self.read(node, entry) for entry in ENTRIES]) else 0
                 elif self._clients.sending:
                     entry = rng.choice(ENTRIES)
-                    queue = servers.serving[node].store.queue(TOPIC, 0)
-                    end = 0 if queue is None else queue.max_offset
-                    value = rng.randint(0, {"topic": 4, "group": 15}.get(entry, end))
+                    value = rng.randint(0, {"topic": 4, "group": 15}.get(entry, _queue_end(servers.serving[node])))
                     await self.change(node if rng.random() < 0.9 else rng.choice(servers.brokers), entry, value)
