@@ -133,7 +133,7 @@ def main() -> None:
     parser.add_argument("--kinds", default="trmq,apache")
     parser.add_argument("--threads", default="1,64")
     parser.add_argument("--rounds", type=int, default=1, help="starts of each system")
-    parser.add_argument("--warm", default="8", help="seconds of load before the windows")
+    parser.add_argument("--warm", default="45", help="seconds of load before the windows; Apache's JVMs need that long")
     parser.add_argument("--secs", default="3", help="length of each of three windows")
     parser.add_argument("--profile", action="store_true")
     parser.add_argument("--lines", type=int, default=30, help="of each profile")
