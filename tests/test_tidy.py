@@ -46,10 +46,13 @@ ARROWS: dict[str, set[str]] = {
     "cli": VALUES | WAITING | {"wire", "remoting", "log", "route", "broker", "controller", "client", "real_host", "verify", "log_output"},
     "entry": {"client", "host", "real_host"},
     "aio": {"client", "errors", "host", "entry"},
-    "__init__": {"aio", "client", "entry", "errors", "message"},
+    "testing": VALUES | WAITING | {"route", "broker", "controller", "real_host", "sim", "entry"},
+    "pytest_plugin": {"testing"},
+    "__init__": {"testing", "aio", "client", "entry", "errors", "message"},
     "__main__": {"cli"},
 }
 SHELL_ROOMS = WAITING | {"remoting", "broker", "client", "sim", "verify", "cli", "real_host", "__init__", "__main__", "aio"}
+SHELL_ROOMS |= {"testing"}
 SHELL_MODULES = {
     "controller/service.py",
     "controller/watch.py",
@@ -105,6 +108,7 @@ MACHINE_ALLOWED = {
     "host.py": {"random"},  # for a type annotation
     "sim": {"random"},  # seeded only
     "verify": {"os", "subprocess"},  # the user's commands that kill and restart
+    "testing": {"os", "socket", "threading"},  # it reserves ports, and gives the nodes a thread
     "cli": {"os", "subprocess", "shutil", "tempfile"},
 }
 LAB_TIMERS = {

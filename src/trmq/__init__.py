@@ -58,6 +58,10 @@ def __getattr__(name: str) -> Any:
         from importlib import import_module
 
         return import_module(".aio", __name__)
+    if name == "testing":
+        from importlib import import_module
+
+        return import_module(".testing", __name__)
     if home is None:
         raise AttributeError(f"module 'trmq' has no attribute {name!r}")
     from importlib import import_module

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
+from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from .client import Client
     from .host import Host
+
+DEFAULT_HOST: ContextVar[Host | None] = ContextVar("trmq.default_host", default=None)
+"""A simulated cluster of `trmq.testing` sets this, so that the code under test needs no `host` argument."""
 
 
 def connect(
@@ -29,6 +33,7 @@ def connect(
     """
     from .client import connect as open_client
 
+    host = host or DEFAULT_HOST.get()
     if host is None:
         from .real_host import RealHost
 

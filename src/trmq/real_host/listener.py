@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import socket
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 
 import trio
@@ -32,6 +33,7 @@ class RealListener(trio.abc.Listener[trio.abc.HalfCloseableStream]):
         self._plain = socket.fromfd(self.socket.fileno(), self.socket.family, self.socket.type)
         self._plain.setblocking(False)
         self._taken: deque[trio.SocketStream] = deque()
+        self.on_accept: Callable[[trio.abc.Stream], None] = lambda stream: None
 
     async def accept(self) -> trio.abc.HalfCloseableStream:
         """The next connection. A new connection is closed at once if only the descriptors reserved for files are left."""
@@ -42,7 +44,8 @@ class RealListener(trio.abc.Listener[trio.abc.HalfCloseableStream]):
             stream = self._taken.popleft()
             if stream.socket.fileno() < self._descriptors_max:  # the system assigns the lowest free number
                 self._full = False
-                return fast_stream(stream)
+                self.on_accept(accepted := fast_stream(stream))
+                return accepted
             await trio.aclose_forcefully(stream)
             if not self._full:  # one warning per flood
                 logger.warning(

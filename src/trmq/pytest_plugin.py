@@ -1,0 +1,67 @@
+"""The pytest plugin: the fixtures `trmq_broker` and `trmq_session_broker`, and the marker `trmq_broker`.
+
+Every pytest run in the environment loads this module. So it imports the rest of trmq only when a test asks for a broker.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+if TYPE_CHECKING:
+    from trmq.testing import RunningBroker
+
+FIXTURES = ("trmq_broker", "trmq_session_broker")
+_REPORTED = pytest.StashKey[list[BaseException]]()
+"""The crashes that have failed a test, and need no second report when the broker stops."""
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "trmq_broker(topics=..., **settings): topics and keys for the broker of the fixture trmq_broker")
+
+
+@pytest.fixture
+def trmq_broker(request: pytest.FixtureRequest) -> Iterator[RunningBroker]:
+    """A new RocketMQ broker for this test. Its address is `.namesrv`. The marker `trmq_broker` gives it topics and settings."""
+    options: dict[str, Any] = {}
+    for marker in reversed(list(request.node.iter_markers("trmq_broker"))):  # the closest marker wins
+        if marker.args:
+            pytest.fail(f"the marker trmq_broker takes only keywords: write topics={list(marker.args)}", pytrace=False)
+        options |= marker.kwargs
+    yield from _running(request.config, options)
+
+
+@pytest.fixture(scope="session")
+def trmq_session_broker(request: pytest.FixtureRequest) -> Iterator[RunningBroker]:
+    """One RocketMQ broker for all tests of this process. `.unique("orders")` gives a test its own name for a topic or a group."""
+    yield from _running(request.config, {})
+
+
+def _running(config: pytest.Config, options: dict[str, Any]) -> Iterator[RunningBroker]:
+    from trmq.testing import BrokerCrashed, broker
+
+    with ExitStack() as stack:
+        yield stack.enter_context(broker(**options))
+        try:
+            stack.close()
+        except BrokerCrashed as crash:
+            if crash not in config.stash.get(_REPORTED, []):
+                raise
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+    """A crash of its broker fails the test itself. It is probably the cause of any other failure."""
+    try:
+        return (yield)
+    finally:
+        for name in FIXTURES:
+            if check := getattr((getattr(item, "funcargs", None) or {}).get(name), "check", None):
+                try:
+                    check()
+                except Exception as crash:
+                    item.config.stash.setdefault(_REPORTED, []).append(crash)
+                    raise

@@ -1,0 +1,159 @@
+"""A cluster in a thread with its own Trio loop, behind blocking calls. So it serves any program, and leaves that program's loop alone."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import Future
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+
+import trio
+
+from trmq.config.shape import ClusterShape
+from trmq.host import T
+from trmq.nursery import first_cause
+
+from .loopback import Loopback
+from .nodes import WAIT_S, Cluster, Topics, create_topics, open_cluster
+
+
+class RunningBroker:
+    """A broker with its name server, as `broker()` and the fixture `trmq_broker` give it."""
+
+    def __init__(self, namesrv: str) -> None:
+        self.namesrv = namesrv
+        """The address for clients."""
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.namesrv}>"
+
+    def unique(self, prefix: str) -> str:
+        """A new name for a topic or a group. Tests that share a broker need their own names."""
+        return f"{prefix}-{os.urandom(6).hex()}"
+
+    def create_topics(self, topics: Topics) -> None:
+        """Create topics from a list of names (4 queues each), or from a mapping of names to numbers of queues."""
+        with Loop(partial(create_topics, self.namesrv, None, topics)) as loop:
+            loop.ended.result()
+
+    def check(self) -> None:
+        """Raises `BrokerCrashed` if a node has ended by itself. The end of the `with` block checks this too."""
+
+
+class BlockingCluster(RunningBroker):
+    """A running cluster with the methods of `Cluster` as blocking calls. Any thread may call them."""
+
+    def __init__(self, cluster: Cluster, loop: Loop) -> None:
+        super().__init__(cluster.namesrv)
+        self._cluster, self._loop = cluster, loop
+        self.brokers = cluster.brokers
+        """The names of all brokers, running or not."""
+
+    def address(self, name: str) -> str:
+        """The host:port of a node. It stays the same after a restart."""
+        return self._cluster.address(name)
+
+    def kill(self, name: str) -> None:
+        """End a node like `kill -9`. See `Cluster.kill`."""
+        self._loop.call(partial(self._cluster.kill, name))
+
+    def restart(self, name: str) -> None:
+        """Start a killed node again. See `Cluster.restart`."""
+        self._loop.call(partial(self._cluster.restart, name))
+
+    def promote(self, name: str) -> None:
+        """Make a slave the master. See `Cluster.promote`."""
+        self._loop.call(partial(self._cluster.promote, name))
+
+    def master(self, group: str = "a", *, timeout: float = WAIT_S) -> str:
+        """Wait for the group's master, and return its name. See `Cluster.master`."""
+        return self._loop.call(partial(self._cluster.master, group, timeout=timeout))
+
+    def in_sync(self, *, timeout: float = WAIT_S) -> None:
+        """Wait until all running slaves can replace their masters. See `Cluster.in_sync`."""
+        self._loop.call(partial(self._cluster.in_sync, timeout=timeout))
+
+    def create_topics(self, topics: Topics) -> None:
+        self._loop.call(partial(self._cluster.create_topics, topics))
+
+    def check(self) -> None:
+        self._cluster.check()
+
+
+class Loop:
+    """A thread that runs `main` under Trio. The end of the `with` block cancels `main` and waits for the thread."""
+
+    def __init__(self, main: Callable[[], Awaitable[None]]) -> None:
+        self.ended: Future[None] = Future()
+        self._started: Future[tuple[trio.lowlevel.TrioToken, trio.Nursery]] = Future()
+        self._process_id = os.getpid()
+        self._thread = threading.Thread(target=self._run, args=(main,), name="trmq.testing", daemon=True)
+
+    def __enter__(self) -> Loop:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if os.getpid() == self._process_id:  # a forked child does not have the thread
+            with suppress(Exception):  # the loop has ended already
+                token, nursery = self._started.result()
+                token.run_sync_soon(nursery.cancel_scope.cancel)
+            self._thread.join()
+
+    def _run(self, main: Callable[[], Awaitable[None]]) -> None:
+        async def in_nursery() -> None:
+            async with trio.open_nursery() as nursery:
+                self._started.set_result((trio.lowlevel.current_trio_token(), nursery))
+                await main()
+
+        try:
+            trio.run(in_nursery)
+            self.ended.set_result(None)
+        except BaseException as error:
+            self.ended.set_exception(first_cause(error))
+            if not self._started.done():
+                self._started.set_exception(error)
+
+    def call(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Run `work` in the loop and wait. Unlike `trio.from_thread.run`, this also works in a thread that runs another Trio loop."""
+        if self.ended.done() or os.getpid() != self._process_id:
+            raise RuntimeError("this cluster is not running here: use it inside its `with` block, in the process that started it")
+        result: Future[T] = Future()
+
+        async def run() -> None:
+            try:
+                result.set_result(await work())
+            except Exception as error:
+                result.set_exception(error)
+            finally:
+                result.cancel()  # only if the loop is ending
+
+        token, nursery = self._started.result()
+        token.run_sync_soon(nursery.start_soon, run)
+        return result.result()
+
+
+@contextmanager
+def in_thread(shape: ClusterShape, topics: Topics) -> Iterator[BlockingCluster]:
+    ready: Future[Cluster] = Future()
+
+    async def main() -> None:
+        with closing(Loopback()) as network:
+            async with open_cluster(shape, network, topics) as cluster:
+                ready.set_result(cluster)
+                await trio.sleep_forever()
+
+    def tell(ended: Future[None]) -> None:
+        if not ready.done():
+            ready.set_exception(ended.exception())
+
+    loop = Loop(main)
+    loop.ended.add_done_callback(tell)
+    try:
+        with loop:
+            yield BlockingCluster(ready.result(), loop)
+    finally:
+        if loop.ended.done() and ready.exception() is None:
+            loop.ended.result()

@@ -1,0 +1,261 @@
+"""`Cluster`: a name server, brokers and perhaps a controller, as tasks of one Trio loop. Its `Network` is real or simulated."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from contextlib import ExitStack, asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+
+import attrs
+import trio
+
+from trmq.broker.ports import VIP_PORT_STEP
+from trmq.broker.service import Broker
+from trmq.config import ControllerConfig, NamesrvConfig, load_broker, updates
+from trmq.config.shape import ClusterShape
+from trmq.controller.service import Controller
+from trmq.entry import connect
+from trmq.errors import ConfigError, TrmqError
+from trmq.host import Address, Host
+from trmq.nursery import first_cause, unless
+from trmq.route import NameServer
+
+if TYPE_CHECKING:
+    from trmq.sim.world import World
+
+logger = logging.getLogger("trmq.testing")
+
+Topics: TypeAlias = Iterable[str] | Mapping[str, int]
+"""Names of topics, or names with their numbers of queues."""
+QUEUES = 4
+WAIT_S, LOOK_S = 30.0, 0.01
+ROLE_KEYS = ("brokerRole", "brokerId")
+
+
+class BrokerCrashed(Exception):
+    """A node of a test ended by itself. The cause is its error. It is no `TrmqError`, so the code under test does not catch it."""
+
+
+class Machine(Host, Protocol):
+    dead: bool
+
+    async def run(self, main: Callable[[Any], Awaitable[object]]) -> None: ...
+    def crash(self) -> None: ...
+
+
+class Network(Protocol):
+    def host(self, name: str) -> Machine: ...
+    def address(self, name: str, *, also_below: int = 0) -> Address: ...
+
+
+@attrs.define
+class Node:
+    name: str
+    address: Address
+    group: str = ""
+    keys: dict[str, object] = attrs.field(factory=dict)
+    host: Machine | None = None
+    server: Broker | NameServer | Controller | None = None
+    """Set while the node is up."""
+    ended: trio.Event = attrs.field(factory=trio.Event)
+
+
+class Cluster:
+    """A running cluster in a Trio program. Its nodes are "namesrv", "controller" in that mode, and the brokers "a-0", "a-1", "b-0" ..."""
+
+    world: World
+    """Only with a seed: the simulated hosts and their network, for more kinds of faults. The code under test runs on the host "client"."""
+
+    def __init__(self, shape: ClusterShape, network: Network, nursery: trio.Nursery) -> None:
+        self._shape, self._network, self._nursery = shape, network, nursery
+        self._crash: BrokerCrashed | None = None
+        self._nodes = {name: Node(name, network.address(name)) for name in ("namesrv", "controller")[: 1 + (shape.mode == "controller")]}
+        self.namesrv = self.address("namesrv")
+        """The address for clients."""
+        self.brokers = [f"{group}-{member}" for group, member in shape.members()]
+        """The names of all brokers, running or not."""
+        voters = {name: _text(network.address(name)) for name in self.brokers if shape.mode == "raft"}
+        for name, (group, member) in zip(self.brokers, shape.members(), strict=True):
+            ip, port = network.address(name, also_below=VIP_PORT_STEP)
+            keys = shape.keys(group, member, lambda node: voters.get(node) or self.address(node))
+            keys |= {"namesrvAddr": self.namesrv, "brokerIP1": ip, "listenPort": port, "haListenPort": network.address(name)[1]}
+            self._nodes[name] = Node(name, (ip, port), group, keys)
+
+    def address(self, name: str) -> str:
+        """The host:port of a node. It stays the same after a restart."""
+        return _text(self._node(name).address)
+
+    async def kill(self, name: str) -> None:
+        """End a node like `kill -9`: it answers nothing more, tells nobody, and keeps what it has written."""
+        node = self._node(name)
+        if node.server is None:
+            raise ConfigError(f"{name} is down already: restart it before you kill it again")
+        _crash(node)
+        await trio.lowlevel.checkpoint()
+
+    async def restart(self, name: str) -> None:
+        """Start a killed node on its old store and address. Returns when it listens. A replaced master returns as a slave."""
+        node = self._node(name)
+        if node.server is not None:
+            raise ConfigError(f"{name} is running: kill it before you restart it")
+        await node.ended.wait()
+        await self._start(node)
+
+    async def promote(self, name: str) -> None:
+        """Make a slave the master of its group, as `trmq ha promote` does. For the manual mode, after the master was killed."""
+        node = self._node(name)
+        if not isinstance(node.server, Broker):
+            raise ConfigError(f"{name} is not a running broker: name one of {', '.join(self.brokers)}, and restart it if it is down")
+        await node.server.change_role(self._shape.role.upper())
+        old = next(each for each in self._group(node.group) if each.keys["brokerId"] == 0)
+        for key in ROLE_KEYS:
+            old.keys[key], node.keys[key] = node.keys[key], old.keys[key]
+        await self.master(node.group)
+
+    async def master(self, group: str = "a", *, timeout: float = WAIT_S) -> str:
+        """Wait until the group has a master that clients can find, and return its name. Raises `TimeoutError`."""
+        advice = "restart it or promote a slave" if self._shape.mode == "manual" else "restart the nodes that an election needs"
+        return await self._until(partial(self._master, group), timeout, f"group {group} has no master after {timeout:g} s: {advice}")
+
+    async def in_sync(self, *, timeout: float = WAIT_S) -> None:
+        """Wait until each group has a master, and all running slaves have its log and can replace it. Raises `TimeoutError`."""
+        for group in dict.fromkeys(self._nodes[name].group for name in self.brokers):
+            await self.master(group, timeout=timeout)
+            await self._until(partial(self._in_sync, group), timeout, f"the slaves of group {group} are not in sync after {timeout:g} s")
+
+    async def create_topics(self, topics: Topics) -> None:
+        """Create topics on every group. A topic without a number has 4 queues in each group."""
+        await create_topics(self.namesrv, self._network.host("admin"), topics)
+
+    def check(self) -> None:
+        """Raises `BrokerCrashed` if a node has ended by itself. The end of the `with` block checks this too."""
+        if self._crash is not None:
+            raise self._crash
+
+    def _node(self, name: str) -> Node:
+        if name not in self._nodes:
+            raise ConfigError(f"there is no node {name!r}: name one of {', '.join(self._nodes)}")
+        return self._nodes[name]
+
+    def _group(self, group: str) -> list[Node]:
+        self._node(f"{group}-0")
+        return [node for node in self._nodes.values() if node.group == group]
+
+    def _master(self, group: str) -> str | None:
+        names = self._nodes["namesrv"].server
+        listed = names.registry.master_address(group) if isinstance(names, NameServer) else None
+        for node in self._group(group):
+            if isinstance(broker := node.server, Broker) and _text(node.address) == listed and not broker.is_slave:
+                elected = broker.failover is None or (broker.failover.mandate.rule is not None and not broker.replication.policy.refusal())
+                return node.name if elected and not broker.rounds.leaving.is_set() else None
+        return None
+
+    def _in_sync(self, group: str) -> str | None:
+        name, names = self._master(group), self._nodes["namesrv"].server
+        if name is None or not isinstance(master := self._nodes[name].server, Broker) or not isinstance(names, NameServer):
+            return None
+        running = [node.server for node in self._group(group) if isinstance(node.server, Broker)]
+        counted = self._shape.mode != "controller" or master.replication.policy.size() >= len(running)
+        copied = all(broker.store.max_phy == master.store.max_phy for broker in running)
+        known = master.replication.policy.in_sync() >= len(running) and names.registry.has_members(group, len(running))
+        return name if counted and copied and known else None
+
+    async def _until(self, find: Callable[[], str | None], timeout: float, otherwise: str) -> str:
+        """This polls: the state is spread over several nodes, and they have no hooks for tests."""
+        with trio.move_on_after(timeout):
+            while (found := find()) is None:
+                self.check()
+                await trio.sleep(LOOK_S)
+            return found
+        raise TimeoutError(otherwise)
+
+    async def _start_all(self) -> None:
+        for node in self._nodes.values():
+            await self._start(node)
+            if isinstance(node.server, Broker) and not node.server.config.elects:
+                await unless(node.ended, node.server.registration.answered.wait)
+        await self.in_sync()
+
+    async def _start(self, node: Node) -> None:
+        host = self._network.host(node.name)
+        server = self._new_server(node, host)
+        node.host, node.ended, listens = host, trio.Event(), trio.Event()
+        self._nursery.start_soon(self._run, node, host, partial(_serve, node, server, listens), name=node.name)
+        await unless(node.ended, listens.wait)
+        self.check()
+
+    def _new_server(self, node: Node, host: Host) -> Broker | NameServer | Controller:
+        ip, port = node.address
+        if node.name == "namesrv":
+            return NameServer(host, NamesrvConfig(bind_address=ip, listen_port=port))
+        if node.name == "controller":
+            return Controller(host, ControllerConfig(controller_peers=f"n0-{ip}:{port}"))
+        for path in (updates.PATH, f"{updates.PATH}.bak"):  # `keys` has the present role; the store may remember an older promotion
+            host.disk.remove(path)
+        loaded = load_broker(flags={**node.keys, "bindAddress": ip})
+        return Broker(host, loaded.config, loaded.origins)
+
+    async def _run(self, node: Node, host: Machine, main: Callable[[Host], Awaitable[None]]) -> None:
+        try:
+            await host.run(main)
+        except Exception as error:
+            if not host.dead:
+                cause = first_cause(error)
+                logger.error("the node %s of this test crashed", node.name, exc_info=cause)
+                if self._crash is None:
+                    self._crash = BrokerCrashed(f"the node {node.name} of this test crashed: {cause!r}")
+                    self._crash.__cause__ = cause
+        finally:
+            _crash(node)
+            node.ended.set()
+
+
+async def _serve(node: Node, server: Broker | NameServer | Controller, listens: trio.Event, host: Machine) -> None:
+    async with trio.open_nursery() as nursery:
+        await nursery.start(server.run)
+        node.server = None if host.dead else server
+        listens.set()
+
+
+def _crash(node: Node) -> None:
+    node.server = None
+    if node.host is not None:
+        node.host.crash()
+
+
+def _text(address: Address) -> str:
+    return f"{address[0]}:{address[1]}"
+
+
+async def create_topics(namesrv: str, host: Host | None, topics: Topics) -> None:
+    wanted = topics if isinstance(topics, Mapping) else dict.fromkeys([topics] if isinstance(topics, str) else topics, QUEUES)
+    if wanted:
+        try:
+            async with connect(namesrv, host=host) as mq:
+                for topic, queues in wanted.items():
+                    await mq.admin.create_topic(topic, queues=queues)
+        except* TrmqError as group:
+            raise first_cause(group) from None
+
+
+@asynccontextmanager
+async def open_cluster(shape: ClusterShape, network: Network, topics: Topics) -> AsyncIterator[Cluster]:
+    """Start all nodes, and kill them at the end. An error of the block is raised as it is, not in an exception group."""
+    failure: BaseException | None = None
+    with ExitStack() as at_end:
+        async with trio.open_nursery() as nursery:
+            cluster = Cluster(shape, network, nursery)
+            at_end.callback(cluster.check)
+            try:
+                await cluster._start_all()
+                await cluster.create_topics(topics)
+                yield cluster
+            except BaseException as error:  # pytest's own outcomes are no `Exception`
+                failure = error
+            finally:
+                for node in cluster._nodes.values():
+                    _crash(node)
+        if failure is not None:
+            raise failure
