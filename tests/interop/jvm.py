@@ -28,12 +28,13 @@ def available() -> bool:
     return all(shutil.which(tool) for tool in ("java", "javac", "mvn"))
 
 
-def jars() -> Path:
-    """The folder with Apache RocketMQ and all it needs, by the coordinates in `java/pom.xml`."""
-    done = LIBRARY / ".complete"
+def jars(*, proxy: bool = False) -> Path:
+    """The folder with Apache RocketMQ and all it needs, by the coordinates in `java/pom.xml`. `proxy`: with the gRPC proxy."""
+    library = CACHE / f"proxy-{VERSION}" if proxy else LIBRARY
+    done = library / ".complete"
     with locked():
         if not done.exists():
-            LIBRARY.mkdir(parents=True, exist_ok=True)
+            library.mkdir(parents=True, exist_ok=True)
             run(
                 "mvn",
                 "-q",
@@ -42,11 +43,12 @@ def jars() -> Path:
                 str(HERE / "java" / "pom.xml"),
                 "dependency:copy-dependencies",
                 f"-Drocketmq.version={VERSION}",
-                f"-DoutputDirectory={LIBRARY}",
+                f"-DoutputDirectory={library}",
                 "-DincludeScope=runtime",
+                *(["-Pproxy"] if proxy else []),
             )
             done.touch()
-    return LIBRARY
+    return library
 
 
 def classes() -> Path:
