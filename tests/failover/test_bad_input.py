@@ -11,7 +11,9 @@ from failover.group import MODES, OK, Group, group, until
 from failover.stories import new_master, part, roles
 from failover.test_rare_moments import CONTROLLER, VOTE, holds
 from trmq.broker.failover.broker_id import PATH as ID_PATH
+from trmq.broker.service import Broker
 from trmq.durable_file import replace_file
+from trmq.errors import ConfigError
 from trmq.sim.world import SimHost
 from trmq_lab.elections import servers as lab
 from trmq_lab.elections.play import Run
@@ -73,6 +75,36 @@ async def test_a_copy_of_a_running_slave_does_not_follow_in_its_name(autojump_cl
         await trio.sleep(1)
         assert (made[slave].replication.link_is_up, copy.replication.link_is_up) == (True, False)
         assert "if this store is a copy" in copy.failover.problem
+
+
+async def test_a_copy_of_a_running_slave_stops_before_it_can_get_the_id(autojump_clock, seed):
+    async with group("controller", 2, seed) as made:
+        (slave,) = made.others(await whole(made))
+        copy = made.world.host("broker-copy")
+        copy.disk = made[slave].host.disk.clone().crash("kill")
+        with pytest.raises(ConfigError, match="if this store is a copy"), trio.fail_after(10):
+            await Broker(copy, made[slave].configured.config).run()
+
+
+async def test_a_broker_does_not_serve_an_epoch_that_its_copy_has_won(autojump_clock, seed):
+    async def take_the_id_and_win() -> None:
+        await trio.sleep(3)
+        made.world.host("broker-copy").disk = host.disk.clone().crash("kill")
+        made.cut(slave, "n0")
+        await trio.sleep(3)
+        await made.start("copy")
+        made.world.net.heal()
+        await trio.sleep(5)
+        made.crash(master)
+
+    async with group("controller", 2, seed) as made, trio.open_nursery() as nursery:
+        (slave,) = made.others(master := await whole(made))
+        config = made[slave].configured.config
+        made.crash(slave)
+        host = made.world.host(f"broker-{slave}")
+        nursery.start_soon(take_the_id_and_win)
+        with pytest.raises(ConfigError, match="elected under this broker's id"), trio.fail_after(30):
+            await Broker(host, config).run()
 
 
 async def test_a_controller_with_an_old_copy_of_its_log_brings_back_no_old_epoch(autojump_clock, seed):

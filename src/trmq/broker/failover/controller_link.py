@@ -18,7 +18,7 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import partial
-from typing import Protocol
+from typing import NoReturn, Protocol
 
 import trio
 
@@ -51,6 +51,8 @@ SERVE_S = 5.0
 """A winner that does not serve within this time resigns, if another member is alive. The time then doubles, because all may be slow."""
 DECLINE_S = 60.0
 """A broker that has stepped down does not offer its room for this long. It may be unable to serve, and a full master serves consumers."""
+COPY_TIMEOUTS = 3
+"""A broker is a copy if the controller hears another one under its id for this many heartbeat timeouts. A moved broker waits for one."""
 NOT_ALTERED = frozenset(
     {
         ResponseCode.CONTROLLER_FENCED_MASTER_EPOCH,
@@ -85,6 +87,7 @@ class ControllerTalk(ABC):
         """Whether heartbeats are sent. The controller elects only a broker that sends them."""
         self._stepped_down_at = self._declines_until = -math.inf
         self._serve_s, self._serve_by = SERVE_S, math.inf
+        self._id_taken_since = math.inf
 
     @abstractmethod
     def _beat_soon(self) -> None:
@@ -137,6 +140,11 @@ class ControllerTalk(ABC):
             await self._controller.hang_up()
         told, members = await self._replica_info()
         epoch, is_mine = told.master_epoch or 0, told.master_broker_id == failover.own_id
+        if is_mine and self._registered and told.master_address not in (None, self._broker.public_address):
+            raise ConfigError(
+                f"the broker at {told.master_address} was elected under this broker's id {failover.own_id}, so one of the two stores is a "
+                f"copy of the other: keep the one with the newer messages, and remove {PATH} from the other"
+            )
         if is_mine and not self._registered:
             await self._refuse_twin(told.master_address or "")
             failover.spent_epoch = max(failover.spent_epoch, epoch)
@@ -170,8 +178,11 @@ class ControllerTalk(ABC):
     async def _register(self) -> None:
         if not self._registered:
             fields = RegisterToController(*self._group, self._failover.own_id, self._broker.public_address, self._broker.now_ms())
-            lost = (ResponseCode.CONTROLLER_BROKER_NEED_TO_BE_REGISTERED,)
-            if (await self._controller.ask(RequestCode.CONTROLLER_REGISTER_BROKER, fields, also=lost)).code:
+            taken, lost = ResponseCode.CONTROLLER_BROKER_ID_INVALID, ResponseCode.CONTROLLER_BROKER_NEED_TO_BE_REGISTERED
+            answer = await self._controller.ask(RequestCode.CONTROLLER_REGISTER_BROKER, fields, also=(taken, lost))
+            if answer.code == taken:
+                self._refuse_copy(answer.remark or "another broker has this id")
+            if answer.code:
                 raise RemoteProtocolError(
                     f"it does not know the id {fields.broker_id}: stop this broker, and remove {PATH} from its store; if the controller "
                     "has lost its log, stop the whole group, and start the broker with the newest messages first, or they are lost"
@@ -180,6 +191,13 @@ class ControllerTalk(ABC):
         if not self._beats and self._failover.lost_tail.former is None:
             self._beats, self._stepped_down_at = True, -math.inf
             self._beat_soon()
+
+    def _refuse_copy(self, reason: str) -> NoReturn:
+        """A copy must not go on asking. It would get the id as soon as the original misses its heartbeats, and could then be elected."""
+        self._id_taken_since = min(self._id_taken_since, now := self._clock())
+        if now > self._id_taken_since + COPY_TIMEOUTS * self._config.controller_heartbeat_timeout_ms / 1000:
+            raise ConfigError(reason)
+        raise RemoteProtocolError(reason)
 
     async def _stand(self) -> None:
         """Ask for an election. The first one goes to the broker that asks."""
@@ -263,7 +281,7 @@ class ControllerLink(ControllerTalk):
         return found
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
-        """Runs until cancelled. Raises `ConfigError` if another running master has this broker's id."""
+        """Runs until cancelled. Raises `ConfigError` if another running broker has this broker's id."""
         async with trio.open_nursery() as nursery:
             for address in (*self._controller.addresses, None):
                 nursery.start_soon(self._send_heartbeats, address)
