@@ -45,13 +45,15 @@ ARROWS: dict[str, set[str]] = {
     "verify": VALUES | WAITING | {"wire", "remoting", "client", "real_host"},
     "cli": VALUES | WAITING | {"wire", "remoting", "log", "route", "broker", "controller", "client", "real_host", "verify", "log_output"},
     "entry": {"client", "host", "real_host"},
-    "aio": {"client", "errors", "host", "entry"},
+    "faces": {"client", "errors"},
+    "aio": {"client", "errors", "host", "entry", "faces"},
+    "sync": {"client", "entry", "faces"},
     "testing": VALUES | WAITING | {"route", "broker", "controller", "real_host", "sim", "entry"},
     "pytest_plugin": {"testing"},
-    "__init__": {"testing", "aio", "client", "entry", "errors", "message"},
+    "__init__": {"testing", "aio", "sync", "client", "entry", "errors", "message"},
     "__main__": {"cli"},
 }
-SHELL_ROOMS = WAITING | {"remoting", "broker", "client", "sim", "verify", "cli", "real_host", "__init__", "__main__", "aio"}
+SHELL_ROOMS = WAITING | {"remoting", "broker", "client", "sim", "verify", "cli", "real_host", "__init__", "__main__", "aio", "faces"}
 SHELL_ROOMS |= {"testing"}
 SHELL_MODULES = {
     "controller/service.py",
@@ -105,6 +107,7 @@ MACHINE = {
 MACHINE_ALLOWED = {
     "real_host": MACHINE,
     "log_output.py": {"threading"},  # a blocked log must not block the loop
+    "faces": {"os", "threading"},  # the thread of a synchronous client, and the process that owns it
     "host.py": {"random"},  # for a type annotation
     "sim": {"random"},  # seeded only
     "verify": {"os", "subprocess"},  # the user's commands that kill and restart

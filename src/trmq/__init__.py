@@ -1,4 +1,4 @@
-"""trmq: Apache RocketMQ high availability in Python. This is the client for Trio; `trmq.aio` is the same for asyncio.
+"""trmq: Apache RocketMQ high availability in Python. This is the client for Trio; see also `trmq.aio` (asyncio) and `trmq.sync`.
 
     async with trmq.connect("127.0.0.1:9876") as mq, mq.producer(group="shop") as producer:
         await producer.send("orders", b"...", tag="paid", keys=["o-17"])
@@ -58,6 +58,10 @@ def __getattr__(name: str) -> Any:
         from importlib import import_module
 
         return import_module(".aio", __name__)
+    if name == "sync":
+        from importlib import import_module
+
+        return import_module(".sync", __name__)
     if name == "testing":
         from importlib import import_module
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import logging
 from functools import partial
+from math import inf
 from typing import Any
 
 import trio
@@ -46,7 +47,10 @@ ENDING = 1.0
 
 
 class Consumer:
-    """Made by `Client.consumer`. Iterate it from one task or from several; each message goes to one of them."""
+    """Made by `Client.consumer`. Iterate it from one task or from several; each message goes to one of them.
+
+    This class is long because it joins a consumer's parts: the pullers, the assignment and the decisions all call it.
+    """
 
     def __init__(
         self, sender: Sender, options: ConsumerOptions, offsets: Offsets, strategy: Strategy, pulls: trio.Nursery, work: trio.Nursery
@@ -152,6 +156,14 @@ class Consumer:
             else:
                 await self.ready.readers.park()  # no other checkpoint: a task cancelled there would lose its wake-up
         raise StopAsyncIteration
+
+    async def receive(self, timeout: float | None = None) -> Delivery | None:
+        """The next message, or None if none comes within `timeout` seconds. Raises `ConnectionLost` if the consumer is closed."""
+        with trio.move_on_after(inf if timeout is None else max(timeout, 0)):
+            async for message in self:
+                return message
+            raise ConnectionLost("this consumer is closed: receive inside its `with` block", definite=True)
+        return self.take_nowait()
 
     @property
     def queues(self) -> tuple[MessageQueue, ...]:

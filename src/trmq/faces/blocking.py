@@ -1,0 +1,167 @@
+"""The proxies of `trmq.sync`: each method blocks until Trio's thread has done it."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable
+from functools import cache, partial
+from typing import Any, Self
+
+from trmq.client import Delivery, Received
+from trmq.client.delivery import OPEN
+from trmq.errors import ConfigError
+
+from .calls import Closed, Held, at_once
+from .proxies import Decisions, Method, Proxy, is_live, is_manager, proxy_class
+from .trio_thread import FORKED, TrioThread
+
+
+class Blocking(Proxy):
+    def __init__(self, thread: TrioThread, target: Any, held: Held | None = None) -> None:
+        self._thread, self._target, self._held = thread, target, held
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_") or not (hasattr(type(self._target), name) or hasattr(self._target, name)):
+            raise AttributeError(f"{type(self).__name__!r} has no public attribute {name!r}")
+        if hasattr(type(self._target), name):  # a property
+            return wrap(self._thread, self._thread.plain(partial(getattr, self._target, name)))
+        value = getattr(self._target, name)
+        if inspect.ismethod(value) or isinstance(value, partial):
+            return partial(_method(name, value), self)
+        return wrap(self._thread, value)
+
+
+class Opened(Blocking):
+    """What a context manager gave. It is open already, like a file: `with` only closes it."""
+
+    def __enter__(self) -> Self:
+        if self._held is not None:
+            self._thread.loose.pop(self._held, None)
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
+        if self._held is not None:
+            self._thread.release(self._held)
+
+
+class Iterated(Opened):
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Any:
+        try:
+            return wrap(self._thread, self._thread.run(self._target.__anext__, self._target))
+        except (StopAsyncIteration, Closed):
+            raise StopIteration from None
+
+
+class Decided(Proxy, Received):
+    """A delivery. Its methods run in the caller's thread and do not wait for Trio's."""
+
+    def __init__(self, thread: TrioThread, target: Delivery) -> None:
+        self._thread, self._target = thread, target
+        Decisions.take_over(target, thread.soon)
+
+    def __getattr__(self, name: str) -> Any:
+        if name == "_target":
+            raise AttributeError(name)
+        return getattr(self._target, name)
+
+    def __enter__(self) -> Self:
+        at_once(self._target.__aenter__())
+        return self
+
+    def __exit__(self, *error: object) -> bool:
+        return not self._thread.inherited and bool(self._decide(partial(self._target.__aexit__, *error)))
+
+    def _decide(self, decision: Method) -> Any:
+        if self._thread.inherited:
+            raise ConfigError(FORKED)
+        try:
+            return at_once(decision())
+        except (KeyboardInterrupt, SystemExit):
+            self._thread.soon(_decide_again, self._target, decision)
+            raise
+
+
+def _decide_again(message: Delivery, decision: Method) -> None:
+    """A signal came while a decision was made. If that has not arrived in Trio's thread, make it here."""
+    if isinstance(message.owner, Decisions):
+        message.state = OPEN
+        try:
+            at_once(decision())
+        except ValueError:  # a wrong argument; the caller got the signal's error in place of this one
+            pass
+
+
+def _decision(name: str, method: Method) -> Method:
+    def decide(self: Decided, *args: Any, **options: Any) -> Any:
+        call = partial(getattr(self._target, name), *args, **options)
+        return self._decide(call) if inspect.iscoroutinefunction(method) else call()
+
+    return decide
+
+
+def _method(name: str, method: Method) -> Method:
+    waits, signature = inspect.iscoroutinefunction(method), inspect.signature(method)
+    takes_handler = "handler" in signature.parameters
+
+    def call(self: Blocking, *args: Any, **options: Any) -> Any:
+        thread, target = self._thread, self._target
+        function = getattr(target, name)
+        args = tuple(map(_unwrap, args))
+        if takes_handler:
+            bound = inspect.signature(function).bind(*args, **options)
+            bound.arguments["handler"] = _in_threads(thread, bound.arguments["handler"])
+            args, options = bound.args, bound.kwargs
+        begin = partial(function, *args, **options)
+        return wrap(thread, thread.run(begin, target) if waits else thread.plain(begin))
+
+    return call
+
+
+def _unwrap(value: object) -> object:
+    return value._target if isinstance(value, Proxy) else value
+
+
+def _in_threads(thread: TrioThread, handler: Callable[..., object]) -> Callable[..., Awaitable[object]]:
+    name = getattr(handler, "__name__", repr(handler))
+    problem = f"handler {name} must be a plain function: write 'def', or serve an 'async def' with trmq.aio"
+    if not callable(handler) or inspect.iscoroutinefunction(handler):
+        raise ConfigError(problem)
+
+    async def handle(*args: object) -> object:
+        result = await thread.in_thread(partial(handler, *[wrap(thread, arg) for arg in args]))
+        if inspect.iscoroutine(result):  # it has done nothing, so the message must not be acked
+            result.close()
+            raise ConfigError(problem)
+        return result
+
+    return handle
+
+
+@cache
+def class_for(kind: type) -> type:
+    """The class of `trmq.sync` that stands for this class of the Trio client."""
+    if issubclass(kind, Delivery):
+        base = Decided if kind is Delivery else class_for(Delivery)
+        return proxy_class(kind, base, "trmq.sync", _decision)
+    return proxy_class(kind, Iterated if hasattr(kind, "__anext__") else Opened, "trmq.sync", _method)
+
+
+def wrap(thread: TrioThread, value: Any) -> Any:
+    kind: type = type(value)
+    if kind is list and value and isinstance(value[0], Delivery):
+        return [wrap(thread, each) for each in value]
+    if is_manager(value):
+        return opened(thread, thread.hold(value))
+    return class_for(kind)(thread, value) if is_live(kind) else value
+
+
+def opened(thread: TrioThread, held: Held) -> Any:
+    kind: type = type(held.value)
+    return class_for(kind)(thread, held.value, held)

@@ -1,0 +1,194 @@
+"""The Trio side of both faces. It runs calls and holds context managers for callers that are not Trio tasks.
+
+Everything here is used in Trio's thread only.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
+from contextvars import copy_context
+from typing import Any
+
+import trio
+from outcome import Value
+
+from trmq.client import Delivery, Received, SendResult
+from trmq.errors import ConnectionLost
+
+IDLE_MAX = 1024
+"""The most tasks that wait for another call: as many as there are sends in flight to one broker."""
+
+
+class Closed(ConnectionLost):
+    """The client was closed before or during the call."""
+
+    def __init__(self, text: str = "this client is closed: use it inside its `with` block, or open another", *, definite: bool = True):
+        super().__init__(text, definite=definite)
+
+
+class Call:
+    """One call of a Trio function. It sees the context variables of its caller. `wake()` is called when it has ended."""
+
+    __slots__ = ("begin", "cancelled", "context", "done", "error", "result", "scope", "started", "wake")
+
+    def __init__(self, begin: Callable[[], Awaitable[Any]], wake: Callable[[], object]) -> None:
+        self.begin = begin
+        self.wake = wake
+        self.context = copy_context()
+        self.scope: trio.CancelScope | None = None
+        self.started = self.cancelled = self.done = False
+        self.result: Any = None
+        self.error: BaseException | None = None
+
+    def cancel(self) -> None:
+        self.cancelled = True
+        if self.scope is not None and not self.done:
+            self.scope.cancel()
+
+    def end(self, error: BaseException | None = None) -> None:
+        self.error, self.done = error, True
+        self.wake()
+
+    def unwrap(self) -> Any:
+        if self.error is None:
+            return self.result
+        try:
+            raise self.error
+        finally:
+            self.error = None  # the traceback refers to this call
+
+    def explain(self, interruption: BaseException) -> None:
+        """Tell a caller that was interrupted what became of its send."""
+        for note in getattr(self.error, "__notes__", ()):
+            interruption.add_note(note)
+        if isinstance(self.result, SendResult):
+            interruption.add_note(f"the message is stored; its unique key is {self.result.message_id}")
+
+
+class Workers:
+    """Tasks that run one call after the other, because a new task would cost a third of a send."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self.nursery = nursery
+        self._idle: dict[trio.lowlevel.Task, None] = {}
+
+    def start(self, call: Call) -> None:
+        call.started = True
+        if self.nursery.cancel_scope.cancel_called:
+            call.end(Closed())
+        elif self._idle:
+            task, _ = self._idle.popitem()
+            task.context = call.context
+            trio.lowlevel.reschedule(task, Value(call))
+        else:
+            call.context.run(self.nursery.start_soon, self._work, [call])
+
+    async def _work(self, first: list[Call]) -> None:
+        task, call = trio.lowlevel.current_task(), first.pop()
+
+        def abort(_: object) -> trio.lowlevel.Abort:
+            del self._idle[task]
+            return trio.lowlevel.Abort.SUCCEEDED
+
+        with trio.CancelScope() as scope:
+            while True:
+                call.scope = scope
+                if call.cancelled:
+                    scope.cancel()
+                try:
+                    call.result = await call.begin()
+                except BaseException as error:
+                    call.end(_for_caller(error))
+                else:
+                    call.end()
+                if scope.cancel_called or len(self._idle) >= IDLE_MAX:
+                    return
+                del call  # an idle task keeps no message alive
+                self._idle[task] = None
+                call = await trio.lowlevel.wait_task_rescheduled(abort)
+
+
+def _for_caller(error: BaseException) -> BaseException:
+    """`trio.Cancelled` must not leave Trio. A caller that did not cancel the call sees it because the client has closed."""
+    if isinstance(error, BaseExceptionGroup):
+        cancelled, rest = error.split(trio.Cancelled)
+        if rest is not None:
+            return error if cancelled is None else rest
+    elif not isinstance(error, trio.Cancelled):
+        return error
+    closed = Closed("this client was closed during the call", definite=False)
+    for note in getattr(error, "__notes__", ()):
+        closed.add_note(note)
+    return closed
+
+
+class Held:
+    """A context manager that one task enters and leaves, as Trio requires. Call `close` also if `open` fails or is cancelled."""
+
+    def __init__(self, manager: AbstractAsyncContextManager[Any], workers: Workers) -> None:
+        self.value: Any = None
+        self.error: BaseException | None = None
+        """Why the manager failed, until `raise_error` has told it."""
+        self.on_end: Callable[[], object] = lambda: None
+        self.leave = trio.Event()
+        self._manager, self._workers = manager, workers
+        self._call: Call | None = None
+        self._entered = False
+        self._settled, self._ended = trio.Event(), trio.Event()
+
+    async def open(self) -> Any:
+        self._call = Call(self._hold, self._end)
+        self._workers.start(self._call)
+        await self._settled.wait()
+        if not self._entered:
+            self.raise_error()
+            raise Closed
+        return self.value
+
+    async def _hold(self) -> None:
+        async with self._manager as self.value:
+            self._entered = True
+            self._settled.set()
+            await self.leave.wait()
+
+    def _end(self) -> None:
+        assert self._call is not None
+        self.error = None if isinstance(self._call.error, Closed) else self._call.error
+        self._settled.set()
+        self._ended.set()
+        self.on_end()
+
+    async def close(self) -> None:
+        """Leave the manager and wait for that, also after a cancellation. The manager has its own time limits."""
+        self.leave.set()
+        if self._call is not None:
+            if not self._entered:
+                self._call.cancel()
+            with trio.CancelScope(shield=True):
+                await self._ended.wait()
+
+    def raise_error(self) -> None:
+        error, self.error = self.error, None
+        if error is not None:
+            raise error
+
+
+def at_once(coroutine: Coroutine[Any, Any, Any]) -> Any:
+    """The result of a coroutine that never waits, such as `Delivery.ack()`. It needs no event loop."""
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        return end.value
+    coroutine.close()
+    raise RuntimeError(f"{coroutine!r} waits, but the methods of a message may only record a decision")
+
+
+def give_back(source: Any, result: object) -> None:
+    """Return the messages that came for a caller who was interrupted, so that the next call gets them."""
+    messages = result if isinstance(result, list) else [result]
+    if messages and isinstance(messages[0], Delivery):
+        for message in reversed(messages):
+            at_once(message.put_back())
+    elif messages and isinstance(messages[0], Received) and hasattr(source, "put_back"):
+        source.put_back(messages)

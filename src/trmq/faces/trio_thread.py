@@ -1,0 +1,225 @@
+"""`TrioThread`: the thread in which one synchronous client runs, and the blocking calls into it.
+
+Ctrl-C can hit a caller at any line. So a caller only posts requests and waits; Trio's thread changes all state.
+"""
+
+from __future__ import annotations
+
+import atexit
+import logging
+import os
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextvars import ContextVar, copy_context
+from typing import Any
+
+import trio
+from outcome import Outcome, capture
+
+from trmq.client import Client
+from trmq.errors import ConfigError
+
+from .calls import Call, Closed, Held, Workers, give_back
+
+logger = logging.getLogger("trmq.client")
+
+FORKED = "this client was opened before the process forked, and its connections are the parent's: call trmq.sync.connect in the child"
+_handling: ContextVar[TrioThread | None] = ContextVar("handling", default=None)
+"""In a handler's thread: whose handler it is."""
+
+
+class Gate:
+    """One thread waits until another opens the gate. Ctrl-C interrupts the wait."""
+
+    def __init__(self) -> None:
+        lock = threading.Lock()
+        lock.acquire()
+        self.wait, self.open = lock.acquire, lock.release
+
+
+def start_trio(main: Callable[[Gate], Awaitable[None]]) -> Callable[[], object]:
+    """Run `main` in a new thread, and wait until it opens its gate. Returns a function that waits for the thread's end."""
+    ready, failures = Gate(), []
+
+    def run() -> None:
+        try:
+            trio.run(main, ready)
+        except OSError as error:  # Trio cannot start without free descriptors
+            failures.append(error)
+            ready.open()
+
+    thread = threading.Thread(target=run, name="trmq", daemon=True)  # Python would wait for another kind of thread before `atexit`
+    thread.start()
+    ready.wait()
+    if failures:
+        raise failures[0]
+    return thread.join
+
+
+class TrioThread:
+    """Any thread may call the public methods. The thread ends with its client."""
+
+    def __init__(self, opening: AbstractAsyncContextManager[Client]) -> None:
+        self.loose: dict[Held, None] = {}
+        """What is open but not in a `with` block. The client closes it."""
+        self._pid = os.getpid()
+        self._opening = opening
+        self._join = start_trio(self._main)
+        atexit.register(self.close)
+
+    async def _main(self, ready: Gate) -> None:
+        self._token, self._ident = trio.lowlevel.current_trio_token(), threading.get_ident()
+        async with trio.open_nursery() as nursery:
+            self._workers = Workers(nursery)
+            self.root = Held(self._client(), self._workers)
+            self.root.on_end = nursery.cancel_scope.cancel
+            ready.open()
+            await trio.sleep_forever()
+
+    @asynccontextmanager
+    async def _client(self) -> AsyncIterator[Client]:
+        """Consumers close first and producers last, because handlers send."""
+        async with self._opening as client:
+            yield client
+            await self._close_loose([held for held in list(self.loose) if hasattr(held.value, "__anext__")])
+            if self.loose:
+                await client.end_consumers()
+            await self._close_loose(list(self.loose))
+
+    async def _close_loose(self, some: list[Held]) -> None:
+        for held in some:
+            held.leave.set()
+        for held in some:
+            await held.close()
+            self.loose.pop(held, None)
+            if held.error is not None:
+                logger.error("%r failed before its client closed", held.value, exc_info=held.error)
+
+    # --- calls
+
+    @property
+    def inherited(self) -> bool:
+        """Whether this process is a forked child. It has a copy of the client's memory and descriptors, but not its thread."""
+        return os.getpid() != self._pid
+
+    def _post(self, function: Callable[..., object], *args: object) -> None:
+        if self.inherited:
+            raise ConfigError(FORKED)
+        try:
+            self._token.run_sync_soon(function, *args)
+        except trio.RunFinishedError:
+            raise Closed from None
+
+    def soon(self, function: Callable[..., object], *args: object) -> None:
+        """Have Trio's thread call `function` before all later calls, and do not wait. Nothing happens if the client is closed."""
+        with suppress(Closed):
+            if self._is_here():
+                function(*args)
+            else:
+                self._post(function, *args)
+
+    def _is_here(self) -> bool:
+        return threading.get_ident() == self._ident and trio.lowlevel.in_trio_run() and not self.inherited
+
+    def run(self, begin: Callable[[], Awaitable[Any]], source: object = None) -> Any:
+        """Wait for a Trio function. Ctrl-C cancels it, and is raised when it has ended. A second Ctrl-C does not wait."""
+        if self._is_here():
+            raise ConfigError("a selector, generator or log handler runs in the client's own thread: it must not wait for the client")
+        gate = Gate()
+        call = Call(begin, gate.open)
+        try:
+            self._post(self._workers.start, call)
+            gate.wait()
+        except (Closed, ConfigError):
+            raise
+        except BaseException as interruption:  # a signal handler may raise anything
+            with suppress(Closed):
+                gate = Gate()
+                self._post(self._abandon, call, source, gate)
+                gate.wait()
+            call.explain(interruption)
+            raise
+        return call.unwrap()
+
+    def _abandon(self, call: Call, source: object, gate: Gate) -> None:
+        def end() -> None:
+            give_back(source, call.result)
+            gate.open()
+
+        if call.done or not call.started:
+            end()
+        else:
+            call.wake = end
+            call.cancel()
+
+    def plain(self, function: Callable[[], Any]) -> Any:
+        """Call a function that does not wait, in Trio's thread. After the client's end no other thread can disturb it."""
+
+        async def begin() -> Any:
+            return function()
+
+        if not self._is_here():
+            with suppress(Closed):
+                return self.run(begin)
+        return function()
+
+    # --- context managers
+
+    def hold(self, manager: AbstractAsyncContextManager[Any]) -> Held:
+        held = Held(manager, self._workers)
+        self.loose[held] = None
+        return self.open(held)
+
+    def open(self, held: Held) -> Held:
+        try:
+            self.run(held.open)
+        except BaseException:
+            self.release(held)
+            raise
+        return held
+
+    def release(self, held: Held) -> None:
+        """Close `held`, and raise its error once. A forked child leaves it to the parent."""
+        if self.inherited:
+            return
+        if held is self.root and _handling.get() is self:
+            self.soon(held.leave.set)  # closing waits for this handler
+            return
+        try:
+            with suppress(Closed):
+                self.run(held.close)
+        finally:
+            self.loose.pop(held, None)
+        if held is self.root:
+            self._join()
+            atexit.unregister(self.close)
+        held.raise_error()
+
+    def close(self) -> None:
+        self.release(self.root)
+
+    # --- handlers
+
+    async def in_thread(self, function: Callable[[], object]) -> object:
+        """Run a handler in a thread. Nothing can stop a thread, so after a cancellation it has `drain_timeout` seconds to finish."""
+        outcomes: list[Outcome[object]] = []
+        ended, context = trio.Event(), copy_context()
+        context.run(_handling.set, self)
+
+        def work() -> None:
+            outcomes.append(capture(context.run, function))
+
+        start_thread(work, lambda: None if self.inherited else self.soon(ended.set))
+        try:
+            await ended.wait()
+        except trio.Cancelled:
+            with trio.move_on_after(self.root.value._drain_timeout, shield=True):
+                await ended.wait()
+            if not ended.is_set():
+                raise
+        return outcomes.pop().unwrap()
+
+
+def start_thread(work: Callable[[], object], then: Callable[[], object]) -> None:
+    trio.lowlevel.start_thread_soon(work, lambda _: then(), name="trmq handler")

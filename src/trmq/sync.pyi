@@ -1,0 +1,415 @@
+# Generated from the Trio client by `python tests/sync_stub.py`. Do not edit.
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from types import TracebackType
+from typing import Any, Self, Unpack
+
+from trmq.client.admin import BrokerInfo, QueueProgress, QueueStats
+from trmq.client.client import ConsumerSettings, Topics
+from trmq.client.messages import Body, Message, MessageOptions, Received, SendResult
+from trmq.client.options import FromWhere
+from trmq.client.routes import TopicRoute
+from trmq.client.sender import Selector
+from trmq.host import Host
+from trmq.message import MessageQueue
+from trmq.wire.bodies.report import HARuntimeInfo
+
+def connect(
+    namesrv: str | Sequence[str],
+    *,
+    host: Host | None = None,
+    offsets_folder: str | None = None,
+    default_topic_queues: int = 4,
+    drain_timeout: float = 5.0,
+) -> Client:
+    """Open a client whose calls block. The arguments are those of `trmq.connect`.
+
+    Clients, producers, consumers and readers are like files: use them in a `with` block, or call `close()`. Closing a client closes what
+    was opened without `with`. A client that is still open when the program ends is closed then. A forked child opens its own client.
+
+    >>> import trmq.sync
+    >>> with trmq.sync.connect(namesrv) as mq, mq.producer() as producer:
+    ...     print(producer.send("orders", b"hello").status.name)
+    ...     with mq.consumer("orders", group="billing", from_where="first") as consumer, next(consumer) as message:
+    ...         print(message.body)
+    SEND_OK
+    b'hello'
+    """
+
+class Client:
+    """Opens producers, consumers and readers, and holds `admin`. `connect` yields it."""
+
+    admin: Admin
+
+    @property
+    def client_id(self) -> str: ...
+    def producer(
+        self,
+        *,
+        group: str = "trmq_producer",
+        timeout: float = ...,
+        retries: int = ...,
+        compress_over: int | None = ...,
+        create_topics: bool = True,
+        avoid_slow: bool = False,
+        retry_other_broker_when_not_stored_ok: bool = False,
+        retry_in_group: float | None = None,
+        then_other_groups: bool = False,
+    ) -> Producer:
+        """A producer of `group`.
+
+        `timeout`: seconds for one send with all its tries. `retries`: further tries on other brokers. `compress_over`: zlib compresses
+        bodies above this many bytes (None: never). `create_topics`: let the broker create unknown topics (autoCreateTopicEnable).
+        `avoid_slow`: avoid slow brokers for a while, like Java's sendLatencyFaultEnable. Failed brokers are always avoided.
+        `retry_other_broker_when_not_stored_ok`: after a status other than SEND_OK (stored, but not flushed or replicated in time), store
+        the message again on another broker. If no try gets SEND_OK, the last status is returned.
+        `retry_in_group`: seconds for which a send with an unknown outcome is repeated at the same broker group, which can recognise it
+        (duplicateWindowKeys). Then the send fails, or with `then_other_groups` it goes on at other groups and may be stored twice.
+        """
+
+    def consumer(
+        self,
+        topic: Topics,
+        *,
+        group: str,
+        filter: str = "*",
+        orderly: bool = False,
+        broadcasting: bool = False,
+        from_where: FromWhere | str = ...,
+        from_ms: float | None = None,
+        strategy: str = "average",
+        pull_batch: int = 32,
+        prefetch_messages: int = 1000,
+        prefetch_bytes: int = ...,
+        max_reconsume_times: int | None = None,
+        raise_errors: bool = False,
+        duplicate_window: int = 0,
+        duplicate_window_s: float = ...,
+        drain_timeout: float | None = None,
+    ) -> Consumer:
+        """A member of `group`, consuming `topic`: a name, several, or a mapping of names to filters. Iterate it with `for`.
+
+        `filter`: "*" or tags like "paid || refunded". `orderly`: one message of a queue at a time, in order, under a broker lock; a failing
+        message blocks its queue. `broadcasting`: every member gets every message, keeps its progress in a local file, and retries nothing.
+        `from_where`: where a new group starts: "last", "first", or "timestamp" with `from_ms`. `max_reconsume_times`: redeliveries before a
+        message becomes a dead letter (None: the group's setting, 16 by default; unlimited if orderly). `raise_errors`: `with message`
+        raises the exception again after the nack. `prefetch_*`: cache limits per queue. `duplicate_window`: drop the copies of this many
+        acknowledged messages, each for `duplicate_window_s` seconds.
+
+        If the cluster is not up yet, this logs a warning and waits. Raises `ConfigError` or `RouteNotFound` before anything is consumed.
+        """
+
+    def serve(
+        self,
+        topic: Topics,
+        handler: Callable[[Delivery], object],
+        *,
+        group: str,
+        concurrency: int = 16,
+        ordered_by: str | None = None,
+        **options: Unpack[ConsumerSettings],
+    ) -> None:
+        """Consume until cancelled: up to `concurrency` calls of `handler(message)` at a time; returning acks, raising nacks.
+
+        `ordered_by="sharding_key"`: messages with the same sharding key are handled one after the other, in the order they arrive here.
+        `options` as for `consumer`.
+        """
+
+    def reader(self, topic: str, *, group: str | None = None, filter: str = "*") -> Reader:
+        """Read a topic's queues by offset, without joining a consumer group. `committed` and `commit` need a `group`."""
+
+    def __enter__(self) -> Self: ...
+    def __exit__(self, *error: object) -> None: ...
+    def close(self) -> None:
+        """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
+
+class Admin:
+    """`client.admin`.
+
+    This class is long because it is the flat public list of admin calls. The calls share no state, and each can be read alone.
+    """
+
+    def cluster(self) -> list[BrokerInfo]:
+        """All brokers, sorted by cluster, name and id."""
+
+    def masters(self, cluster: str | None = None) -> list[BrokerInfo]:
+        """Brokers with id 0. Raises `ConfigError` when there is none (of that cluster)."""
+
+    def broker_runtime(self, address: str) -> dict[str, str]:
+        """A broker's runtime statistics (rates, offsets, versions), as text by name."""
+
+    def ha_status(self, address: str) -> HARuntimeInfo:
+        """The replication status of a broker. A master reports its slaves; a slave reports its connection to the master."""
+
+    def broker_config(self, address: str) -> dict[str, str]: ...
+    def change_role(self, address: str, role: str, broker_id: int = 0) -> None:
+        """Make a running trmq broker a SYNC_MASTER, an ASYNC_MASTER, or a SLAVE with `broker_id`. Returns when it serves in that role."""
+
+    def update_broker_config(self, address: str, values: Mapping[str, str]) -> None: ...
+    def topics(self) -> list[str]: ...
+    def route(self, topic: str) -> TopicRoute:
+        """The route as it is now. Raises `RouteNotFound`."""
+
+    def topic_stats(self, topic: str) -> list[QueueStats]:
+        """Offsets of every queue. Raises `RouteNotFound`."""
+
+    def create_topic(
+        self,
+        topic: str,
+        *,
+        queues: int | None = None,
+        read_queues: int | None = None,
+        perm: int | None = None,
+        order: bool | None = None,
+        cluster: str | None = None,
+        broker: str | None = None,
+        attributes: Mapping[str, str] | None = None,
+        shrink: bool = False,
+    ) -> None:
+        """Create or change a topic on one `broker` (an address) or on every master. Wait until the route shows it, if it is writable.
+
+        `queues` counts per broker. `perm`: 2 write, 4 read, 6 both. Without `shrink`, queues beyond that count stay readable if they hold
+        messages, but get no new ones; too few `read_queues` then raise `ConfigError`. Each broker keeps its `queues`, `perm` and `order`
+        unless you give them. A new topic has 8, 6 and False.
+        """
+
+    def hidden(self, topic: str, queues: int | None, *, cluster: str | None = None, broker: str | None = None) -> tuple[int, int]:
+        """Returns the topic's largest queue count on one broker, and the number of messages beyond the first `queues` queues."""
+
+    def delete_topic(self, topic: str, *, cluster: str | None = None) -> None:
+        """Delete the topic with its messages on every master, then on every name server.
+
+        Raises `RouteNotFound` for an unknown topic, and `ConnectionLost` while one of its masters is down: that master would restore it.
+        """
+
+    def groups(self) -> dict[str, dict[str, Any]]:
+        """Settings of every consumer group, by name."""
+
+    def create_group(self, group: str, *, cluster: str | None = None, **settings: Any) -> None:
+        """Create or change a group on every master. `settings` use the protocol's names (`retryMaxTimes=3`); other settings stay."""
+
+    def delete_group(self, group: str, *, clean_offsets: bool = True, cluster: str | None = None) -> None:
+        """Delete a group on every master, with its offsets, retry and dead-letter topics. Raises `ConnectionLost` if a master is down."""
+
+    def members(self, group: str) -> list[dict[str, Any]]:
+        """The connections of a group's consumers (clientId, clientAddr, language, version); [] when it is offline."""
+
+    def running_info(self, group: str, client_id: str) -> dict[str, Any]:
+        """The state that one consumer reports. A broker relays it."""
+
+    def progress(self, group: str, topic: str | None = None) -> list[QueueProgress]:
+        """Offsets and lag of every queue the group has consumed from; [] when no broker knows the group."""
+
+    def dead_letters(self, group: str) -> int:
+        """The number of messages in the group's dead-letter topic."""
+
+    def reset_offset(self, group: str, topic: str, *, to_ms: float, force: bool = True) -> dict[MessageQueue, int]:
+        """Move the group to a time in every queue: ms since the epoch, -1 for the end, 0 for the beginning. Returns the new offsets.
+
+        The broker notifies online consumers. The offsets of an offline group are stored directly. Without `force`, offsets only move back.
+        Raises `ConnectionLost`, and moves nothing, while a master of the topic is down.
+        """
+
+    def message_by_id(self, offset_message_id: str) -> Received:
+        """Fetch a message from the broker that its id names. Raises `MessageIllegal` for a bad id, `RemoteRefused` if it is deleted."""
+
+    def messages_by_key(self, topic: str, key: str, *, max_count: int = 64, begin_ms: int = 0, end_ms: int = ...) -> list[Received]:
+        """The messages that have this key, oldest first. The store times `begin_ms` and `end_ms` are inclusive.
+
+        Raises `ConnectionLost` if no message was found while a master of the topic is down.
+        """
+
+    def message_by_unique_key(self, topic: str, unique_key: str) -> list[Received]:
+        """The stored copies of a message, oldest first. A retry can store several copies; [] means that no try arrived.
+
+        A delayed message is found even before it is due. The key of a batch finds its first message; a batch is stored whole or not at all.
+        Raises `ConnectionLost` if no copy was found while a master of the topic is down.
+        """
+
+class Delivery(Received):
+    """A message to be acked or nacked exactly once; later decisions change nothing."""
+
+    served_by: str
+
+    def ack(self) -> None:
+        """Mark the message as done, so that the group's offset can move past it."""
+
+    def nack(self, *, delay_level: int = 0) -> None:
+        """Have the message delivered again later. `delay_level`: 1..18 sets the delay, 0 grows it with each try, -1 makes a dead letter."""
+
+    def put_back(self) -> None:
+        """Return the message without counting a try. This consumer delivers it next, or the queue's next owner if this one closes."""
+
+    def __enter__(self) -> Delivery: ...
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool: ...
+
+class Producer:
+    """Made by `Client.producer`. Any number of tasks may use it; they share one connection per broker."""
+
+    @property
+    def group(self) -> str: ...
+    def prepare(self, topic: str, body: Body, **options: Unpack[MessageOptions]) -> Message:
+        """A checked message whose `unique_key` is known before it is sent; pass it to `send`. Nothing is sent.
+
+        Raises `MessageIllegal` naming what is wrong.
+        """
+
+    def send(
+        self,
+        topic: str | Message,
+        body: Body = b"",
+        *,
+        queue: MessageQueue | None = None,
+        selector: Selector | None = None,
+        timeout: float | None = None,
+        **options: Unpack[MessageOptions],
+    ) -> SendResult:
+        """Send one message and wait for the broker's answer. `options`: see `MessageOptions`.
+
+        `queue` or `selector(queues, message)` chooses the queue. A `sharding_key` always chooses the same queue, until the number of queues
+        changes. `timeout`: seconds for all tries. About a thousand sends are in flight to one broker; the others wait in line, and that
+        wait does not count. Use `trio.fail_after` to limit the wait too.
+
+        Raises `MessageIllegal` (nothing was sent), `RouteNotFound`, or `SendFailed` with `unknown` and `unique_key`.
+        """
+
+    def send_oneway(
+        self,
+        topic: str | Message,
+        body: Body = b"",
+        *,
+        queue: MessageQueue | None = None,
+        selector: Selector | None = None,
+        **options: Unpack[MessageOptions],
+    ) -> None:
+        """Send one message without waiting for an answer. It may be lost without an error."""
+
+    def send_many(self, topic: str, bodies: Iterable[Body | Message], *, timeout: float | None = None) -> list[SendResult]:
+        """Send each body as its own message, many at a time. Returns the results in the order of `bodies`.
+
+        `bodies` may be a generator; only a few hundred messages are in memory at once. `timeout` is for each send. Messages with the same
+        sharding key are sent one after the other. A failed send does not stop the others. If `bodies` raises, the started sends finish. At
+        the end, an `ExceptionGroup` of all failures is raised. Each `SendFailed` has the `unique_key` of its message.
+        """
+
+    def send_batch(
+        self,
+        topic: str,
+        bodies: Iterable[Body | Message],
+        *,
+        queue: MessageQueue | None = None,
+        selector: Selector | None = None,
+        timeout: float | None = None,
+    ) -> SendResult:
+        """Store several messages of one topic at consecutive offsets of one queue, with one request. All are stored, or none.
+
+        Give bodies, or prepared messages (for tags, keys, properties) without a delay. The batch may have at most 4 MiB. It may have only
+        one sharding key, unless you choose the queue. With a broker's window, a failover can leave a gap between the offsets.
+        """
+
+    def queues(self, topic: str) -> tuple[MessageQueue, ...]:
+        """The queues a send may choose from now. Raises `RouteNotFound`."""
+
+    def request(
+        self,
+        topic: str,
+        body: Body,
+        *,
+        timeout: float = 3.0,
+        queue: MessageQueue | None = None,
+        selector: Selector | None = None,
+        **options: Unpack[MessageOptions],
+    ) -> Received:
+        """Send a message and return a consumer's reply. Raises `RequestTimeout` after `timeout` seconds, or the errors of `send`."""
+
+    def reply(self, request: Received, body: Body, *, properties: Mapping[str, str] | None = None, timeout: float | None = None) -> bool:
+        """Answer a message that was sent with `request`. Returns False if the requester is no longer connected."""
+
+    def __enter__(self) -> Self: ...
+    def __exit__(self, *error: object) -> None: ...
+    def close(self) -> None:
+        """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
+
+class Consumer:
+    """Made by `Client.consumer`. Iterate it from one task or from several; each message goes to one of them.
+
+    This class is long because it joins a consumer's parts: the pullers, the assignment and the decisions all call it.
+    """
+
+    group: str
+    acked_count: int
+    nacked_count: int
+
+    def stop(self) -> None:
+        """Deliver no more messages: every `for` over this consumer ends."""
+
+    def __iter__(self) -> Consumer: ...
+    def __next__(self) -> Delivery: ...
+    def receive(self, timeout: float | None = None) -> Delivery | None:
+        """The next message, or None if none comes within `timeout` seconds. Raises `ConnectionLost` if the consumer is closed."""
+
+    @property
+    def queues(self) -> tuple[MessageQueue, ...]:
+        """The queues this member holds now (its retry queues included)."""
+
+    def assigned(self) -> None:
+        """Wait until the first allocation is done."""
+
+    def __enter__(self) -> Self: ...
+    def __exit__(self, *error: object) -> None: ...
+    def close(self) -> None:
+        """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
+
+class Reader:
+    """Made by `Client.reader`. Starts at the beginning of every queue. For one task at a time."""
+
+    @property
+    def topic(self) -> str: ...
+    def refresh(self) -> None:
+        """Add the topic's new queues. The other queues keep their positions."""
+
+    def queues(self) -> tuple[MessageQueue, ...]: ...
+    def position(self, queue: MessageQueue) -> int:
+        """The offset of the next message `getmany` returns of this queue."""
+
+    def seek(self, queue: MessageQueue, offset: int) -> None:
+        """Go to `offset`. Below the queue's start, reading begins at the first message. Beyond the end, Apache's broker moves it to the
+        end. trmq's broker assumes a lost log and moves it back, as far as the first message, so that nothing is skipped."""
+
+    def seek_to_beginning(self, *queues: MessageQueue) -> None: ...
+    def seek_to_end(self, *queues: MessageQueue) -> None: ...
+    def seek_to_time(self, ms: float, *queues: MessageQueue) -> None:
+        """Go to the first message stored at or after `ms` (since the epoch) in each queue."""
+
+    def seek_to_committed(self) -> None:
+        """Go to the group's committed offsets. A queue without one keeps its position."""
+
+    def min_offset(self, queue: MessageQueue) -> int: ...
+    def max_offset(self, queue: MessageQueue) -> int:
+        """Exclusive: the offset the next stored message gets."""
+
+    def offset_at(self, queue: MessageQueue, ms: float) -> int: ...
+    def committed(self, queue: MessageQueue) -> int | None:
+        """The offset that the reader's group has committed, or None."""
+
+    def commit(self, offsets: Mapping[MessageQueue, int] | None = None) -> None:
+        """Store these offsets, or all positions, for the reader's group. A failure at one broker does not stop the others.
+
+        Raises `RemoteRefused` if a broker doesn't know the group, `ConnectionLost` or `RequestTimeout` if it doesn't answer.
+        """
+
+    def getmany(self, max_records: int = 32, *, timeout: float = 0.0, queues: Iterable[MessageQueue] = ...) -> list[Received]:
+        """Return up to `max_records` messages, and move the positions past them. Waits up to `timeout` seconds, then returns [].
+
+        The messages of one queue are in order, and the queues take turns. New queues are read from their beginning. A broker that refuses
+        or does not answer is skipped while others have messages. Otherwise its `RemoteRefused`, `ConnectionLost` or `RequestTimeout` is
+        raised, after at most 3 s or `timeout`.
+        """
+
+    def put_back(self, messages: Sequence[Received]) -> None:
+        """Move the positions back before these messages of the last `getmany`, so that they are read again."""
+
+    def __enter__(self) -> Self: ...
+    def __exit__(self, *error: object) -> None: ...
+    def close(self) -> None:
+        """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""

@@ -1,0 +1,201 @@
+"""`trmq.sync` with real threads, signals and sockets. What the client does is tested in `tests/client`, through each face."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+import trio
+
+import sync_stub
+import trmq
+import trmq.sync
+from trmq.faces import proxies
+
+
+@pytest.fixture
+def mq(names: str) -> Iterator[trmq.sync.Client]:
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)  # jobs that a shell runs in the background ignore it
+    with trmq.sync.connect(names) as client:
+        yield client
+    signal.signal(signal.SIGINT, before)
+
+
+def ctrl_c() -> None:
+    signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+
+
+def lag(mq: trmq.sync.Client, name: str) -> int:
+    return sum(each.lag for each in mq.admin.progress(name, name))
+
+
+def test_the_stub_is_fresh() -> None:
+    assert sync_stub.STUB.read_text() == sync_stub.generate(), "run `python tests/sync_stub.py`"
+
+
+def test_the_classes_of_the_stub_exist(mq: trmq.sync.Client) -> None:
+    stub = sync_stub.Stub()
+    stub.text()
+    for kind in stub.classes:
+        assert getattr(trmq.sync, kind.__name__).__doc__ == kind.__doc__
+    assert isinstance(mq, trmq.sync.Client)
+    assert isinstance(mq.admin, trmq.sync.Admin)
+
+
+def test_many_threads_share_a_producer_and_a_consumer(mq: trmq.sync.Client) -> None:
+    def take(_: int) -> int:
+        with next(consumer) as message:
+            assert isinstance(message, trmq.Received)
+            return int(message.body)
+
+    with ThreadPoolExecutor(8) as pool, mq.producer() as producer:
+        results = list(pool.map(lambda n: producer.send("Threads", str(n)), range(200)))
+        assert len({(each.queue, each.offset) for each in results}) == 200
+        with mq.consumer("Threads", group="Threads", from_where="first") as consumer:
+            assert sorted(pool.map(take, range(200))) == list(range(200))
+            assert consumer.receive(timeout=0) is None
+    assert lag(mq, "Threads") == 0
+
+
+def test_closing_the_client_closes_what_was_opened_without_with(names: str, mq: trmq.sync.Client) -> None:
+    threads = [each for each in threading.enumerate() if each.name == "trmq"]
+    other = trmq.sync.connect(names)
+    producer = other.producer()
+    producer.send("Loose", "x")
+    consumer = other.consumer("Loose", group="Loose", from_where="first")
+    next(consumer).ack()
+    with ThreadPoolExecutor(1) as pool:
+        rest = pool.submit(list, consumer)
+        other.close()
+        assert rest.result() == []
+    assert lag(mq, "Loose") == 0
+    assert [each for each in threading.enumerate() if each.name == "trmq"] == threads
+    for again in other, producer, consumer:
+        again.close()
+    for call in lambda: producer.send("Loose", "x"), other.producer, other.admin.topics, consumer.receive:
+        with pytest.raises(trmq.ConnectionLost, match="is closed"):
+            call()
+
+
+def test_a_failed_connect_leaves_no_thread() -> None:
+    before = [each for each in threading.enumerate() if each.name == "trmq"]
+    with pytest.raises(trmq.ConfigError, match="host:port"):
+        trmq.sync.connect("nonsense")
+    assert [each for each in threading.enumerate() if each.name == "trmq"] == before
+
+
+def test_it_works_inside_a_running_asyncio_loop(names: str) -> None:
+    async def cell() -> None:
+        with trmq.sync.connect(names) as mq, mq.producer() as producer:
+            assert producer.send("Notebook", "x").status is trmq.SendStatus.SEND_OK
+
+    asyncio.run(cell())
+
+
+def interrupted(function: Any) -> Any:
+    """Ctrl-C comes after `function` has its result, but before the caller gets it."""
+
+    async def then(*args: Any, **options: Any) -> Any:
+
+        result = await function(*args, **options)
+        ctrl_c()
+        try:
+            await trio.sleep_forever()
+        except trio.Cancelled:
+            return result
+
+    return then
+
+
+def test_ctrl_c_loses_no_message(mq: trmq.sync.Client) -> None:
+    mq.admin.create_topic("Late", queues=1)
+    producer, reader, consumer = mq.producer(), mq.reader("Late"), mq.consumer("Late", group="Late", from_where="first")
+    producer._target.send = interrupted(producer._target.send)
+    with pytest.raises(KeyboardInterrupt, match="is stored; its unique key"):
+        producer.send("Late", "x")
+    for proxy, name in (reader, "getmany"), (consumer, "receive"):
+        setattr(proxy._target, name, interrupted(getattr(proxy._target, name)))
+        with pytest.raises(KeyboardInterrupt):
+            getattr(proxy, name)(timeout=30)
+        delattr(proxy._target, name)
+    assert [message.body for message in reader.getmany(timeout=30)] == [b"x"]
+    message = consumer.receive(timeout=30)
+    assert (message.body, message.reconsume_times) == (b"x", 0)
+
+
+@pytest.mark.parametrize("posted", [False, True])
+def test_ctrl_c_in_an_ack_neither_loses_nor_repeats_it(mq: trmq.sync.Client, monkeypatch: pytest.MonkeyPatch, posted: bool) -> None:
+    name, acked = f"Acked{posted}", proxies.Decisions.acked
+
+    def hit(self: Any, message: Any) -> None:
+        monkeypatch.undo()
+        if posted:
+            acked(self, message)
+        raise KeyboardInterrupt
+
+    mq.producer().send(name, "x")
+    with mq.consumer(name, group=name, from_where="first") as consumer:
+        monkeypatch.setattr(proxies.Decisions, "acked", hit)
+        with pytest.raises(KeyboardInterrupt), next(consumer):
+            pass
+    assert (consumer.acked_count, lag(mq, name)) == (1, 0)
+
+
+def test_handlers_run_side_by_side_and_call_the_client(mq: trmq.sync.Client, names: str) -> None:
+    together = threading.Barrier(4, action=lambda: other.close())
+
+    def handle(message: trmq.sync.Delivery) -> None:
+        together.wait(30)
+        producer.send("Answers", message.body)
+
+    with trmq.sync.connect(names) as other:
+        producer = other.producer()
+        producer.send_batch("Handled", "abcd")
+        other.serve("Handled", handle, group="Handled", from_where="first", concurrency=4)
+    assert lag(mq, "Handled") == 0
+    assert sorted(message.body for message in mq.reader("Answers").getmany()) == [b"a", b"b", b"c", b"d"]
+
+
+def test_ctrl_c_in_serve_lets_a_handler_finish(mq: trmq.sync.Client) -> None:
+    def handle(message: trmq.sync.Delivery) -> None:
+        ctrl_c()
+        for _ in range(20):
+            mq.admin.topics()
+
+    mq.producer().send("Stopped", "x")
+    with pytest.raises(KeyboardInterrupt):
+        mq.serve("Stopped", handle, group="Stopped", from_where="first")
+    assert lag(mq, "Stopped") == 0
+
+
+def test_a_handler_that_hangs_is_left_behind(mq: trmq.sync.Client, names: str) -> None:
+    free = threading.Event()
+
+    def handle(message: trmq.sync.Delivery) -> None:
+        ctrl_c()
+        free.wait()
+
+    mq.producer().send("Hanging", "x")
+    with trmq.sync.connect(names, drain_timeout=0.05) as other, pytest.raises(KeyboardInterrupt):
+        other.serve("Hanging", handle, group="Hanging", from_where="first")
+    free.set()
+    assert next(mq.consumer("Hanging", group="Hanging", from_where="first")).body == b"x"
+
+
+def test_an_async_handler_is_refused(mq: trmq.sync.Client) -> None:
+    async def handle(message: object) -> None: ...
+
+    with pytest.raises(trmq.ConfigError, match="must be a plain function"):
+        mq.serve("T", handle, group="g")
+
+
+def test_a_callback_in_the_client_s_thread_cannot_wait_for_it(mq: trmq.sync.Client) -> None:
+    with mq.producer() as producer:
+        assert len(producer.send_many("Callback", (producer.prepare("Callback", body) for body in "ab"))) == 2
+        with pytest.raises(trmq.ConfigError, match="must not wait for the client"):
+            producer.send("Callback", "x", selector=lambda queues, message: producer.queues("Callback")[0])
