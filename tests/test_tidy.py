@@ -46,7 +46,7 @@ ARROWS: dict[str, set[str]] = {
     "cli": VALUES | WAITING | {"wire", "remoting", "log", "route", "broker", "controller", "client", "real_host", "verify", "log_output"},
     "entry": {"client", "host", "real_host"},
     "faces": {"client", "errors"},
-    "aio": {"client", "errors", "host", "entry", "faces"},
+    "aio": {"client", "entry", "faces"},
     "sync": {"client", "entry", "faces"},
     "testing": VALUES | WAITING | {"route", "broker", "controller", "real_host", "sim", "entry"},
     "pytest_plugin": {"testing"},

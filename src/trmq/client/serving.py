@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from functools import partial
 
 import trio
@@ -16,6 +17,15 @@ from .delivery import DECIDED, Delivery
 from .scopes import find_error
 
 Handler = Callable[[Delivery], Awaitable[object]]
+
+
+async def _run_here(work: Callable[..., Awaitable[None]], *args: object) -> None:
+    await work(*args)
+
+
+RUN_WORKER: ContextVar[Callable[..., Awaitable[None]]] = ContextVar("RUN_WORKER", default=_run_here)
+"""Called with `(work, consumer, handler, ...)`. `trmq.aio` runs `work` as an asyncio task. So a worker, and whatever wraps the user's
+handler, must not wait for Trio, except by `async for` and `ready.yield_sometimes`."""
 
 
 def check_serving(handler: Handler, concurrency: int, ordered_by: str | None) -> None:
@@ -51,9 +61,9 @@ async def serve(consumer: Consumer, handler: Handler, concurrency: int, ordered_
         async with trio.open_nursery() as nursery:
             for _ in range(concurrency):
                 if ordered_by is None:
-                    nursery.start_soon(_work, consumer, handler)
+                    nursery.start_soon(RUN_WORKER.get(), _work, consumer, handler)
                 else:
-                    nursery.start_soon(_work_by_key, consumer, handler, waiting)
+                    nursery.start_soon(RUN_WORKER.get(), _work_by_key, consumer, handler, waiting)
     except BaseExceptionGroup as group:
         if (error := find_error(group, ConfigError, KeyboardInterrupt, SystemExit)) is not None:
             raise error from None

@@ -157,7 +157,7 @@ def wrap(thread: TrioThread, value: Any) -> Any:
     kind: type = type(value)
     if kind is list and value and isinstance(value[0], Delivery):
         return [wrap(thread, each) for each in value]
-    if is_manager(value):
+    if is_manager(kind):
         return opened(thread, thread.hold(value))
     return class_for(kind)(thread, value) if is_live(kind) else value
 

@@ -135,7 +135,7 @@ class Held:
         self._manager, self._workers = manager, workers
         self._call: Call | None = None
         self._entered = False
-        self._settled, self._ended = trio.Event(), trio.Event()
+        self._settled, self.ended = trio.Event(), trio.Event()
 
     async def open(self) -> Any:
         self._call = Call(self._hold, self._end)
@@ -156,7 +156,7 @@ class Held:
         assert self._call is not None
         self.error = None if isinstance(self._call.error, Closed) else self._call.error
         self._settled.set()
-        self._ended.set()
+        self.ended.set()
         self.on_end()
 
     async def close(self) -> None:
@@ -166,7 +166,7 @@ class Held:
             if not self._entered:
                 self._call.cancel()
             with trio.CancelScope(shield=True):
-                await self._ended.wait()
+                await self.ended.wait()
 
     def raise_error(self) -> None:
         error, self.error = self.error, None

@@ -35,8 +35,8 @@ def is_live(kind: type) -> bool:
     return hasattr(kind, "__anext__") or (ours and any(map(inspect.iscoroutinefunction, methods_of(kind).values())))
 
 
-def is_manager(value: object) -> bool:
-    return hasattr(type(value), "__aenter__") and not isinstance(value, Delivery)
+def is_manager(kind: type) -> bool:
+    return hasattr(kind, "__aenter__") and not issubclass(kind, Delivery)
 
 
 class Proxy:
@@ -80,9 +80,10 @@ class Decisions:
         self._owner, self._soon = owner, soon
 
     @classmethod
-    def take_over(cls, message: Delivery, soon: Callable[..., object]) -> None:
-        if not isinstance(message.owner, cls):
+    def take_over(cls, message: Delivery, soon: Callable[..., object]) -> Decisions:
+        if not isinstance(message.owner, Decisions):
             message.owner = cls(message.owner, soon)
+        return message.owner
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._owner, name)

@@ -1,12 +1,11 @@
-"""`trmq.aio`: the client in asyncio programs, against a real broker process (Trio's simulated time cannot drive an asyncio loop)."""
+"""`trmq.aio`: the client in asyncio programs, against a real broker process and in real time."""
 
 from __future__ import annotations
 
 import asyncio
 import signal
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -14,15 +13,6 @@ import trio
 
 import trmq
 import trmq.aio
-from process.server import Server
-
-
-@pytest.fixture(scope="module")
-def names(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    folder: Path = tmp_path_factory.mktemp("aio")
-    server = Server(folder).start()
-    yield server.name_server
-    assert server.end() == 0
 
 
 async def bodies(mq: trmq.Client, topic: str, group: str, count: int) -> list[bytes]:
@@ -117,11 +107,11 @@ def test_what_came_for_a_cancelled_caller_is_put_back(names: str) -> None:
 
             await mq.admin.create_topic("Later", queues=1)
             async with mq.consumer("Later", group="late") as consumer:
-                taker: Any = consumer
-                take, taker._take = taker._take, cancels(taker._take, caller)
+                taker: Any = consumer._target  # type: ignore[attr-defined]
+                taker.__anext__ = cancels(taker.__anext__, caller)
                 caller.append(asyncio.create_task(anext(consumer)))
                 await asyncio.sleep(0.1)
-                taker._take = take
+                del taker.__anext__
                 other = asyncio.create_task(anext(consumer))
                 await asyncio.sleep(0.1)
                 await producer.send("Later", b"1")

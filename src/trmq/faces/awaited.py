@@ -1,0 +1,199 @@
+"""The proxies of `trmq.aio`.
+
+Crossing the border costs several times as much as consuming a cached message. So cached messages are taken on asyncio's side, and the
+workers of `serve` are asyncio tasks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import cache, partial
+from inspect import isawaitable, iscoroutinefunction, signature
+from typing import Any, Self
+
+import trio
+from outcome import Outcome, acapture
+
+from trmq.client import Consumer, Delivery
+from trmq.client.ready_queues import YIELD_EVERY, YIELD_S
+from trmq.client.serving import RUN_WORKER
+
+from .calls import Closed
+from .guest import Guest
+from .proxies import Decisions, Method, Proxy, is_live, is_manager, proxy_class
+
+
+class Awaited(Proxy):
+    def __init__(self, guest: Guest, target: Any) -> None:
+        self._guest, self._target = guest, target
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(f"{type(self).__name__!r} has no public attribute {name!r}")
+        return wrap(self._guest, getattr(self._target, name))
+
+
+class Iterated(Awaited):
+    """An iterator with a method `take_nowait` is asked that way first."""
+
+    def __init__(self, guest: Guest, target: Any) -> None:
+        super().__init__(guest, target)
+        kind = type(target)
+        self._take_nowait: Callable[[], Any] = target.take_nowait if kind is Consumer or hasattr(kind, "take_nowait") else lambda: None
+        self._asking = asyncio.Lock()
+        """Held while Trio is asked. No other task may overtake the message that is on its way."""
+        self._turn = asyncio.Lock()
+        self._left, self._yield_at = 0, 0.0
+        self._decisions: Decisions | None = None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Any:
+        guest = self._guest
+        guest.check_loop()
+        self._left -= 1
+        if self._left < 0 or guest.now() >= self._yield_at:
+            await self._pass_turn()
+        message = (None if self._asking.locked() else self._take_nowait()) or await self._ask()
+        if type(message) is not Delivery:
+            return wrap(guest, message)
+        if self._decisions is None:
+            self._decisions = Decisions.take_over(message, guest.soon)
+        message.owner = self._decisions
+        return message
+
+    async def _pass_turn(self) -> None:
+        """As `ReadyQueues.yield_sometimes`: handlers that never wait must not block the loop."""
+        self._left = YIELD_EVERY
+        async with self._turn:
+            await asyncio.sleep(0)
+            self._yield_at = self._guest.now() + YIELD_S
+
+    async def _ask(self) -> Any:
+        async with self._asking:
+            try:
+                return self._take_nowait() or await self._guest.run(self._target.__anext__, self._target)
+            except Closed:
+                raise StopAsyncIteration from None
+
+
+class _Served(Iterated):
+    """A consumer as the workers of `serve` see it in asyncio. It stands for its `ready` too."""
+
+    cancelled = False
+    """asyncio cancels a task once, and a handler may ignore that. Its worker must end all the same."""
+
+    async def __anext__(self) -> Any:
+        if self.cancelled:
+            raise StopAsyncIteration
+        self._left -= 1
+        if self._left < 0 or self._guest.now() >= self._yield_at:
+            await self._pass_turn()
+        return (None if self._asking.locked() else self._take_nowait()) or await self._ask()
+
+    @property
+    def ready(self) -> Self:
+        return self
+
+    @property
+    def stopped(self) -> bool:
+        return self.cancelled or self._target.ready.stopped
+
+    async def yield_sometimes(self) -> None:
+        self._left -= 1
+        if self._left < 0 or self._guest.now() >= self._yield_at:
+            await self._pass_turn()
+
+
+class _Serving:
+    """Runs the workers of one `serve` as asyncio tasks."""
+
+    def __init__(self, guest: Guest) -> None:
+        self._guest = guest
+        self._served: dict[Consumer, _Served] = {}
+
+    async def around(self, begin: Callable[[], Awaitable[object]]) -> object:
+        RUN_WORKER.set(self._run_worker)
+        return await begin()
+
+    async def _run_worker(self, work: Callable[..., Coroutine[Any, Any, None]], consumer: Consumer, handler: Method, *args: Any) -> None:
+        if consumer not in self._served:
+            self._served[consumer] = _Served(self._guest, consumer)
+        served, ended = self._served[consumer], trio.Event()
+
+        async def finish(answer: Awaitable[object]) -> object:
+            try:
+                return await answer
+            except asyncio.CancelledError as error:
+                if served.cancelled or _cancelled_from_outside(task):
+                    raise
+                raise RuntimeError("the handler was cancelled") from error
+
+        def handle(message: Delivery) -> object:
+            answer = handler(message)
+            return finish(answer) if isawaitable(answer) else answer
+
+        # avoid the task factory: an eager one would start the handler here, and its libraries would detect Trio
+        task: asyncio.Task[Outcome[None]] = asyncio.Task(acapture(work, served, handle, *args), loop=self._guest.loop)
+        task.add_done_callback(lambda _: ended.set())
+        try:
+            await ended.wait()
+        except trio.Cancelled:
+            served.cancelled = True
+            task.cancel()
+            with trio.CancelScope(shield=True):
+                await ended.wait()
+            raise
+        try:
+            task.result().unwrap()
+        except asyncio.CancelledError:
+            raise Closed("a worker of `serve` was cancelled: cancel the task that awaits `serve` instead") from None
+
+
+def _cancelled_from_outside(task: asyncio.Task[Any]) -> bool:
+    """As at the end of `asyncio.run`. Otherwise the handler has only awaited something that was cancelled."""
+    return task.cancelling() > 0
+
+
+def _method(name: str, method: Method) -> Method:
+    takes_handler = "handler" in signature(method).parameters
+
+    def plain(self: Awaited, *args: Any, **options: Any) -> Any:
+        return wrap(self._guest, getattr(self._target, name)(*args, **options))
+
+    async def call(self: Awaited, *args: Any, **options: Any) -> Any:
+        guest, begin = self._guest, partial(getattr(self._target, name), *args, **options)
+        if takes_handler:
+            begin = partial(_Serving(guest).around, begin)
+        return wrap(guest, await guest.run(begin, self._target))
+
+    return call if iscoroutinefunction(method) else plain
+
+
+@cache
+def _wrapper(kind: type) -> Callable[[Guest, Any], Any] | None:
+    if issubclass(kind, Delivery):
+        return _delivery
+    if is_manager(kind):
+        return opened
+    return proxy_class(kind, Iterated if hasattr(kind, "__anext__") else Awaited, "trmq.aio", _method) if is_live(kind) else None
+
+
+def wrap(guest: Guest, value: Any) -> Any:
+    kind: Any = type(value)
+    wrapper = _wrapper(kind)
+    return value if wrapper is None else wrapper(guest, value)
+
+
+def _delivery(guest: Guest, message: Delivery) -> Delivery:
+    Decisions.take_over(message, guest.soon)
+    return message
+
+
+@asynccontextmanager
+async def opened(guest: Guest, manager: AbstractAsyncContextManager[Any]) -> AsyncIterator[Any]:
+    async with guest.hold(manager) as value:
+        yield wrap(guest, value)
