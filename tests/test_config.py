@@ -27,6 +27,7 @@ from trmq.config import (
     updated,
 )
 from trmq.config import keys as other_keys
+from trmq.config.fields import read
 from trmq.config.load import attributes
 from trmq.errors import ConfigError
 
@@ -179,7 +180,7 @@ def test_every_default_reads_back_to_itself() -> None:
         assert load(properties_text(config)).config == config
         for key, attribute in attributes(type(config)).items():
             value = dict(pairs(config))[key]
-            assert attribute.metadata["read"](value) == getattr(config, attribute.name)
+            assert read(attribute, value) == getattr(config, attribute.name)
             assert attribute.metadata["doc"]
 
 

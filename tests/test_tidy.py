@@ -13,7 +13,7 @@ import pytest
 
 from source_tree import ROOT, Source, circle, import_edges, import_graph, read
 
-VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles", "key_window"}
+VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles", "key_window", "structuring"}
 """Modules at the top that every room may use."""
 WAITING = {"watermark", "signals", "nursery", "durable_file"}
 """Modules at the top that only the shell may use."""
@@ -27,6 +27,7 @@ ARROWS: dict[str, set[str]] = {
     "config": {"errors", "message", "broker_roles", "key_window"},
     "watermark": {"errors"},
     "signals": set(),
+    "structuring": set(),
     "message_filter": set(),
     "durable_file": {"host"},
     "nursery": set(),
@@ -109,6 +110,7 @@ MACHINE_ALLOWED = {
     "log_output.py": {"threading"},  # a blocked log must not block the loop
     "faces": {"os", "threading"},  # the thread of a synchronous client, and the process that owns it
     "host.py": {"random"},  # for a type annotation
+    "structuring.py": {"uuid"},  # for the type
     "sim": {"random"},  # seeded only
     "verify": {"os", "subprocess"},  # the user's commands that kill and restart
     "testing": {"os", "socket", "threading"},  # it reserves ports, and gives the nodes a thread

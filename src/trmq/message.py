@@ -40,6 +40,7 @@ TRAN_MSG = "TRAN_MSG"
 TIMER_DELAY_SEC = "TIMER_DELAY_SEC"
 TIMER_DELAY_MS = "TIMER_DELAY_MS"
 TIMER_DELIVER_MS = "TIMER_DELIVER_MS"
+DEAD_LETTER_REASON = "DEAD_LETTER_REASON"  # trmq's own: why a typed consumer refused the message
 KEY_SEPARATOR = " "
 
 # --- sysFlag bits (MessageSysFlag)

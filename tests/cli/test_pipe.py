@@ -93,8 +93,19 @@ async def test_two_topics_are_consumed_side_by_side_without_naming_groups(
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize(("line", "why"), [(b'{"body": null}', "with a body"), (rb'{"body": "\ud800"}', "UTF-8")])
-async def test_a_line_with_a_body_that_is_none_is_named(line: bytes, why: str, autojump_clock: trio.testing.MockClock) -> None:
+@pytest.mark.parametrize(
+    ("line", "why"),
+    [
+        (b'{"body": null}', "with a body"),
+        (rb'{"body": "\ud800"}', "UTF-8"),
+        (b'{"body": 5}', "body is 5: give a string"),
+        (b'{"body": "hex:z"}', "not hexadecimal"),
+        (b'{"body": "a", "keys": ["k", 1]}', r'keys is \["k", 1\]: give a list of strings'),
+        (b'{"body": "a", "properties": {"n": 1}}', "give an object of strings"),
+        (b'{"body": "a", "delay_level": true}', "delay_level is true: give a number"),
+    ],
+)
+async def test_a_line_with_a_wrong_field_is_named(line: bytes, why: str, autojump_clock: trio.testing.MockClock) -> None:
     async with running() as lab, lab.connect() as mq, mq.producer() as producer:
         with pytest.raises(trmq.MessageIllegal, match=f"line 7.*{why}"):
             parse(producer, "T", line, 7, True, None, ())

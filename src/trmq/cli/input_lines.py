@@ -5,48 +5,37 @@ from __future__ import annotations
 import json
 import os
 import sys
-from collections.abc import AsyncIterator, Callable
-from typing import Any
+from collections.abc import AsyncIterator
+from functools import cache
+from typing import TYPE_CHECKING, cast
 
+import attrs
 import trio
 
 from trmq import message
 from trmq.client import Message, Producer
 from trmq.errors import MessageIllegal
 
+if TYPE_CHECKING:
+    import cattrs
+
 LINE_BYTES_MAX = 32 << 20
 
 
-def _texts(value: object) -> bool:
-    return isinstance(value, str) or (isinstance(value, list) and all(isinstance(each, str) for each in value))
+@attrs.frozen
+class Line:
+    """One line of input. A field that is None is taken from the command line, or left out."""
+
+    body: str
+    tag: str | None = None
+    keys: str | list[str] | None = None
+    properties: dict[str, str] | None = None
+    sharding_key: str | None = None
+    delay_level: int | None = None
 
 
-def _pairs(value: object) -> bool:
-    return isinstance(value, dict) and all(isinstance(each, str) for each in value.values())
-
-
-def _text(value: object) -> bool:
-    return isinstance(value, str)
-
-
-LINE_FIELDS: dict[str, Callable[[object], bool]] = {
-    "body": _text,
-    "tag": _text,
-    "keys": _texts,
-    "properties": _pairs,
-    "sharding_key": _text,
-    "delay_level": lambda value: type(value) is int,
-}
-EXPECTED = {
-    "body": "a string",
-    "tag": "a string",
-    "keys": "a list of strings",
-    "properties": "an object of strings",
-    "delay_level": "a number",
-    "sharding_key": "a string",
-}
-
-
+EXPECTED = {"keys": "a list of strings", "properties": "an object of strings", "delay_level": "a number"}
+"""For the error message. The other fields are strings."""
 CONSUMED = {
     "message_id",
     "offset_message_id",
@@ -84,6 +73,7 @@ RESERVED = {
     message.PRODUCER_GROUP,
     "__BORNHOST",
     "BORN_TIMESTAMP",
+    message.DEAD_LETTER_REASON,
 }
 
 
@@ -105,30 +95,46 @@ async def lines() -> AsyncIterator[bytes]:
 
 def parse(producer: Producer, topic: str, line: bytes, number: int, jsonl: bool, tag: str | None, keys: tuple[str, ...]) -> Message:
     """The message of one input line. Raises `MessageIllegal` naming the line."""
-    fields: dict[str, Any] = _json_fields(line, number) if jsonl else {"body": line}
-    body = fields.pop("body")
-    if isinstance(body, str) and body.startswith("hex:"):
-        try:
-            body = bytes.fromhex(body[4:])
-        except ValueError:
-            raise MessageIllegal(f"line {number}: body begins with hex: but the rest is not hexadecimal digits") from None
-    own = {name: value for name, value in (fields.get("properties") or {}).items() if name not in RESERVED}
+    found = _read_json(line, number) if jsonl else Line("")
     try:
-        return producer.prepare(topic, body, **{"tag": tag, "keys": keys, **fields, "properties": own})
+        return producer.prepare(
+            topic,
+            _unhex(found.body) if jsonl else line,
+            tag=tag if found.tag is None else found.tag,
+            keys=keys if found.keys is None else found.keys,
+            properties={name: value for name, value in (found.properties or {}).items() if name not in RESERVED},
+            sharding_key=found.sharding_key,
+            delay_level=found.delay_level or 0,
+        )
     except MessageIllegal as error:
         raise MessageIllegal(f"line {number}: {error}") from None
 
 
-def _json_fields(line: bytes, number: int) -> dict[str, Any]:
+def _unhex(body: str) -> bytes | str:
     try:
-        fields = json.loads(line)
+        return bytes.fromhex(body[4:]) if body.startswith("hex:") else body
+    except ValueError:
+        raise MessageIllegal("body begins with hex: but the rest is not hexadecimal digits") from None
+
+
+@cache
+def _converter() -> cattrs.Converter:
+    """Made at first use, so that other commands do not import cattrs."""
+    from trmq.structuring import make_converter
+
+    return make_converter()
+
+
+def _read_json(line: bytes, number: int) -> Line:
+    try:
+        data = json.loads(line)
     except ValueError as error:
         raise MessageIllegal(f"line {number} is not JSON: {error}") from None
-    if not isinstance(fields, dict) or fields.get("body") is None or fields.keys() - LINE_FIELDS.keys() - CONSUMED:
-        known = ", ".join(sorted(LINE_FIELDS))
-        raise MessageIllegal(f"line {number} must be a JSON object with a body and otherwise only {known}")
-    fields = {name: value for name, value in fields.items() if name in LINE_FIELDS and value is not None}
-    for name, value in fields.items():
-        if not LINE_FIELDS[name](value):
-            raise MessageIllegal(f"line {number}: {name} is {json.dumps(value)[:60]}: give {EXPECTED[name]}")
-    return fields
+    known = attrs.fields_dict(Line)
+    if not isinstance(data, dict) or data.get("body") is None or data.keys() - known.keys() - CONSUMED:
+        raise MessageIllegal(f"line {number} must be a JSON object with a body and otherwise only {', '.join(sorted(known))}")
+    try:
+        return _converter().structure(data, Line)
+    except ExceptionGroup as errors:
+        name = cast("cattrs.ClassValidationError", errors).group_exceptions()[0][0][1].name
+        raise MessageIllegal(f"line {number}: {name} is {json.dumps(data[name])[:60]}: give {EXPECTED.get(name, 'a string')}") from None

@@ -1,98 +1,101 @@
-"""The types of configuration values. Each attribute of a config class has a key, a reader and a description.
+"""The types of configuration values. Each attribute of a config class has a key, a type, checks and a description.
 
-A reader converts the text from a file, a flag or the environment, or raises `ValueError`. `expects` describes the valid values for the
-error message. Sizes and times are plain integers, as in Java.
+`read` converts the text from a file, a flag or the environment: cattrs makes a value of the type, and validators of attrs check it.
+`expects` describes the valid values for the error message. Sizes and times are plain integers, as in Java.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Any
+from functools import cache
+from typing import TYPE_CHECKING, Any, NewType
 
 import attrs
+from attrs.validators import ge, in_, le, matches_re, max_len
+
+if TYPE_CHECKING:
+    import cattrs
 
 INT_MAX = (1 << 31) - 1
 LONG_MAX = (1 << 63) - 1
 
 DELAY_UNITS_MS = {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 _ENDPOINT = re.compile(r"(\[[0-9a-fA-F:.%\w]+\]|[^\s:;,\[\]]+):(\d{1,5})")
-_NAME = re.compile(r"[%|a-zA-Z0-9_-]+")
+
+Copies = NewType("Copies", str)
+Endpoints = NewType("Endpoints", str)
+Check = Callable[[Any, Any, Any], object]
 
 
-def _field(default: Any, read: Callable[[str], Any], expects: str, key: str | None, doc: str) -> Any:
-    return attrs.field(default=default, metadata={"read": read, "expects": expects, "key": key, "doc": doc})
+@cache
+def _converter() -> cattrs.BaseConverter:
+    """Made at first use, so that a program that reads no configuration does not import cattrs."""
+    import cattrs
+
+    converter = cattrs.BaseConverter()
+    converter.register_structure_hook(bool, lambda text, _: bool(("false", "true").index(text.lower())))
+    converter.register_structure_hook(Copies, lambda text, _: text.lower().lstrip("0"))
+    converter.register_structure_hook(Endpoints, lambda text, _: ";".join(parse_endpoints(text)))
+    return converter
+
+
+def read(attribute: attrs.Attribute[Any], text: str) -> Any:
+    """The value of a text. Raises `ValueError`. The checks are not the attribute's own validators, so a simulation may go beyond them."""
+    matches_re(attribute.metadata["form"], re.DOTALL)(None, attribute, text)
+    value = _converter().structure(text, attribute.metadata["type"])
+    for check in attribute.metadata["checks"]:
+        check(None, attribute, value)
+    return value
+
+
+def _field(default: Any, doc: str, kind: Any, expects: str, *checks: Check, form: str = ".*", key: str | None = None) -> Any:
+    """`form` is a pattern for the text, and `checks` are for the value."""
+    return attrs.field(default=default, metadata={"type": kind, "form": form, "checks": checks, "expects": expects, "key": key, "doc": doc})
+
+
+def _gives(function: Callable[[Any], object]) -> Check:
+    """A check that `function(value)` is true."""
+
+    def check(_: object, __: object, value: Any) -> None:
+        if not function(value):
+            raise ValueError(value)
+
+    return check
 
 
 def whole(default: Any, doc: str, low: int = 0, high: int = INT_MAX, *, key: str | None = None, multiple: int = 1) -> Any:
     """An integer from `low` to `high`, both inclusive."""
-
-    def read(text: str) -> int:
-        if not re.fullmatch(r"[+-]?[0-9]{1,19}", text):
-            raise ValueError
-        value = int(text)
-        if not low <= value <= high or value % multiple:
-            raise ValueError
-        return value
-
     step = f" that is a multiple of {multiple}" if multiple > 1 else ""
-    return _field(default, read, f"a whole number from {low} to {high}{step}, in plain digits", key, doc)
+    expects = f"a whole number from {low} to {high}{step}, in plain digits"
+    return _field(default, doc, int, expects, ge(low), le(high), _gives(lambda n: not n % multiple), form="[+-]?[0-9]{1,19}", key=key)
 
 
 def copies(default: str, doc: str) -> Any:
     """A number of replicas (at least 1) or `all`, kept as text."""
-
-    def read(text: str) -> str:
-        if text.lower() == "all":
-            return "all"
-        if not re.fullmatch(r"[0-9]{1,3}", text) or not int(text):
-            raise ValueError
-        return str(int(text))
-
-    return _field(default, read, "a whole number from 1 to 999, or all", None, doc)
+    return _field(default, doc, Copies, "a whole number from 1 to 999, or all", _gives(bool), form="(?i:all)|[0-9]{1,3}")
 
 
 def flag(default: bool, doc: str, *, key: str | None = None) -> Any:
-    def read(text: str) -> bool:
-        lower = text.lower()
-        if lower not in {"true", "false"}:
-            raise ValueError
-        return lower == "true"
-
-    return _field(default, read, "true or false", key, doc)
+    return _field(default, doc, bool, "true or false", key=key)
 
 
 def text(default: str, doc: str, *, key: str | None = None) -> Any:
-    return _field(default, str, "a text", key, doc)
+    return _field(default, doc, str, "a text", key=key)
 
 
 def name(default: str, doc: str, *, length_max: int = 127) -> Any:
     """A cluster or broker name: it becomes a topic name too, so a topic's rules hold."""
-
-    def read(value: str) -> str:
-        if value and (len(value) > length_max or not _NAME.fullmatch(value)):
-            raise ValueError
-        return value
-
-    return _field(default, read, f"at most {length_max} letters, digits, '-', '_', '%' or '|'", None, doc)
+    expects = f"at most {length_max} letters, digits, '-', '_', '%' or '|'"
+    return _field(default, doc, str, expects, max_len(length_max), form="[%|a-zA-Z0-9_-]*")
 
 
 def choice(default: str, options: tuple[str, ...], doc: str) -> Any:
-    def read(value: str) -> str:
-        if value not in options:
-            raise ValueError
-        return value
-
-    return _field(default, read, " or ".join(options), None, doc)
+    return _field(default, doc, str, " or ".join(options), in_(options))
 
 
 def path(default: str, doc: str) -> Any:
-    def read(value: str) -> str:
-        if "," in value or "\0" in value:
-            raise ValueError
-        return value
-
-    return _field(default, read, "one path (several, separated by commas, are not supported)", None, doc)
+    return _field(default, doc, str, "one path (several, separated by commas, are not supported)", form="[^,\0]*")
 
 
 def parse_endpoints(value: str) -> tuple[str, ...]:
@@ -112,20 +115,11 @@ def peer_entries(value: str) -> list[tuple[str, str]]:
 
 
 def endpoints(default: str, doc: str) -> Any:
-    def read(value: str) -> str:
-        return ";".join(parse_endpoints(value))
-
-    return _field(default, read, "host:port, several separated by ';'", None, doc)
+    return _field(default, doc, Endpoints, "host:port, several separated by ';'")
 
 
 def endpoint(default: str, doc: str) -> Any:
-    def read(value: str) -> str:
-        found = parse_endpoints(value)
-        if len(found) > 1:
-            raise ValueError
-        return found[0] if found else ""
-
-    return _field(default, read, "one host:port", None, doc)
+    return _field(default, doc, Endpoints, "one host:port", _gives(lambda value: ";" not in value))
 
 
 def parse_delay_levels(value: str) -> tuple[int, ...]:
@@ -141,13 +135,9 @@ def parse_delay_levels(value: str) -> tuple[int, ...]:
 
 def delay_levels(default_ms: tuple[int, ...], doc: str) -> Any:
     default = " ".join(next(f"{ms // size}{unit}" for unit, size in reversed(DELAY_UNITS_MS.items()) if not ms % size) for ms in default_ms)
-
-    def read(value: str) -> str:
-        if not parse_delay_levels(value):
-            raise ValueError
-        return value
-
-    return _field(default, read, "numbers with a unit s, m, h or d, separated by blanks, as in '1s 5s 1m 2h'", None, doc)
+    return _field(
+        default, doc, str, "numbers with a unit s, m, h or d, separated by blanks, as in '1s 5s 1m 2h'", _gives(parse_delay_levels)
+    )
 
 
 def parse_hours(value: str) -> tuple[int, ...]:
@@ -159,11 +149,7 @@ def parse_hours(value: str) -> tuple[int, ...]:
 
 
 def hours(default: str, doc: str) -> Any:
-    def read(value: str) -> str:
-        parse_hours(value)
-        return value
-
-    return _field(default, read, "hours of the day from 00 to 23, several separated by ';'", None, doc)
+    return _field(default, doc, str, "hours of the day from 00 to 23, several separated by ';'", _gives(parse_hours))
 
 
 def key_of(attribute: attrs.Attribute[Any]) -> str:

@@ -11,7 +11,7 @@ server's prefix is `TRMQ_NAMESRV_`. RocketMQ's `NAMESRV_ADDR` works too. A varia
 from __future__ import annotations
 
 import difflib
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
 import attrs
@@ -21,7 +21,7 @@ from trmq.errors import ConfigError
 from . import keys
 from .broker import BrokerConfig
 from .controller import ControllerConfig
-from .fields import in_java, key_of
+from .fields import in_java, key_of, read
 from .namesrv import NamesrvConfig
 from .properties import format_properties, parse_properties
 from .server import ServerConfig
@@ -158,9 +158,8 @@ def _from_flags(kind: type[C], flags: Mapping[str, object]) -> Iterator[Setting]
 
 def read_value(attribute: attrs.Attribute[Any], setting: Setting) -> Any:
     """The checked value of a setting. Raises `ConfigError` naming origin, key, value and what is expected."""
-    read: Callable[[str], Any] = attribute.metadata["read"]
     try:
-        return read(setting.value.strip())
+        return read(attribute, setting.value.strip())
     except ValueError:
         raise ConfigError(f"{setting.origin}: {setting.key}={setting.value!r} must be {attribute.metadata['expects']}") from None
 

@@ -1,0 +1,351 @@
+"""A strict cattrs converter for data from outside, and its errors as one sentence.
+
+By default cattrs converts whatever it can: "abc" becomes ["a", "b", "c"], null becomes "None", and 1.9 becomes 1. This converter refuses
+such data. A hook that writes leaves a value of the wrong type unchanged where it can. Reading it back then names the field.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, MutableMapping, MutableSequence, MutableSet, Sequence, Set
+from contextlib import suppress
+from dataclasses import fields, is_dataclass
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from math import isfinite
+from types import NoneType, UnionType
+from typing import Any, Literal, Union, get_args, get_origin
+from uuid import UUID
+
+import attrs
+import cattrs
+import msgspec
+from cattrs.disambiguators import create_default_dis_func
+from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn
+
+Hook = Callable[[Any, Any], Any]
+
+PLAIN = {str: "a string", int: "a whole number", bool: "true or false", NoneType: "null"}
+AS_TEXT = {
+    datetime: "a time like 2030-01-31T12:00:00Z, or milliseconds since 1970",
+    date: "a date like 2030-01-31",
+    time: "a time like 12:00:00",
+    timedelta: "a duration like PT90S",
+    UUID: "a UUID",
+    Decimal: "a decimal number",
+    bytes: "bytes, in JSON as base64",
+}
+"""The types that JSON carries as a string."""
+LISTS: dict[object, Callable[[Iterable[Any]], object]] = {
+    **{kind: kind for kind in (list, tuple, set, frozenset, deque)},
+    Sequence: tuple,
+    MutableSequence: list,
+    Set: frozenset,
+    MutableSet: set,
+}
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+EARLIEST_MS = 100_000_000_000
+"""A time in 1973. A smaller number is probably in seconds."""
+PROBLEMS_MAX, SHOWN_MAX = 3, 60
+
+
+class Misfit(ValueError):
+    """A value is not of the expected type."""
+
+    def __init__(self, expected: str, value: object) -> None:
+        super().__init__(f"expected {expected}, got {_shown(value)}")
+
+
+def _shown(value: object) -> str:
+    if isinstance(value, list | dict):
+        return "a list" if isinstance(value, list) else "an object"
+    if value is None or isinstance(value, bool):
+        return msgspec.json.encode(value).decode()
+    return repr(value[:SHOWN_MAX] if isinstance(value, str | bytes) else value)[:SHOWN_MAX]
+
+
+def explain(error: Exception) -> str:
+    """The first problems of a failed `structure`, each with its place: "expected a list, got 'abc' @ $.items"."""
+    problems = cattrs.transform_error(error, format_exception=_problem)
+    more = f"; and {len(problems) - PROBLEMS_MAX} more" if len(problems) > PROBLEMS_MAX else ""
+    return "; ".join(problems[:PROBLEMS_MAX]) + more
+
+
+def _problem(error: BaseException, kind: type | None) -> str:
+    if isinstance(error, KeyError):
+        return "the field is missing"
+    text = error.args[0] if error.args and isinstance(error.args[0], str) else str(error)  # a validator of attrs has more arguments
+    return text if isinstance(error, ValueError) else f"{type(error).__name__}: {error}"
+
+
+def name_of(kind: Any) -> str:
+    if _is_union(kind):
+        return " | ".join(map(name_of, get_args(kind)))
+    return "None" if kind is NoneType else kind.__name__ if isinstance(kind, type) else str(kind)
+
+
+def make_converter(*, camel_case: bool = False, forbid_extra_keys: bool = False) -> cattrs.Converter:
+    """A new converter with the rules of typed topics. Register your own hooks on it, and pass it to `Client.topic`.
+
+    `camel_case`: the field `paid_at` is `paidAt` in the message, as Java names it. `forbid_extra_keys`: an unknown field is an error.
+
+    >>> from decimal import Decimal
+    >>> trmq.make_converter().structure(["1.50"], list[Decimal])
+    [Decimal('1.50')]
+    """
+    converter = cattrs.Converter(forbid_extra_keys=forbid_extra_keys)
+    for kind in (*PLAIN, Enum):
+        converter.register_structure_hook(kind, _read_plain)
+    converter.register_structure_hook(float, _read_float)
+    converter.register_unstructure_hook(float, _write_float)
+    for kind in AS_TEXT:
+        converter.register_structure_hook(kind, _read_text)
+        converter.register_unstructure_hook(kind, _write_bytes if kind is bytes else msgspec.to_builtins)
+    converter.register_structure_hook_func(lambda kind: get_origin(kind) is Literal, _read_literal)
+    converter.register_structure_hook_factory(_is_list, _list_reader)
+    converter.register_unstructure_hook_factory(_is_list, _list_writer)
+    converter.register_structure_hook_factory(lambda kind: _origin(kind) in (dict, Mapping, MutableMapping), _dict_reader)
+    classes = _Classes(camel_case)
+    converter.register_structure_hook_factory(_is_class, classes.reader)
+    converter.register_unstructure_hook_factory(_is_class, classes.writer)
+    converter.register_structure_hook_factory(_has_choices, classes.union_reader)
+    converter.register_unstructure_hook_factory(_has_choices, _union_writer)
+    return converter
+
+
+def _origin(kind: Any) -> Any:
+    return get_origin(kind) or kind
+
+
+def _is_list(kind: Any) -> bool:
+    return _origin(kind) in LISTS
+
+
+def _is_class(kind: Any) -> bool:
+    return isinstance(origin := _origin(kind), type) and (attrs.has(origin) or is_dataclass(origin))
+
+
+def _is_union(kind: Any) -> bool:
+    return get_origin(kind) in (Union, UnionType)
+
+
+def _has_choices(kind: Any) -> bool:
+    """Whether this is a union other than `X | None`, which cattrs reads strictly."""
+    return _is_union(kind) and len(set(get_args(kind)) - {NoneType}) > 1
+
+
+# --- single values
+
+
+def _read_plain(value: Any, kind: Any) -> Any:
+    """cattrs calls this for subclasses too, such as a `StrEnum`."""
+    if kind in PLAIN:
+        if type(value) is not kind:
+            raise Misfit(PLAIN[kind], value)
+        return value
+    if not issubclass(kind, Enum):
+        return kind(_read_plain(value, str if issubclass(kind, str) else int))
+    with suppress(ValueError):
+        if type((member := kind(value)).value) is type(value):
+            return member
+    raise Misfit(" or ".join(repr(member.value) for member in kind), value)
+
+
+def _read_literal(value: Any, kind: Any) -> Any:
+    choices = [(each.value if isinstance(each, Enum) else each, each) for each in get_args(kind)]
+    for written, choice in choices:
+        if type(written) is type(value) and written == value:
+            return choice
+    raise Misfit(" or ".join(repr(written) for written, _ in choices), value)
+
+
+def _read_float(value: Any, kind: Any) -> Any:
+    if type(value) is not int and not isinstance(value, float):
+        raise Misfit("a number", value)
+    return kind(value)
+
+
+def _write_float(value: Any) -> Any:
+    if isinstance(value, float) and not isfinite(value):
+        raise Misfit("a finite number", value)  # JSON would get null
+    return value
+
+
+def _write_bytes(value: Any) -> Any:
+    if isinstance(value, str):
+        raise Misfit("bytes", value)  # it could pass for base64
+    return value
+
+
+def _read_text(value: Any, kind: Any) -> Any:
+    base = next(each for each in kind.__mro__ if each in AS_TEXT)
+    with suppress(ValueError, ArithmeticError):
+        if base is datetime and type(value) is int and value >= EARLIEST_MS:
+            return EPOCH + timedelta(milliseconds=value)
+        found = msgspec.convert(repr(value) if base is Decimal and isinstance(value, float) else value, base)
+        if base is not Decimal or found.is_finite():
+            return found
+    raise Misfit(AS_TEXT[base], value)
+
+
+# --- collections. They stop at the first bad item, because one message can hold a million.
+
+
+def _hook(kind: Any, converter: cattrs.Converter) -> Hook:
+    try:
+        return converter.get_structure_hook(kind)
+    except RecursionError:  # the way of cattrs to say that a class contains itself
+        return converter.structure
+
+
+def _item_error(error: Exception, place: Any, item: Any, whole: Any) -> Exception:
+    error.add_note(cattrs.IterableValidationNote(f"at {_shown(place)}", place, item))
+    return cattrs.IterableValidationError(f"While structuring {whole}", [error], whole)
+
+
+def _item_types(kind: Any) -> tuple[tuple[Any, ...], bool]:
+    """The types of a list's items, and whether there is one type for each position."""
+    items = get_args(kind) or (Any, ...)
+    fixed = _origin(kind) is tuple and items[-1] is not ...
+    return (items if fixed else items[:1]), fixed
+
+
+def _list_reader(kind: Any, converter: cattrs.Converter) -> Hook:
+    items, fixed = _item_types(kind)
+    hooks, make = [(_hook(item, converter), item) for item in items], LISTS[_origin(kind)]
+
+    def read(value: Any, _: Any) -> object:
+        if not isinstance(value, list | tuple) or (fixed and len(value) != len(items)):
+            raise Misfit(f"a list of {len(items)} items" if fixed else "a list", value)
+        found = []
+        for index, each in enumerate(value):
+            hook, item = hooks[index if fixed else 0]
+            try:
+                found.append(hook(each, item))
+            except Exception as error:
+                raise _item_error(error, index, item, kind) from None
+        return make(found)
+
+    return read
+
+
+def _list_writer(kind: Any, converter: cattrs.Converter) -> Callable[[Any], Any]:
+    items, fixed = _item_types(kind)
+
+    def write(value: Any) -> Any:
+        if not isinstance(value, Sequence | Set) or isinstance(value, str | bytes) or (fixed and len(value) != len(items)):
+            return value
+        return [converter.unstructure(each, items[index if fixed else 0]) for index, each in enumerate(value)]
+
+    return write
+
+
+def _dict_reader(kind: Any, converter: cattrs.Converter) -> Hook:
+    key_type, item = get_args(kind) or (Any, Any)
+    read_key, read_item = _hook(key_type, converter), _hook(item, converter)
+    numbered = isinstance(base := getattr(key_type, "__supertype__", key_type), type) and issubclass(base, int)
+
+    def read(value: Any, _: Any) -> object:
+        if not isinstance(value, dict):
+            raise Misfit("an object", value)
+        found = {}
+        for key, each in value.items():
+            try:
+                in_digits = numbered and isinstance(key, str) and re.fullmatch("-?[0-9]+", key)  # JSON's keys are strings
+                found[read_key(int(key) if in_digits else key, key_type)] = read_item(each, item)
+            except Exception as error:
+                raise _item_error(error, key, item, kind) from None
+        return found
+
+    return read
+
+
+# --- classes and unions
+
+
+@attrs.frozen
+class _Classes:
+    """Makes the hooks for attrs classes and dataclasses."""
+
+    camel_case: bool
+
+    def _renamed(self, kind: Any) -> dict[str, str]:
+        origin = _origin(kind)
+        names = [field.name for field in (attrs.fields(origin) if attrs.has(origin) else fields(origin))] if self.camel_case else []
+        return {name: re.sub(r"(?<=[^_])_(\w)", lambda found: found[1].upper(), name) for name in names}
+
+    def _overrides(self, kind: Any) -> dict[str, Any]:
+        return {name: cattrs.override(rename=written) for name, written in self._renamed(kind).items()}
+
+    def reader(self, kind: Any, converter: cattrs.Converter) -> Hook:
+        read_fields: Hook = make_dict_structure_fn(kind, converter, **self._overrides(kind))
+
+        def read(value: Any, _: Any) -> Any:
+            if not isinstance(value, dict):
+                raise Misfit("an object", value)
+            return read_fields(value, kind)
+
+        vars(read).update(vars(read_fields))  # its `overrides` tell the members of a union apart
+        return read
+
+    def writer(self, kind: Any, converter: cattrs.Converter) -> Callable[[Any], Any]:
+        write_fields, origin = make_dict_unstructure_fn(kind, converter, **self._overrides(kind)), _origin(kind)
+
+        def write(value: Any) -> Any:
+            if not isinstance(value, origin):
+                raise Misfit(origin.__name__, value)
+            return write_fields(value)
+
+        return write
+
+    def _chooser(self, classes: Sequence[Any], converter: cattrs.Converter) -> Hook:
+        """Reads one of several classes. cattrs chooses it by a `Literal` field, or by a field that the others lack."""
+        names = " | ".join(map(name_of, classes))
+        changes = [getattr(_hook(each, converter), "overrides", None) or self._overrides(each) for each in classes]
+        renamed = {name: change.rename for some in changes for name, change in some.items() if change.rename}
+        try:
+            choose: Callable[[Any], Any] = create_default_dis_func(converter, *classes, overrides={})
+        except TypeError:
+            raise TypeError(f"nothing tells {names} apart: give each class a field like `kind: Literal['paid'] = 'paid'`") from None
+
+        def read(value: Any, _: Any) -> Any:
+            try:
+                chosen = choose(value | {name: value[written] for name, written in renamed.items() if written in value})
+            except (KeyError, ValueError, TypeError):
+                raise Misfit(f"the fields of {names}", value) from None
+            return converter.structure(value, chosen)
+
+        return read
+
+    def union_reader(self, kind: Any, converter: cattrs.Converter) -> Hook:
+        """An object is read as one of the classes. Other values try each other member; `str` is the last, because it fits most."""
+        members = get_args(kind)
+        if len(texts := [name_of(each) for each in members if each is str or each in AS_TEXT]) > 1:
+            raise TypeError(f"{' and '.join(texts)} are both written as a string, so one union cannot hold both")
+        classes = [each for each in members if _is_class(each)]
+        read_class = None if not classes else _hook(classes[0], converter) if len(classes) == 1 else self._chooser(classes, converter)
+        rank = {int: -2, float: -1, str: 1}
+        others = [(_hook(each, converter), each) for each in sorted(members, key=lambda each: rank.get(each, 0)) if each not in classes]
+
+        def read(value: Any, _: Any) -> Any:
+            if read_class is not None and isinstance(value, dict):
+                return read_class(value, classes[0])
+            for hook, member in others:
+                with suppress(ValueError, cattrs.BaseValidationError):
+                    return hook(value, member)
+            raise Misfit(name_of(kind), value)
+
+        return read
+
+
+def _union_writer(kind: Any, converter: cattrs.Converter) -> Callable[[Any], Any]:
+    classes = tuple(_origin(each) for each in get_args(kind) if _is_class(each))
+
+    def write(value: Any) -> Any:
+        if _is_class(type(value)) and not isinstance(value, classes):
+            raise Misfit(name_of(kind), value)  # with the same fields, it would arrive as another class
+        return converter.unstructure(value)
+
+    return write
