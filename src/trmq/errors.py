@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+CLIENT_CLOSED = "this client is closed: use it inside its `with` block, or open another"
+
 
 class TrmqError(Exception):
     """The base class. `definite` is True if the operation surely had no effect, and False if its outcome is unknown."""

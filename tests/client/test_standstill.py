@@ -118,8 +118,8 @@ async def test_members_with_different_topics_are_told(autojump_clock: Clock, cap
         assert not told(caplog)
         async with one.consumer("T", group="g"), two.consumer("U", group="g"):
             await trio.sleep(100)
-        (line,) = told(caplog)
-        assert "different topics, or with different filters (T, U)" in line
+        assert len(told(caplog)) == 3, "the broker and both members"
+        assert all("different topics, or with different filters (T, U)" in line for line in told(caplog))
 
 
 async def test_a_reset_skips_what_was_fetched_already(autojump_clock: Clock) -> None:

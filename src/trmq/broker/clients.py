@@ -105,6 +105,8 @@ class ConsumerGroup(Generic[C]):
     def remove(self, conn: C) -> bool:
         """True if it was a member."""
         self._listed = None
+        if conn in self.members:
+            self.conflicts = ""  # it may have been the one that differed; if not, the next heartbeats show that
         return self.members.pop(conn, None) is not None
 
     @property

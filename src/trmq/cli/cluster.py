@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from trmq.client import Client
+from trmq.client.broker_health import UNREACHABLE_HINT
 from trmq.errors import TrmqError
 
 from .options import Format, NameServer
@@ -27,7 +28,13 @@ def list_cluster(*, namesrv: NameServer = None, output: Format = Output.table) -
                     "state": "up",
                 }
             except TrmqError as error:
-                row |= {"version": "", "in_per_s": 0.0, "out_per_s": 0.0, "delay_ms": "", "state": str(error)}
+                row |= {
+                    "version": "",
+                    "in_per_s": 0.0,
+                    "out_per_s": 0.0,
+                    "delay_ms": "",
+                    "state": str(error).removesuffix(UNREACHABLE_HINT),
+                }
             rows.append(row)
         show(rows, output, empty="no broker is registered")
 

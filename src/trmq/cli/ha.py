@@ -17,6 +17,7 @@ from cyclopts import Parameter
 
 from trmq.client import Client
 from trmq.client.admin import BrokerInfo
+from trmq.client.broker_health import UNREACHABLE_HINT
 from trmq.client.elections import ControllerReport, controller_addresses
 from trmq.config.fields import peer_entries
 from trmq.errors import ConfigError, ConnectionLost, RequestTimeout, TrmqError
@@ -266,7 +267,7 @@ async def ask(mq: Client, info: BrokerInfo) -> BrokerReport:
         runtime = await mq.admin.broker_runtime(info.address)
         config = await mq.admin.broker_config(info.address)
     except TrmqError as error:
-        return BrokerReport(info, error=str(error))
+        return BrokerReport(info, error=str(error).removesuffix(UNREACHABLE_HINT))
     try:
         return BrokerReport(info, runtime=runtime, config=config, ha=await mq.admin.ha_status(info.address))
     except TrmqError as error:

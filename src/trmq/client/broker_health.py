@@ -44,7 +44,7 @@ from .routes import MASTER, UNLISTED, TopicRoute
 logger = logging.getLogger("trmq.client")
 
 QUIET, QUIET_ALONE = 1.0, 3.0
-UNREACHABLE_HINT = "; it registered with this address, which must be reachable from here: see its brokerIP1"
+UNREACHABLE_HINT = "; if it runs, set its brokerIP1 to an address that this machine can reach (in Docker: the host's, with the same port)"
 INTRODUCED, NAMED = "groups", "named"
 """Keys in a connection's `state`: the consumer groups that the broker knows, and whether it was asked for its name."""
 NAME = re.compile(rb"^brokerName=([^\r\n]+)", re.MULTILINE)

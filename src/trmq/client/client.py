@@ -16,7 +16,7 @@ from typing import TypedDict, Unpack
 
 import trio
 
-from trmq.errors import ConfigError
+from trmq.errors import CLIENT_CLOSED, ConfigError, ConnectionLost
 from trmq.host import Address, Host
 from trmq.route import rebalance
 from trmq.wire.names import INNER_PRODUCER_GROUP
@@ -120,6 +120,8 @@ class Client:
         `retry_in_group`: seconds for which a send with an unknown outcome is repeated at the same broker group, which can recognise it
         (duplicateWindowKeys). Then the send fails, or with `then_other_groups` it goes on at other groups and may be stored twice.
         """
+        if self._instance.remoting.closed:
+            raise ConnectionLost(CLIENT_CLOSED, definite=True)
         if then_other_groups and retry_in_group is None:
             raise ConfigError("then_other_groups needs retry_in_group: without it, every retry goes to another broker group")
         make = Sender if retry_in_group is None else partial(GroupSender, stay_s=retry_in_group, then_elsewhere=then_other_groups)
@@ -273,7 +275,10 @@ class Client:
         (subscription,) = subscriptions_of(topic, filter, self._instance.host.wall_ms())
         reader = Reader(self._instance, subscription, group)
         await reader.open()
-        yield reader
+        try:
+            yield reader
+        finally:
+            reader.closed = True
 
 
 @asynccontextmanager

@@ -19,7 +19,7 @@ from typing import Any
 
 import trio
 
-from trmq.errors import ConfigError, ConnectionLost
+from trmq.errors import CLIENT_CLOSED, ConfigError, ConnectionLost
 from trmq.key_window import KeyWindow
 from trmq.message import MessageQueue
 
@@ -75,7 +75,7 @@ class Consumer:
         size, seconds = options.duplicate_window, options.duplicate_window_s
         self.handled = Handled(KeyWindow(size, seconds), self._finish, self._offer_again) if size else None
         self.take_nowait = self.ready.take_nowait if self.handled is None else partial(self.handled.take, self.ready)
-        self.opened = False
+        self.opened = self.closed = False
         self._rebalancer = Rebalancer(instance, options, self.assignment, strategy, self)
         self._pulls: dict[ProcessQueue[Delivery], trio.CancelScope] = {}
         self._pull_nursery = pulls
@@ -90,7 +90,7 @@ class Consumer:
         await first_routes(self.instance, [subscription.topic for subscription in self.options.subscriptions], self.group)
         self._refuse_second()  # another one may have been opened meanwhile
         if self.ready.stopped:
-            raise ConnectionLost("this client is closed", definite=True)
+            raise ConnectionLost(CLIENT_CLOSED, definite=True)
         self.instance.consumers[self.group] = self
         self.opened = True
         for subscription in self.subscriptions:
@@ -129,6 +129,7 @@ class Consumer:
 
     def detach(self) -> None:
         """The last step of closing. It never waits."""
+        self.closed = True
         self._tasks.cancel()
         for cache in self.assignment.held():
             cache.drop()
@@ -143,6 +144,8 @@ class Consumer:
     # --- iteration
 
     def __aiter__(self) -> Consumer:
+        if self.closed:
+            raise ConnectionLost("this consumer is closed: receive inside its `with` block, or open another", definite=True)
         return self
 
     async def __anext__(self) -> Delivery:
@@ -224,6 +227,8 @@ class Consumer:
 
     def acked(self, message: Delivery) -> None:
         self.acked_count += 1
+        if self.closed:
+            self.stall_warnings.acked_late()
         self._finish(message)
         if self.handled is not None:
             self.handled.acked(message)

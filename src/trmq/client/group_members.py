@@ -9,10 +9,12 @@ Source: `MQClientInstance#findConsumerIdList`, which asks any one broker; ref:cl
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 from trmq.errors import RemoteRefused
 from trmq.wire import fastjson
 from trmq.wire.codes import RequestCode
+from trmq.wire.headers.pull import CONFLICTS
 
 from .instance import Instance
 from .parallel import ask_each
@@ -21,9 +23,9 @@ from .routes import MASTER, TopicRoute
 logger = logging.getLogger("trmq.client")
 
 
-async def group_members(instance: Instance, group: str, route: TopicRoute) -> set[str] | None:
+async def group_members(instance: Instance, group: str, route: TopicRoute, on_conflict: Callable[[str], None]) -> set[str] | None:
     """The client ids of the group, from the brokers of `route`. None: no broker answers. Empty: the brokers list no member even after our
-    heartbeat, so they refuse the group."""
+    heartbeat, so they refuse the group. `on_conflict(topics)` is called if a broker says that the members' subscriptions differ."""
     there = [
         (number, address)
         for members in route.brokers.values()
@@ -38,6 +40,8 @@ async def group_members(instance: Instance, group: str, route: TopicRoute) -> se
             answer = await instance.ask(address, RequestCode.GET_CONSUMER_LIST_BY_GROUP, {"consumerGroup": group})
         except RemoteRefused:
             return set()  # this broker knows no member of the group
+        if topics := answer.ext.get(CONFLICTS):
+            on_conflict(topics)
         return set(fastjson.loads(answer.body).get("consumerIdList") or ())
 
     for attempt in range(2):

@@ -16,7 +16,7 @@ from typing import Any, Protocol
 import attrs
 import trio
 
-from trmq.errors import ConnectionLost, RemoteRefused
+from trmq.errors import CLIENT_CLOSED, ConnectionLost, RemoteRefused
 from trmq.remoting import RemotingClient
 from trmq.signals import Signal
 from trmq.wire import fastjson
@@ -112,7 +112,7 @@ class Heartbeats:
                     done.set()
 
         if self._remoting.closed:
-            raise ConnectionLost("this client is closed", definite=True)
+            raise ConnectionLost(CLIENT_CLOSED, definite=True)
         for address in sorted(addresses):
             self._nursery.start_soon(tell, address)
         if addresses:

@@ -19,7 +19,7 @@ from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.unique_key import UniqueKeys
 
-from .broker_health import BrokerHealth
+from .broker_health import UNREACHABLE_HINT, BrokerHealth
 from .calls import API_TIMEOUT, SOON, call, offset_of
 from .heartbeats import Heartbeats, RegisteredConsumer, heartbeat_bodies
 from .name_servers import NameServers
@@ -39,7 +39,9 @@ class Instance:
         if not name_servers:
             raise ConfigError("no name server address: give namesrv as 'host:port', several separated by ';'")
         self.host = host
-        self.remoting = RemotingClient(host, nursery, on_request=self._on_request, on_closed=self._on_closed)
+        self.remoting = RemotingClient(host, nursery, on_request=self._on_request, on_closed=self._on_closed, advice=self._advice)
+        self._reached: set[Address] = set()
+        """The addresses to which a connection was open once."""
         serial = host.random.getrandbits(40)
         self.client_id = f"{host.local_ip()}@{host.process_id}#{serial}"
         self.keys = UniqueKeys(host.local_ip(), host.process_id, serial & 0x7FFFFFFF, host.wall_ms())
@@ -159,8 +161,12 @@ class Instance:
             nursery.start_soon(self.heartbeats.run)
             nursery.start_soon(self._new_masters.run)
 
+    def _advice(self, address: Address) -> str:
+        return "" if address in self._reached or address in self.name_servers.addresses else UNREACHABLE_HINT
+
     def _on_closed(self, address: Address) -> None:
         """A broker forgets our groups when the connection ends. So it counts as lost until it has answered a new heartbeat."""
+        self._reached.add(address)
         if address not in self.name_servers.addresses:
             ip, port = address
             self.health.lost(f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}")

@@ -162,6 +162,10 @@ def _encode_extra(
     tag: str | None, keys: Sequence[str] | str, properties: Mapping[str, str] | None, delay_level: int, sharding_key: str | None
 ) -> str:
     extra: dict[str, str] = {}
+    found = [keys] if isinstance(keys, str | bytes | int) else list(keys or ())
+    for what, text in (("the tag", tag), ("the sharding_key", sharding_key), *(("each key", key) for key in found)):
+        if not isinstance(text, str | None):
+            raise TypeError(f"{what} must be a str, not {type(text).__name__}: convert {text!r} first")
     for name, value in (properties or {}).items():
         if name in RESERVED:
             raise MessageIllegal(f"property {name!r} is reserved: use the argument made for it")
@@ -173,7 +177,6 @@ def _encode_extra(
             raise MessageIllegal(f"tag {tag!r} must not contain '||' or blanks at its ends; one message has one tag")
         extra[TAGS] = tag
     if keys:
-        found = [keys] if isinstance(keys, str) else list(keys)
         for key in found:
             if not key or KEY_SEPARATOR in key:
                 raise MessageIllegal(f"key {key!r} must not be empty or contain a blank, which separates keys")

@@ -20,6 +20,7 @@ from .parallel import NO_ANSWER, ask_each, ask_first
 
 logger = logging.getLogger("trmq.client")
 
+REMEDY = "; check the host and the port (9876 unless it was changed), and that a name server runs there: `trmq serve` starts one"
 HEAD_START = 0.5
 """If a name server has not answered after this many seconds, the next one is asked too."""
 
@@ -59,7 +60,7 @@ class NameServers:
         if self._has_routes() and not self._silent:  # without routes the caller fails, and its error says enough
             self._silent = True
             logger.warning("no name server answers (%s); going on with the routes known so far: %s", names, error)
-        return ConnectionLost(f"no name server answers ({names}): {error}", definite=True)
+        return ConnectionLost(f"no name server answers ({names}): {error}{REMEDY}", definite=True)
 
     async def _ask_one(self, address: Address, code: int, fields: Mapping[str, str] | None, body: bytes, timeout: float) -> Command:
         known = self._remoting.connected(address)

@@ -13,6 +13,7 @@ from trmq.wire.codes import RequestCode, ResponseCode
 
 from .first_routes import AGAIN, NO_BROKER, has_brokers
 from .instance import Instance
+from .name_servers import REMEDY
 from .parallel import ask_each
 from .routes import TopicRoute
 
@@ -95,7 +96,7 @@ class PublishRoutes:
             if trio.current_time() - limit.deadline < LATE:
                 break  # otherwise the loop was busy, and the answer may be waiting unread
         names = self._instance.name_servers.text("; ")
-        raise ConnectionLost(f"no name server answers in time ({names})", definite=True)
+        raise ConnectionLost(f"no name server answers in time ({names}){REMEDY}", definite=True)
 
     def lost(self, route: TopicRoute) -> set[str]:
         """The broker groups of the route that have no master, or a master that does not answer."""

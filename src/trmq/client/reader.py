@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import trio
 
-from trmq.errors import ConfigError
+from trmq.errors import ConfigError, ConnectionLost
 from trmq.message import MessageQueue
 from trmq.wire.codes import RequestCode
 
@@ -44,6 +44,7 @@ class Reader:
         self._positions = Positions(instance, subscription.topic)
         self._puller = ReaderPuller(instance, subscription, group or READER_GROUP, self._positions)
         self._turns = BrokerTurns()
+        self.closed = False
 
     @property
     def topic(self) -> str:
@@ -75,6 +76,10 @@ class Reader:
 
     def queues(self) -> tuple[MessageQueue, ...]:
         return self._positions.queues()
+
+    def _check_open(self) -> None:
+        if self.closed:
+            raise ConnectionLost("this reader is closed: read inside its `with` block, or open another", definite=True)
 
     def _check(self, queue: MessageQueue) -> MessageQueue:
         if queue not in self._positions.offsets or self._positions.is_gone(queue):
@@ -155,11 +160,13 @@ class Reader:
             raise error
 
     def _own_offsets(self) -> BrokerOffsets:
+        self._check_open()
         if self._offsets is None:
             raise ConfigError(f"this reader has no group to keep its offsets; give one: mq.reader({self.topic!r}, group=...)")
         return self._offsets
 
     async def _offset(self, code: int, queue: MessageQueue, more: Mapping[str, str] | None = None) -> int:
+        self._check_open()
         fields = {"topic": queue.topic, "queueId": str(queue.queue_id), "bname": queue.broker_name, **(more or {})}
         return await self._instance.ask_group_offset(queue.topic, queue.broker_name, code, fields)
 
@@ -172,6 +179,7 @@ class Reader:
         or does not answer is skipped while others have messages. Otherwise its `RemoteRefused`, `ConnectionLost` or `RequestTimeout` is
         raised, after at most 3 s or `timeout`.
         """
+        self._check_open()
         if max_records < 1:
             raise ConfigError(f"max_records={max_records}: must be at least 1")
         chosen = [self._check(queue) for queue in queues]

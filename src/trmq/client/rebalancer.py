@@ -123,7 +123,7 @@ class Rebalancer:
         """This member's share of the queues, or None while the members are unknown."""
         if self._options.broadcasting:
             return route.subscribe
-        members = await group_members(self._instance, self._options.group, route)
+        members = await group_members(self._instance, self._options.group, route, self._consumer.stall_warnings.conflict)
         if members is None:
             return None
         if not members:

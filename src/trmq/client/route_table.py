@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from trmq.errors import ConnectionLost, RemoteRefused, RouteNotFound, TrmqError
+from trmq.errors import CLIENT_CLOSED, ConnectionLost, RemoteRefused, RouteNotFound, TrmqError
 from trmq.message import AUTO_CREATE_TOPIC
 from trmq.signals import Signal
 from trmq.wire.bodies.route import TopicRouteData
@@ -42,7 +42,7 @@ class _RouteQuery:
     def __init__(self) -> None:
         self.answered = trio.Event()
         self.route: TopicRoute | None = None
-        self.error: TrmqError = ConnectionLost("this client is closed", definite=True)
+        self.error: TrmqError = ConnectionLost(CLIENT_CLOSED, definite=True)
 
 
 class RouteTable:
@@ -100,7 +100,7 @@ class RouteTable:
         question = self._questions.get((topic, create))
         if question is None:
             if self.closed:
-                raise ConnectionLost("this client is closed", definite=True)
+                raise ConnectionLost(CLIENT_CLOSED, definite=True)
             question = self._questions[topic, create] = _RouteQuery()
             self._nursery.start_soon(self._answer, question, topic, create)
         await question.answered.wait()
@@ -243,4 +243,7 @@ class RouteTable:
 
 
 def _not_found(topic: str) -> RouteNotFound:
-    return RouteNotFound(f"no route for topic {topic!r}: create it, or let a broker register with autoCreateTopicEnable=true")
+    return RouteNotFound(
+        f"no route for topic {topic!r}: check its name, or create it with `trmq topic create {topic}`; "
+        "a send creates a topic only with create_topics=True and a broker with autoCreateTopicEnable=true"
+    )

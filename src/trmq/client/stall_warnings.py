@@ -10,6 +10,7 @@ import trio
 
 from trmq.message import RETRY_PREFIX, MessageQueue
 from trmq.wire.codes import ResponseCode
+from trmq.wire.headers.pull import different_subscriptions
 
 from .delivery import Delivery
 from .process_queue import ProcessQueue
@@ -51,6 +52,15 @@ class StallWarnings:
     def unreadable(self, topic: str) -> None:
         """The topic's route has no readable queue."""
         self._tell(topic, f"group {self._group} gets no messages of topic {topic}: no queue of it may be read; give the topic permission 6")
+
+    def acked_late(self) -> None:
+        """The application has acked a message of a closed consumer."""
+        remedy = "finish each message inside the consumer's `with` block"
+        self._tell("late", f"a message was acknowledged after its consumer had closed, so group {self._group} gets it again; {remedy}")
+
+    def conflict(self, topics: str) -> None:
+        """A broker has seen members with different subscriptions."""
+        self._tell("conflict", different_subscriptions(self._group, topics))
 
     def look(self, caches: Collection[ProcessQueue[Delivery]]) -> None:
         """The periodic check for stuck full caches, and for messages that no handler takes."""

@@ -12,7 +12,7 @@ from typing import Any
 
 import trio
 
-from trmq.errors import ConfigError, ConnectionLost, DiskFailed
+from trmq.errors import CLIENT_CLOSED, ConfigError, ConnectionLost, DiskFailed
 from trmq.host import Address, Buffer, Host
 from trmq.remoting.connection import Connection
 from trmq.remoting.hub import Hub
@@ -86,7 +86,10 @@ class _Requests:
 
 
 class RemotingClient:
-    """A pool of connections. Its tasks live in `nursery`; `on_closed(address)` is called when an open connection has ended."""
+    """A pool of connections. Its tasks live in `nursery`; `on_closed(address)` is called when an open connection has ended.
+
+    `advice(address)` is added to the error for an address that cannot be reached.
+    """
 
     def __init__(
         self,
@@ -95,6 +98,7 @@ class RemotingClient:
         *,
         on_request: Callable[[Connection, Command], Answer] | None = None,
         on_closed: Callable[[Address], None] | None = None,
+        advice: Callable[[Address], str] = lambda address: "",
         connect_timeout: float = 3.0,
         limits: Limits | None = None,
     ) -> None:
@@ -102,6 +106,7 @@ class RemotingClient:
         self._nursery = nursery
         self._service = _Requests(on_request, self._ended)
         self._on_closed = on_closed
+        self._advice = advice
         self._connect_timeout = connect_timeout
         self._hub = Hub(host, limits or Limits(header_bytes_max=ANSWER_HEADER_BYTES_MAX), nursery)
         self._scope = trio.CancelScope()
@@ -148,7 +153,7 @@ class RemotingClient:
         if peer is not None and peer.conn is not None and not peer.conn.reason:
             return peer.conn
         if self._closed:
-            raise ConnectionLost("this client is closed", definite=True)
+            raise ConnectionLost(CLIENT_CLOSED, definite=True)
         if peer is None or peer.conn is not None:
             peer = self._start_dialling(address, peer)
         with trio.move_on_after(timeout) as limit:
@@ -157,7 +162,7 @@ class RemotingClient:
             await catch_up(peer.settled, limit.deadline)
         if peer.conn is None:
             error = peer.error or f"no connection within {timeout:g} s"
-            raise ConnectionLost(f"cannot reach {address[0]}:{address[1]}: {error}", definite=True)
+            raise ConnectionLost(f"cannot reach {address[0]}:{address[1]}: {error}{self._advice(address)}", definite=True)
         return peer.conn
 
     def _start_dialling(self, address: Address, peer: _Peer | None) -> _Peer:

@@ -28,7 +28,7 @@ from trmq.wire.bodies.client import (
 )
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
-from trmq.wire.headers.pull import GetConsumerListByGroup, HeartbeatResponse, UnregisterClient
+from trmq.wire.headers.pull import CONFLICTS, GetConsumerListByGroup, HeartbeatResponse, UnregisterClient, different_subscriptions
 from trmq.wire.names import retry_topic
 
 logger = logging.getLogger("trmq.broker")
@@ -112,12 +112,7 @@ def _join_group(broker: BrokerState, consumer: ConsumerData, member: ClientMembe
     if broker.clients.register_consumer(consumer, member, without_subscriptions=without) and notify:
         broker.notices.changed(group)
     if not conflicts and (topics := broker.clients.consumers[group].conflicts):
-        logger.warning(
-            "members of consumer group %s subscribe to different topics, or with different filters (%s): each queue is read by one of "
-            "them, so some messages are never consumed; give each service a group of its own",
-            group,
-            topics,
-        )
+        logger.warning("%s", different_subscriptions(group, topics))
 
 
 def _note_start_times(broker: BrokerState, consumer: ConsumerData) -> None:
@@ -154,7 +149,7 @@ def consumer_list(broker: BrokerState, conn: Connection, command: Command) -> An
     known = broker.clients.consumers.get(group)
     if known is None:
         raise RemoteProtocolError(f"no consumer for this group, {group}", ResponseCode.SYSTEM_ERROR)
-    return encode_response(command, ResponseCode.SUCCESS, body=known.listed)
+    return encode_response(command, ResponseCode.SUCCESS, {CONFLICTS: known.conflicts} if known.conflicts else None, body=known.listed)
 
 
 def lock_queues(broker: BrokerState, conn: Connection, command: Command) -> Steps:

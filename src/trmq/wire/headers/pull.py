@@ -19,6 +19,9 @@ PULL_LITE = 16
 OFFSET_RESET = "OFFSET_RESET"
 """Remark of the pull answer that tells a consumer of an administrator's reset."""
 
+CONFLICTS = "conflicts"
+"""A field in the answer to GET_CONSUMER_LIST_BY_GROUP, trmq only: topics on which the members' subscriptions differ."""
+
 LAST_READ = "lastRead"
 """A field in the pulls and commits of trmq's consumers: the trail of messages read (`trmq.wire.trail`). It is absent if the trail is
 unknown, or if the broker on this connection knows it already."""
@@ -29,6 +32,14 @@ OFFSET_CHOSEN = "offsetChosen"
 """A field in the pulls and commits of trmq's clients: the application chose this offset, so it does not come from an older log."""
 OWN_PLACE = "ownPlace"
 """A field in the pulls of trmq's readers: return every message, also those that the group has consumed."""
+
+
+def different_subscriptions(group: str, topics: str) -> str:
+    """The warning for `CONFLICTS`, in the logs of the broker and of the members."""
+    return (
+        f"members of consumer group {group} subscribe to different topics, or with different filters ({topics}): each queue is read by "
+        "one of them, so some messages are never consumed; give each service a group of its own"
+    )
 
 
 class PullMessage(Header):
