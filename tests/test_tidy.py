@@ -51,7 +51,7 @@ ARROWS: dict[str, set[str]] = {
     "sync": {"client", "entry", "faces"},
     "testing": VALUES | WAITING | {"route", "broker", "controller", "real_host", "sim", "entry"},
     "pytest_plugin": {"testing"},
-    "__init__": {"testing", "aio", "sync", "client", "entry", "errors", "message"},
+    "__init__": {"testing", "aio", "sync", "client", "entry", "errors", "message", "structuring"},
     "__main__": {"cli"},
 }
 SHELL_ROOMS = WAITING | {"remoting", "broker", "client", "sim", "verify", "cli", "real_host", "__init__", "__main__", "aio", "faces"}

@@ -11,10 +11,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from .client import Client, Consumer, Delivery, FromWhere, Message, Producer, Reader, Received, SendResult, SendStatus
+    from .client import Client, Consumer, Delivery, FromWhere, Message, Producer, Reader, Received, SendResult, SendStatus, Topic
     from .entry import connect
     from .errors import ConfigError, ConnectionLost, MessageIllegal, RemoteRefused, RequestTimeout, RouteNotFound, SendFailed, TrmqError
     from .message import MessageQueue
+    from .structuring import make_converter
 
 __all__ = [
     "Client",
@@ -35,8 +36,10 @@ __all__ = [
     "SendFailed",
     "SendResult",
     "SendStatus",
+    "Topic",
     "TrmqError",
     "connect",
+    "make_converter",
 ]
 
 _HOME = {
@@ -48,7 +51,9 @@ _HOME = {
         "errors",
     ),
     "MessageQueue": "message",
+    "Topic": "client",
     "connect": "entry",
+    "make_converter": "structuring",
 }
 
 

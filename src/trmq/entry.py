@@ -8,6 +8,8 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from opentelemetry.trace import TracerProvider
+
     from .client import Client
     from .host import Host
 
@@ -22,12 +24,14 @@ def connect(
     offsets_folder: str | None = None,
     default_topic_queues: int = 4,
     drain_timeout: float = 5.0,
+    tracing: bool | TracerProvider = False,
 ) -> AbstractAsyncContextManager[Client]:
     """Open a client for the cluster of these name servers ("host:port;host:port"). Use it with `async with`, in a running Trio loop.
 
     `offsets_folder`: where broadcasting consumers keep their progress (default `~/.rocketmq_offsets`, as in Java's client).
     `default_topic_queues`: queues per broker of a topic that a send creates. `drain_timeout`: seconds that each producer and consumer gets
-    to close cleanly. `host`: the network, disk and clock, for simulations.
+    to close cleanly. `tracing`: make OpenTelemetry spans, with the global tracer provider (True) or with this one; it needs `trmq[otel]`.
+    `host`: the network, disk and clock, for simulations.
 
     Raises `ConfigError` for a malformed address. Connections are opened on first use.
     """
@@ -38,7 +42,7 @@ def connect(
         from .real_host import RealHost
 
         host = RealHost(offsets_folder or _default_offsets_folder())
-    return open_client(namesrv, host=host, default_topic_queues=default_topic_queues, drain_timeout=drain_timeout)
+    return open_client(namesrv, host=host, default_topic_queues=default_topic_queues, drain_timeout=drain_timeout, tracing=tracing)
 
 
 def _default_offsets_folder() -> str:

@@ -16,12 +16,13 @@ from decimal import Decimal
 from enum import Enum
 from math import isfinite
 from types import NoneType, UnionType
-from typing import Any, Literal, Union, get_args, get_origin
+from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
 from uuid import UUID
 
 import attrs
 import cattrs
 import msgspec
+from cattrs.cols import is_namedtuple
 from cattrs.disambiguators import create_default_dis_func
 from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn
 
@@ -103,7 +104,7 @@ def make_converter(*, camel_case: bool = False, forbid_extra_keys: bool = False)
     for kind in AS_TEXT:
         converter.register_structure_hook(kind, _read_text)
         converter.register_unstructure_hook(kind, _write_bytes if kind is bytes else msgspec.to_builtins)
-    converter.register_structure_hook_func(lambda kind: get_origin(kind) is Literal, _read_literal)
+    converter.register_structure_hook_func(lambda kind: _origin(kind) is Literal, _read_literal)
     converter.register_structure_hook_factory(_is_list, _list_reader)
     converter.register_unstructure_hook_factory(_is_list, _list_writer)
     converter.register_structure_hook_factory(lambda kind: _origin(kind) in (dict, Mapping, MutableMapping), _dict_reader)
@@ -120,7 +121,7 @@ def _origin(kind: Any) -> Any:
 
 
 def _is_list(kind: Any) -> bool:
-    return _origin(kind) in LISTS
+    return _origin(kind) in LISTS or is_namedtuple(kind)
 
 
 def _is_class(kind: Any) -> bool:
@@ -153,8 +154,12 @@ def _read_plain(value: Any, kind: Any) -> Any:
     raise Misfit(" or ".join(repr(member.value) for member in kind), value)
 
 
+def _written(choice: object) -> object:
+    return choice.value if isinstance(choice, Enum) else choice
+
+
 def _read_literal(value: Any, kind: Any) -> Any:
-    choices = [(each.value if isinstance(each, Enum) else each, each) for each in get_args(kind)]
+    choices = [(_written(each), each) for each in get_args(kind)]
     for written, choice in choices:
         if type(written) is type(value) and written == value:
             return choice
@@ -207,6 +212,9 @@ def _item_error(error: Exception, place: Any, item: Any, whole: Any) -> Exceptio
 
 def _item_types(kind: Any) -> tuple[tuple[Any, ...], bool]:
     """The types of a list's items, and whether there is one type for each position."""
+    if is_namedtuple(kind):
+        hints = get_type_hints(kind)
+        return tuple(hints.get(name, Any) for name in kind._fields), True
     items = get_args(kind) or (Any, ...)
     fixed = _origin(kind) is tuple and items[-1] is not ...
     return (items if fixed else items[:1]), fixed
@@ -214,7 +222,7 @@ def _item_types(kind: Any) -> tuple[tuple[Any, ...], bool]:
 
 def _list_reader(kind: Any, converter: cattrs.Converter) -> Hook:
     items, fixed = _item_types(kind)
-    hooks, make = [(_hook(item, converter), item) for item in items], LISTS[_origin(kind)]
+    hooks, make = [(_hook(item, converter), item) for item in items], LISTS.get(_origin(kind)) or kind._make
 
     def read(value: Any, _: Any) -> object:
         if not isinstance(value, list | tuple) or (fixed and len(value) != len(items)):
@@ -301,18 +309,18 @@ class _Classes:
         return write
 
     def _chooser(self, classes: Sequence[Any], converter: cattrs.Converter) -> Hook:
-        """Reads one of several classes. cattrs chooses it by a `Literal` field, or by a field that the others lack."""
+        """Reads one of several classes. It is chosen by a `Literal` field, or by a field that the others lack."""
         names = " | ".join(map(name_of, classes))
         changes = [getattr(_hook(each, converter), "overrides", None) or self._overrides(each) for each in classes]
         renamed = {name: change.rename for some in changes for name, change in some.items() if change.rename}
         try:
-            choose: Callable[[Any], Any] = create_default_dis_func(converter, *classes, overrides={})
+            choose = _by_literal(classes) or create_default_dis_func(converter, *classes, use_literals=False, overrides={})
         except TypeError:
             raise TypeError(f"nothing tells {names} apart: give each class a field like `kind: Literal['paid'] = 'paid'`") from None
 
         def read(value: Any, _: Any) -> Any:
             try:
-                chosen = choose(value | {name: value[written] for name, written in renamed.items() if written in value})
+                chosen: Any = choose(value | {name: value[written] for name, written in renamed.items() if written in value})
             except (KeyError, ValueError, TypeError):
                 raise Misfit(f"the fields of {names}", value) from None
             return converter.structure(value, chosen)
@@ -338,6 +346,19 @@ class _Classes:
             raise Misfit(name_of(kind), value)
 
         return read
+
+
+def _by_literal(classes: Sequence[Any]) -> Callable[[Any], Any] | None:
+    """Chooses by a `Literal` field whose values differ in all classes. cattrs does not see it in a dataclass with postponed annotations."""
+    hints = [get_type_hints(_origin(each)) for each in classes]
+    for name in hints[0]:
+        if all(get_origin(some.get(name)) is Literal for some in hints):
+            tags = [(_written(tag), each) for each, some in zip(classes, hints, strict=True) for tag in get_args(some[name])]
+            if len(table := dict(tags)) == len(tags):
+                break
+    else:
+        return None
+    return lambda value: table[value[name]]
 
 
 def _union_writer(kind: Any, converter: cattrs.Converter) -> Callable[[Any], Any]:

@@ -2,14 +2,19 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import Any, Self, Unpack
+from typing import Any, Generic, Self, Unpack, overload
+
+from cattrs import BaseConverter
+from opentelemetry.trace import TracerProvider
 
 from trmq.client.admin import BrokerInfo, QueueProgress, QueueStats
-from trmq.client.client import ConsumerSettings, Topics
+from trmq.client.client import Format, Topics
+from trmq.client.delivery import V
 from trmq.client.messages import Body, Message, MessageOptions, Received, SendResult
-from trmq.client.options import FromWhere
+from trmq.client.options import ConsumerSettings, FromWhere
 from trmq.client.routes import TopicRoute
 from trmq.client.sender import Selector
+from trmq.client.topic import T
 from trmq.host import Host
 from trmq.message import MessageQueue
 from trmq.wire.bodies.report import HARuntimeInfo
@@ -21,6 +26,7 @@ def connect(
     offsets_folder: str | None = None,
     default_topic_queues: int = 4,
     drain_timeout: float = 5.0,
+    tracing: bool | TracerProvider = False,
 ) -> Client:
     """Open a client whose calls block. The arguments are those of `trmq.connect`.
 
@@ -86,6 +92,7 @@ class Client:
         duplicate_window: int = 0,
         duplicate_window_s: float = ...,
         drain_timeout: float | None = None,
+        decode: Callable[[bytes], object] | None = None,
     ) -> Consumer:
         """A member of `group`, consuming `topic`: a name, several, or a mapping of names to filters. Iterate it with `for`.
 
@@ -94,7 +101,8 @@ class Client:
         `from_where`: where a new group starts: "last", "first", or "timestamp" with `from_ms`. `max_reconsume_times`: redeliveries before a
         message becomes a dead letter (None: the group's setting, 16 by default; unlimited if orderly). `raise_errors`: `with message`
         raises the exception again after the nack. `prefetch_*`: cache limits per queue. `duplicate_window`: drop the copies of this many
-        acknowledged messages, each for `duplicate_window_s` seconds.
+        acknowledged messages, each for `duplicate_window_s` seconds. `decode(body)` makes each `message.value`; if it raises, the message
+        becomes a dead letter with the reason.
 
         If the cluster is not up yet, this logs a warning and waits. Raises `ConfigError` or `RouteNotFound` before anything is consumed.
         """
@@ -107,6 +115,7 @@ class Client:
         group: str,
         concurrency: int = 16,
         ordered_by: str | None = None,
+        decode: Callable[[bytes], object] | None = None,
         **options: Unpack[ConsumerSettings],
     ) -> None:
         """Consume until cancelled: up to `concurrency` calls of `handler(message)` at a time; returning acks, raising nacks.
@@ -115,6 +124,10 @@ class Client:
         `options` as for `consumer`.
         """
 
+    @overload
+    def topic(self, name: str, kind: type[T], *, codec: Format = "json", converter: BaseConverter | None = None) -> Topic[T]: ...
+    @overload
+    def topic(self, name: str, kind: object, *, codec: Format = "json", converter: BaseConverter | None = None) -> Topic[Any]: ...
     def reader(self, topic: str, *, group: str | None = None, filter: str = "*") -> Reader:
         """Read a topic's queues by offset, without joining a consumer group. `committed` and `commit` need a `group`."""
 
@@ -226,10 +239,11 @@ class Admin:
         Raises `ConnectionLost` if no copy was found while a master of the topic is down.
         """
 
-class Delivery(Received):
+class Delivery(Received, Generic[V]):
     """A message to be acked or nacked exactly once; later decisions change nothing."""
 
     served_by: str
+    value: V
 
     def ack(self) -> None:
         """Mark the message as done, so that the group's offset can move past it."""
@@ -240,7 +254,7 @@ class Delivery(Received):
     def put_back(self) -> None:
         """Return the message without counting a try. This consumer delivers it next, or the queue's next owner if this one closes."""
 
-    def __enter__(self) -> Delivery: ...
+    def __enter__(self) -> Self: ...
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool: ...
 
 class Producer:
@@ -330,7 +344,7 @@ class Producer:
     def close(self) -> None:
         """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
 
-class Consumer:
+class Consumer(Generic[V]):
     """Made by `Client.consumer`. Iterate it from one task or from several; each message goes to one of them.
 
     This class is long because it joins a consumer's parts: the pullers, the assignment and the decisions all call it.
@@ -343,9 +357,9 @@ class Consumer:
     def stop(self) -> None:
         """Deliver no more messages: every `for` over this consumer ends."""
 
-    def __iter__(self) -> Consumer: ...
-    def __next__(self) -> Delivery: ...
-    def receive(self, timeout: float | None = None) -> Delivery | None:
+    def __iter__(self) -> Self: ...
+    def __next__(self) -> Delivery[V]: ...
+    def receive(self, timeout: float | None = None) -> Delivery[V] | None:
         """The next message, or None if none comes within `timeout` seconds. Raises `ConnectionLost` if the consumer is closed."""
 
     @property
@@ -359,6 +373,40 @@ class Consumer:
     def __exit__(self, *error: object) -> None: ...
     def close(self) -> None:
         """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
+
+class Topic(Generic[T]):
+    """Made by `Client.topic`. It needs no closing, and any number of tasks may use it."""
+
+    @property
+    def name(self) -> str: ...
+    def encode(self, value: T) -> bytes:
+        """The body for this value. Raises `MessageIllegal`, which names the field, if the value does not fit the type."""
+
+    def decode(self, body: bytes) -> T:
+        """The value in a body, for messages from a reader. Raises `MessageIllegal`, which names the field, if the body does not fit."""
+
+    def prepare(self, value: T, **options: Unpack[MessageOptions]) -> Message:
+        """A checked message for any producer of your own: `producer.send(orders.prepare(order))`. Nothing is sent."""
+
+    def send(self, value: T, *, timeout: float | None = None, **options: Unpack[MessageOptions]) -> SendResult:
+        """Like `Producer.send`, with a producer that has the default settings and closes with the client.
+
+        Raises `MessageIllegal` before anything is sent if the value does not fit the type.
+        """
+
+    def consumer(self, *, group: str, **options: Unpack[ConsumerSettings]) -> Consumer[T]:
+        """Like `Client.consumer`. Each message has its `value`. A message that does not fit becomes a dead letter with the reason."""
+
+    def serve(
+        self,
+        handler: Callable[[Delivery[T]], object],
+        *,
+        group: str,
+        concurrency: int = 16,
+        ordered_by: str | None = None,
+        **options: Unpack[ConsumerSettings],
+    ) -> None:
+        """Like `Client.serve`. The handler gets only messages that fit, each with its `value`."""
 
 class Reader:
     """Made by `Client.reader`. Starts at the beginning of every queue. For one task at a time."""

@@ -210,7 +210,7 @@ def test_the_options_are_those_of_the_functions_that_take_them() -> None:
     taken = {name for name, one in inspect.signature(make_message).parameters.items() if one.kind is one.KEYWORD_ONLY}
     assert set(MessageOptions.__annotations__) == taken
     consumer = inspect.signature(Client.consumer).parameters
-    assert set(get_type_hints(ConsumerSettings)) == set(consumer) - {"self", "topic", "group"}
+    assert set(get_type_hints(ConsumerSettings)) == set(consumer) - {"self", "topic", "group", "decode"}
 
 
 async def test_a_program_that_begins_with_many_sends_has_not_looked_for_its_brokers_yet(autojump_clock: Clock) -> None:

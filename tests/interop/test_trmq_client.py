@@ -458,3 +458,21 @@ async def test_a_consumer_lives_through_a_restart_of_the_broker(cluster: Cluster
                     except trmq.SendFailed:
                         await trio.sleep(0.2)
             assert (await take(consumer, 1))[0].body == b"after"
+
+
+@pytest.mark.parametrize("orderly", [False, True])
+async def test_a_message_that_does_not_fit_is_a_dead_letter_with_the_reason(
+    cluster: Cluster, topic: str, group: str, orderly: bool
+) -> None:
+    async with connect(cluster) as mq, mq.producer(group="shop") as producer:
+        await mq.admin.create_topic(topic, queues=1)
+        numbers = mq.topic(topic, list[int])
+        await producer.send(topic, b'"abc"', keys="k")
+        await numbers.send([1, 2])
+        async with numbers.consumer(group=group, from_where="first", orderly=orderly) as consumer:
+            assert [message.value for message in await take(consumer, 1)] == [[1, 2]]
+            await until_route(mq, "%DLQ%" + group)
+        async with mq.reader("%DLQ%" + group) as reader:
+            (dead,) = await reader.getmany(timeout=PATIENCE)
+        assert (dead.body, dead.keys) == (b'"abc"', ("k",))
+        assert dead.properties["DEAD_LETTER_REASON"] == "the body does not fit list[int]: expected a list, got 'abc' @ $"

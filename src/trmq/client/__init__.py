@@ -7,6 +7,7 @@ from .messages import Message, Received, SendResult, SendStatus
 from .options import FromWhere
 from .producer import Producer
 from .reader import Reader
+from .topic import Topic
 
 __all__ = [
     "Client",
@@ -19,6 +20,7 @@ __all__ = [
     "Received",
     "SendResult",
     "SendStatus",
+    "Topic",
     "connect",
     "parse_name_servers",
 ]

@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from functools import partial
-from typing import TypedDict, Unpack
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
 
 import trio
 
@@ -31,7 +32,17 @@ from .instance import Instance
 from .local_offsets import LocalOffsets
 from .messages import COMPRESS_OVER
 from .offsets import BrokerOffsets, Offsets
-from .options import DUPLICATE_WINDOW_S, ConsumerOptions, FromWhere, check, check_group_name, start_of, subscriptions_of, whole_ms
+from .options import (
+    DUPLICATE_WINDOW_S,
+    ConsumerOptions,
+    ConsumerSettings,
+    FromWhere,
+    check,
+    check_group_name,
+    start_of,
+    subscriptions_of,
+    whole_ms,
+)
 from .parallel import ask_each
 from .process_queue import CacheLimits
 from .producer import Producer
@@ -39,7 +50,13 @@ from .reader import Reader
 from .scopes import open_scope
 from .sender import SEND_TIMEOUT, Sender
 from .serving import check_serving, serve
+from .topic import T, Topic
 
+if TYPE_CHECKING:
+    from cattrs import BaseConverter
+    from opentelemetry.trace import TracerProvider
+
+Format = Literal["json", "msgpack"]
 Topics = str | Sequence[str] | Mapping[str, str]
 STRATEGIES = {"average": rebalance.average, "circular": rebalance.circular, "consistent_hash": rebalance.consistent_hash}
 
@@ -59,30 +76,14 @@ def parse_name_servers(text: str | Sequence[str]) -> list[Address]:
     return found
 
 
-class ConsumerSettings(TypedDict, total=False):
-    """The keyword arguments of `Client.consumer`, for `Client.serve`."""
-
-    filter: str
-    orderly: bool
-    broadcasting: bool
-    from_where: FromWhere | str
-    from_ms: float | None
-    strategy: str
-    pull_batch: int
-    prefetch_messages: int
-    prefetch_bytes: int
-    max_reconsume_times: int | None
-    raise_errors: bool
-    duplicate_window: int
-    duplicate_window_s: float
-    drain_timeout: float | None
-
-
 class Client:
     """Opens producers, consumers and readers, and holds `admin`. `connect` yields it."""
 
-    def __init__(self, instance: Instance, drain_timeout: float) -> None:
+    def __init__(self, instance: Instance, drain_timeout: float, tracing: bool | TracerProvider = False) -> None:
         self._instance = instance
+        self._producer_class, self._delivery_class = _classes(instance, tracing)
+        self._topics_producer: Producer | None = None
+        self._at_end = AsyncExitStack()
         self._drain_timeout = drain_timeout
         self._consumers: dict[Consumer, trio.Event] = {}
         """The consumers that are opening or open. Each event is set when its consumer has closed."""
@@ -138,7 +139,7 @@ class Client:
         producers = self._instance.producers
         producers[group] = producers.get(group, 0) + 1
         try:
-            yield Producer(sender)
+            yield self._producer_class(sender)
         finally:
             leave_by = trio.current_time() + self._drain_timeout
             with trio.CancelScope(deadline=leave_by, shield=True):
@@ -169,6 +170,7 @@ class Client:
         duplicate_window: int = 0,
         duplicate_window_s: float = DUPLICATE_WINDOW_S,
         drain_timeout: float | None = None,
+        decode: Callable[[bytes], object] | None = None,
     ) -> AsyncIterator[Consumer]:
         """A member of `group`, consuming `topic`: a name, several, or a mapping of names to filters. Iterate it with `async for`.
 
@@ -177,7 +179,8 @@ class Client:
         `from_where`: where a new group starts: "last", "first", or "timestamp" with `from_ms`. `max_reconsume_times`: redeliveries before a
         message becomes a dead letter (None: the group's setting, 16 by default; unlimited if orderly). `raise_errors`: `async with message`
         raises the exception again after the nack. `prefetch_*`: cache limits per queue. `duplicate_window`: drop the copies of this many
-        acknowledged messages, each for `duplicate_window_s` seconds.
+        acknowledged messages, each for `duplicate_window_s` seconds. `decode(body)` makes each `message.value`; if it raises, the message
+        becomes a dead letter with the reason.
 
         If the cluster is not up yet, this logs a warning and waits. Raises `ConfigError` or `RouteNotFound` before anything is consumed.
         """
@@ -201,6 +204,8 @@ class Client:
                 duplicate_window=duplicate_window,
                 duplicate_window_s=duplicate_window_s,
                 drain_timeout=self._drain_timeout if drain_timeout is None else drain_timeout,
+                decode=decode,
+                delivery_class=self._delivery_class,
             )
         )
         sender = Sender(instance, INNER_PRODUCER_GROUP, create_topics=False)
@@ -234,6 +239,7 @@ class Client:
         group: str,
         concurrency: int = 16,
         ordered_by: str | None = None,
+        decode: Callable[[bytes], object] | None = None,
         **options: Unpack[ConsumerSettings],
     ) -> None:
         """Consume until cancelled: up to `concurrency` calls of `handler(message)` at a time; returning acks, raising nacks.
@@ -242,9 +248,41 @@ class Client:
         `options` as for `consumer`.
         """
         check_serving(handler, concurrency, ordered_by)
-        async with self.consumer(topic, group=group, **options) as consumer:
+        async with self.consumer(topic, group=group, decode=decode, **options) as consumer:
             with trio.CancelScope() as self._handlers[consumer]:
                 await serve(consumer, handler, concurrency, ordered_by)
+
+    @overload
+    def topic(self, name: str, kind: type[T], *, codec: Format = "json", converter: BaseConverter | None = None) -> Topic[T]: ...
+    @overload
+    def topic(self, name: str, kind: object, *, codec: Format = "json", converter: BaseConverter | None = None) -> Topic[Any]: ...
+    def topic(self, name: str, kind: object, *, codec: Format = "json", converter: BaseConverter | None = None) -> Topic[Any]:
+        """The topic `name`, with values of the type `kind`: an attrs class, a dataclass, a union or a list of them, and so on.
+
+        `codec`: "json" or "msgpack". `converter`: a cattrs converter with your own hooks; begin with `trmq.make_converter()`. Raises
+        `ConfigError` for a type that cannot be read from a message.
+
+        >>> from dataclasses import dataclass
+        >>> @dataclass
+        ... class Order:
+        ...     cents: int
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq:
+        ...         orders = mq.topic("orders", Order)
+        ...         await orders.send(Order(990))
+        ...         async with orders.consumer(group="billing", from_where="first") as consumer, await anext(consumer) as message:
+        ...             print(message.value)
+        >>> trio.run(main)
+        Order(cents=990)
+        """
+        from .codec import Codec
+
+        return Topic(name, Codec(kind, codec, converter), self, self._instance.new_key, self._producer_of_topics)
+
+    async def _producer_of_topics(self) -> Producer:
+        if self._topics_producer is None or self._instance.remoting.closed:
+            self._topics_producer = await self._at_end.enter_async_context(self.producer())  # this never waits, and opens no scope
+        return self._topics_producer
 
     async def end_consumers(self) -> None:
         """Stop the consumers that other tasks still use when `connect` ends. They get no new messages, finish the current ones, and commit.
@@ -281,25 +319,43 @@ class Client:
             reader.closed = True
 
 
+def _classes(instance: Instance, provider: bool | TracerProvider) -> tuple[type[Producer], type[Delivery]]:
+    """The classes of this client's producers and deliveries. Without tracing, a message runs no code for it."""
+    if not provider:
+        return Producer, Delivery
+    from .tracing import TracedDelivery, TracedProducer, Tracing
+
+    instance.feature(Tracing).use(None if provider is True else provider)
+    return TracedProducer, TracedDelivery
+
+
 @asynccontextmanager
 async def connect(
-    namesrv: str | Sequence[str], *, host: Host, default_topic_queues: int = 4, drain_timeout: float = 5.0
+    namesrv: str | Sequence[str],
+    *,
+    host: Host,
+    default_topic_queues: int = 4,
+    drain_timeout: float = 5.0,
+    tracing: bool | TracerProvider = False,
 ) -> AsyncIterator[Client]:
     """Open a client for the cluster of these name servers ("host:port;host:port"). `trmq.connect` describes the arguments."""
     if not trio.lowlevel.in_trio_task():
         raise ConfigError("trmq.connect runs on Trio; in an asyncio program use trmq.aio.connect, which takes the same arguments")
     addresses = parse_name_servers(namesrv)
+    if tracing and find_spec("opentelemetry") is None:
+        raise ConfigError("tracing needs OpenTelemetry: install trmq[otel]")
     async with open_scope() as nursery:
         shielded = trio.CancelScope(shield=True)
         opened, instances = trio.open_memory_channel[Instance](1)
         nursery.start_soon(_serve_instance, shielded, host, addresses, default_topic_queues, opened)
         try:  # not `nursery.start`: when cancelled, it would wait for ever for this shielded task
             instance = await instances.receive()
-            client = Client(instance, drain_timeout)
+            client = Client(instance, drain_timeout, tracing)
             try:
                 yield client
             finally:
                 await client.end_consumers()
+                await client._at_end.aclose()  # after the consumers, because their handlers send
                 with trio.move_on_after(drain_timeout, shield=True):
                     await instance.aclose()
         finally:

@@ -13,9 +13,10 @@ Source: `ConsumeMessageConcurrentlyService`, `ConsumeMessageOrderlyService`; ref
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import Any
+from typing import Any, Generic, Self
 
 import trio
 
@@ -25,7 +26,7 @@ from trmq.message import MessageQueue
 
 from .assignment import Assignment
 from .broker_tasks import BrokerTasks
-from .delivery import Delivery
+from .delivery import DECIDED, Delivery, V
 from .filters import Subscription, subscribe
 from .first_routes import first_routes
 from .handled import Handled
@@ -37,6 +38,7 @@ from .puller import Puller
 from .ready_queues import ReadyQueues
 from .rebalancer import Rebalancer, Strategy
 from .redelivery import Redelivery
+from .retry import reason_of
 from .sender import Sender
 from .stall_warnings import StallWarnings
 
@@ -46,7 +48,7 @@ ENDING = 1.0
 """A cancellation or Ctrl-C that ends a handler may also close its consumer. The nack waits this many seconds to find out."""
 
 
-class Consumer:
+class Consumer(Generic[V]):
     """Made by `Client.consumer`. Iterate it from one task or from several; each message goes to one of them.
 
     This class is long because it joins a consumer's parts: the pullers, the assignment and the decisions all call it.
@@ -75,6 +77,8 @@ class Consumer:
         size, seconds = options.duplicate_window, options.duplicate_window_s
         self.handled = Handled(KeyWindow(size, seconds), self._finish, self._offer_again) if size else None
         self.take_nowait = self.ready.take_nowait if self.handled is None else partial(self.handled.take, self.ready)
+        if options.decode is not None:
+            self.take_nowait = partial(self._take_decoded, self.take_nowait, options.decode)
         self.opened = self.closed = False
         self._rebalancer = Rebalancer(instance, options, self.assignment, strategy, self)
         self._pulls: dict[ProcessQueue[Delivery], trio.CancelScope] = {}
@@ -143,30 +147,40 @@ class Consumer:
 
     # --- iteration
 
-    def __aiter__(self) -> Consumer:
+    def __aiter__(self) -> Self:
         if self.closed:
             raise ConnectionLost("this consumer is closed: receive inside its `with` block, or open another", definite=True)
         return self
 
-    async def __anext__(self) -> Delivery:
+    async def __anext__(self) -> Delivery[V]:
         await self.ready.yield_sometimes()
         while not self.ready.stopped:
             message = self.take_nowait()
             if message is not None:
                 return message
-            if self.ready.caches:  # a long run of duplicates
+            if self.ready.caches:  # a long run of duplicates, or a message that did not fit
                 await self.ready.pass_turn()
             else:
                 await self.ready.readers.park()  # no other checkpoint: a task cancelled there would lose its wake-up
         raise StopAsyncIteration
 
-    async def receive(self, timeout: float | None = None) -> Delivery | None:
+    async def receive(self, timeout: float | None = None) -> Delivery[V] | None:
         """The next message, or None if none comes within `timeout` seconds. Raises `ConnectionLost` if the consumer is closed."""
         with trio.move_on_after(inf if timeout is None else max(timeout, 0)):
             async for message in self:
                 return message
             raise ConnectionLost("this consumer is closed: receive inside its `with` block", definite=True)
         return self.take_nowait()
+
+    def _take_decoded(self, take: Callable[[], Delivery | None], decode: Callable[[bytes], object]) -> Delivery | None:
+        """The next message, with its value. None if there is none, or if it was refused. Each try gets a value of its own."""
+        if (message := take()) is not None:
+            try:
+                message.value = decode(message.body)
+            except Exception as error:
+                self._refuse(message, reason_of(error))
+                return None
+        return message
 
     @property
     def queues(self) -> tuple[MessageQueue, ...]:
@@ -253,6 +267,18 @@ class Consumer:
             self.redelivery.retry_in_place(message, delay_level)
         else:
             self._tasks.start(message.queue.broker_name, self.redelivery.give_back, message, delay_level)
+
+    def _refuse(self, message: Delivery, reason: str) -> None:
+        """The application never sees this message. It stays unfinished until its dead letter is stored."""
+        message.state = DECIDED
+        self.nacked_count += 1
+        if self.handled is not None:
+            self.handled.not_acked(message)
+        if self.options.broadcasting:
+            logger.warning("%r is skipped, because a broadcasting group has no dead letters: %s", message, reason)
+            message.cache.finish(message)
+        else:
+            self._tasks.start(message.queue.broker_name, self.redelivery.refuse, message, reason)
 
     def put_back(self, message: Delivery) -> None:
         if self.handled is not None:

@@ -12,12 +12,21 @@ from __future__ import annotations
 import logging
 from copy import copy
 from types import TracebackType
-from typing import Protocol
+from typing import TYPE_CHECKING, Any, Generic, Protocol, Self
 
 from trmq.message import DELAY_LEVELS_MS
 
 from .messages import Received
 from .process_queue import ProcessQueue
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar  # with a default, plain `Delivery` is a complete annotation
+
+    V = TypeVar("V", default=Any)
+else:
+    from typing import TypeVar
+
+    V = TypeVar("V")
 
 logger = logging.getLogger("trmq.client")
 
@@ -36,16 +45,18 @@ class DeliveryOwner(Protocol):
     def after_failure(self, message: Delivery) -> str: ...
 
 
-class Delivery(Received):
+class Delivery(Received, Generic[V]):
     """A message to be acked or nacked exactly once; later decisions change nothing."""
 
-    __slots__ = ("cache", "owner", "served_by", "state")
+    __slots__ = ("cache", "owner", "served_by", "state", "value")
 
     cache: ProcessQueue[Delivery]
     owner: DeliveryOwner
     served_by: str
     """The address of the master or slave from which the message was read."""
     state: int
+    value: V
+    """The decoded body. Only the messages of a typed topic, or of a consumer with `decode`, have it."""
 
     def again(self) -> Delivery:
         """A copy of the message for the next delivery."""
@@ -73,7 +84,7 @@ class Delivery(Received):
             self.state = DECIDED
             self.owner.put_back(self)
 
-    async def __aenter__(self) -> Delivery:
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
+from typing import TypedDict
 
 import attrs
 
@@ -12,6 +13,7 @@ from trmq.key_window import KEYS_MAX
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX
 from trmq.wire.names import check_group, check_topic
 
+from .delivery import Delivery
 from .filters import Subscription, subscribe
 from .process_queue import CacheLimits
 
@@ -46,6 +48,25 @@ def whole_ms(name: str, ms: float) -> int:
     return -1 if ms == -1 else max(0, int(ms))  # -1 means "the end", and brokers read every negative time that way
 
 
+class ConsumerSettings(TypedDict, total=False):
+    """The keyword arguments of `Client.consumer`, for `Client.serve`."""
+
+    filter: str
+    orderly: bool
+    broadcasting: bool
+    from_where: FromWhere | str
+    from_ms: float | None
+    strategy: str
+    pull_batch: int
+    prefetch_messages: int
+    prefetch_bytes: int
+    max_reconsume_times: int | None
+    raise_errors: bool
+    duplicate_window: int
+    duplicate_window_s: float
+    drain_timeout: float | None
+
+
 @attrs.frozen(kw_only=True)
 class ConsumerOptions:
     """See `Client.consumer` for the meaning of each."""
@@ -66,6 +87,8 @@ class ConsumerOptions:
     duplicate_window_s: float = DUPLICATE_WINDOW_S
     commit_interval: float = 5.0
     drain_timeout: float = 5.0
+    decode: Callable[[bytes], object] | None = None
+    delivery_class: type[Delivery] = Delivery
 
     @property
     def retry_topic(self) -> str:

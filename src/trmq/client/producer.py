@@ -91,7 +91,7 @@ class Producer:
         sharding key are sent one after the other. A failed send does not stop the others. If `bodies` raises, the started sends finish. At
         the end, an `ExceptionGroup` of all failures is raised. Each `SendFailed` has the `unique_key` of its message.
         """
-        _check_several(bodies)
+        check_several(bodies)
         results: dict[int, SendResult] = {}
         failures: dict[Exception, list[int]] = {}  # error -> message numbers; sends that wait for one route share its error
         order = KeyOrder()
@@ -139,7 +139,7 @@ class Producer:
         Give bodies, or prepared messages (for tags, keys, properties) without a delay. The batch may have at most 4 MiB. It may have only
         one sharding key, unless you choose the queue. With a broker's window, a failover can leave a gap between the offsets.
         """
-        _check_several(bodies)
+        check_several(bodies)
         parts = [part if isinstance(part, Message) else self.prepare(topic, part) for part in bodies]
         whole = _pack_batch(topic, parts, queue_chosen=queue is not None or selector is not None)
         return await self._sender.send(whole, timeout=timeout, queue=queue, selector=selector, code=RequestCode.SEND_BATCH_MESSAGE)
@@ -189,7 +189,7 @@ def _as_method(call: Call) -> Call:
 add_features()
 
 
-def _check_several(bodies: object) -> None:
+def check_several(bodies: object) -> None:
     if isinstance(bodies, Body):  # each character would become a message
         raise TypeError(f"bodies is one {type(bodies).__name__}: give a list of bodies, or use `send`")
 

@@ -178,7 +178,7 @@ class Puller:
         next_offset = self._take_hints(answer)
         if next_offset < cache.pull_offset:
             raise RemoteProtocolError(f"asked for messages from offset {cache.pull_offset} on, the answer ends at {next_offset}")
-        messages, problem = decode_pulled(answer.body, cache.queue, Delivery, cache.pull_offset, next_offset)
+        messages, problem = decode_pulled(answer.body, cache.queue, self._consumer.options.delivery_class, cache.pull_offset, next_offset)
         if problem is not None:
             next_offset = self._to_damage(messages[-1].offset + 1) if messages else self._past_damage(problem, choice, next_offset)
         if messages:

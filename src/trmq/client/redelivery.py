@@ -12,16 +12,17 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import trio
 
-from trmq.errors import TrmqError
-from trmq.message import DELAY, DELAY_LEVELS_MS, UNIQ_KEY
+from trmq.errors import MessageIllegal, TrmqError
+from trmq.message import DEAD_LETTER_REASON, DELAY, DELAY_LEVELS_MS, DLQ_PREFIX, UNIQ_KEY
 from trmq.wire.codes import RequestCode
 
 from .broker_tasks import BrokerTasks
 from .delivery import Delivery
-from .messages import Message, SendStatus
+from .messages import BODY_BYTES_MAX, Message, SendStatus
 from .options import ConsumerOptions
 from .ready_queues import ReadyQueues
 from .retry import Unconfirmed, fit_properties, retry_level, retry_properties
@@ -87,6 +88,19 @@ class Redelivery:
         else:
             self.offer_later(message, ORDERLY_RETRY)
 
+    async def refuse(self, message: Delivery, reason: str) -> None:
+        """Make a dead letter with the reason. Only a copy that the consumer publishes can carry it, so the broker's own copy is made only
+        for a body that cannot be sent again."""
+        way = partial(self.republish, reason=reason) if _can_be_sent(message) else self.send_back
+        if not await self._copy(message, -1, way):
+            logger.warning("%r stays in its queue until a broker takes it as a dead letter: %s", message, reason)
+            self.offer_later(message, LOCAL_RETRY)
+            return
+        logger.warning("%r is a dead letter, in %s%s: %s", message, DLQ_PREFIX, self._options.group, reason)
+        message.cache.finish(message)
+        if message.cache.orderly:
+            self._ready.advance(message.cache)
+
     async def _copy(self, message: Delivery, delay_level: int, *ways: Callable[[Delivery, int], Awaitable[bool]]) -> bool:
         """Try each way until one stores a safe copy. Returns False if all fail; further tries then pause for a while."""
         if self._unconfirmed.take_turn(message.message_id, trio.current_time()):
@@ -123,11 +137,13 @@ class Redelivery:
             fields["maxReconsumeTimes"] = str(self._options.max_reconsume_times)
         return fields
 
-    async def republish(self, message: Delivery, delay_level: int) -> bool:
+    async def republish(self, message: Delivery, delay_level: int, reason: str = "") -> bool:
         """A normal send to the retry topic; the broker turns too many tries into a dead letter."""
         times = message.reconsume_times + 1
         limit = self._options.max_reconsume_times if delay_level >= 0 else 0
         properties = retry_properties(message, times, limit)
+        if reason:
+            properties[DEAD_LETTER_REASON] = reason
         if not self._options.orderly and delay_level >= 0:
             properties[DELAY] = str(delay_level or retry_level(message.reconsume_times))
         key = properties.setdefault(UNIQ_KEY, self._instance.new_key())
@@ -141,3 +157,10 @@ class Redelivery:
             logger.info("%r was not re-published: %s", message, error)
             return False
         return result.status not in (SendStatus.FLUSH_DISK_TIMEOUT, SendStatus.FLUSH_SLAVE_TIMEOUT)  # such a copy may still be lost
+
+
+def _can_be_sent(message: Delivery) -> bool:
+    try:
+        return 0 < len(message.body) <= BODY_BYTES_MAX
+    except MessageIllegal:
+        return False

@@ -9,6 +9,7 @@ from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from enum import Enum
 
+from trmq.errors import MessageIllegal
 from trmq.message import (
     DELAY,
     FIRST_RETRY_LEVEL,
@@ -90,6 +91,15 @@ def retry_properties(message: Received, times: int, limit: int | None) -> dict[s
     if limit is not None:
         properties[MAX_RECONSUME_TIMES] = str(limit)
     return properties
+
+
+REASON_MAX = 500
+
+
+def reason_of(error: Exception) -> str:
+    """Why a body was refused, as the value of a property: short, and without control characters."""
+    text = str(error) if isinstance(error, MessageIllegal) else f"{type(error).__name__}: {error}"
+    return "".join(char if char.isprintable() else " " for char in text[:REASON_MAX])
 
 
 COPY_PAUSE = 30.0

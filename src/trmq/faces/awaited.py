@@ -49,6 +49,7 @@ class Iterated(Awaited):
         self._decisions: Decisions | None = None
 
     def __aiter__(self) -> Self:
+        self._target.__aiter__()  # raises if it is closed
         return self
 
     async def __anext__(self) -> Any:

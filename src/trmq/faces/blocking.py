@@ -50,6 +50,7 @@ class Opened(Blocking):
 
 class Iterated(Opened):
     def __iter__(self) -> Self:
+        self._target.__aiter__()  # raises if it is closed
         return self
 
     def __next__(self) -> Any:

@@ -1,0 +1,81 @@
+"""`Codec`: turns the values of one type into message bodies, and back. The first `Client.topic` imports it, and cattrs with it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import cattrs
+import msgspec
+
+from trmq.errors import ConfigError, MessageIllegal
+from trmq.structuring import explain, make_converter, name_of
+
+
+class _Written(float):
+    """A JSON number that remembers its digits. Java writes a BigDecimal as a number, and a `Decimal` field must get all of it."""
+
+    __slots__ = ("digits",)
+    digits: str
+
+    def __repr__(self) -> str:
+        return self.digits
+
+
+def _number(digits: str) -> float:
+    if repr(number := float(digits)) == digits:
+        return number
+    written = _Written(number)
+    written.digits = digits
+    return written
+
+
+def _other(value: object) -> float:
+    if isinstance(value, float):
+        return float(value)
+    raise TypeError(f"a {type(value).__name__} cannot be encoded: register hooks for it on a converter")
+
+
+FORMATS: dict[str, tuple[Callable[[Any], bytes], Callable[[bytes], Any]]] = {
+    "json": (msgspec.json.Encoder(enc_hook=_other).encode, msgspec.json.Decoder(float_hook=_number).decode),
+    "msgpack": (msgspec.msgpack.Encoder(enc_hook=_other).encode, msgspec.msgpack.Decoder().decode),
+}
+_STANDARD = make_converter()
+
+
+class Codec:
+    """Raises `ConfigError` for an unknown format, or for a type that the converter cannot read."""
+
+    def __init__(self, kind: Any, format: str, converter: cattrs.BaseConverter | None) -> None:
+        if format not in FORMATS:
+            raise ConfigError(f"codec={format!r}: give {' or '.join(map(repr, FORMATS))}")
+        self._kind, self._format, self.type_name = kind, format, name_of(kind)
+        self._dump, self._load = FORMATS[format]
+        converter = converter or _STANDARD
+        try:
+            self._read, self._write = converter.get_structure_hook(kind), converter.get_unstructure_hook(kind)
+        except cattrs.StructureHandlerNotFoundError as error:
+            remedy = "use an attrs class or a dataclass, or register hooks for it on trmq.make_converter() and pass that as converter="
+            raise ConfigError(f"{name_of(error.type_)} cannot be part of a message: {remedy}") from None
+        except (TypeError, NameError) as error:
+            raise ConfigError(f"{self.type_name} cannot be the type of a topic: {error}") from error
+
+    def encode(self, value: object) -> bytes:
+        """Raises `MessageIllegal`. The body is read back once, because nothing else checks the types of an object's fields."""
+        try:
+            body = self._dump(self._write(value))
+            self._read(self._load(body), self._kind)
+        except Exception as error:
+            raise MessageIllegal(f"the value does not fit {self.type_name}: {explain(error)}") from error
+        return body
+
+    def decode(self, body: bytes) -> Any:
+        """Raises `MessageIllegal` with the reason, also if a hook or a validator of the application fails."""
+        try:
+            data = self._load(body)
+        except (ValueError, RecursionError) as error:
+            raise MessageIllegal(f"the body is not {self._format}: {error}") from None
+        try:
+            return self._read(data, self._kind)
+        except Exception as error:
+            raise MessageIllegal(f"the body does not fit {self.type_name}: {explain(error)}") from error

@@ -1,0 +1,85 @@
+"""`Topic`: sends and receives the values of one type. It adds a `Codec` to the client's producers and consumers."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Generic, Protocol, TypeVar, Unpack
+
+from trmq.errors import ConfigError
+from trmq.wire.names import check_topic
+
+from .consumer import Consumer
+from .delivery import Delivery
+from .messages import Message, MessageOptions, SendResult, make_message
+from .options import ConsumerSettings
+from .producer import Producer
+
+T = TypeVar("T")
+
+
+class Coding(Protocol):
+    def encode(self, value: object) -> bytes: ...
+    def decode(self, body: bytes) -> Any: ...
+
+
+class TopicOwner(Protocol):
+    """The part of a client that a topic uses."""
+
+    @property
+    def consumer(self) -> Callable[..., AbstractAsyncContextManager[Consumer]]: ...
+    @property
+    def serve(self) -> Callable[..., Awaitable[None]]: ...
+
+
+class Topic(Generic[T]):
+    """Made by `Client.topic`. It needs no closing, and any number of tasks may use it."""
+
+    def __init__(
+        self, name: str, codec: Coding, client: TopicOwner, new_key: Callable[[], str], producer: Callable[[], Awaitable[Producer]]
+    ) -> None:
+        if (problem := check_topic(name)) is not None:
+            raise ConfigError(problem)
+        self._name, self._codec, self._client, self._new_key, self._producer = name, codec, client, new_key, producer
+
+    @property
+    def name(self) -> str:
+        return self._name
+
+    def encode(self, value: T) -> bytes:
+        """The body for this value. Raises `MessageIllegal`, which names the field, if the value does not fit the type."""
+        return self._codec.encode(value)
+
+    def decode(self, body: bytes) -> T:
+        """The value in a body, for messages from a reader. Raises `MessageIllegal`, which names the field, if the body does not fit."""
+        value: T = self._codec.decode(body)
+        return value
+
+    def prepare(self, value: T, **options: Unpack[MessageOptions]) -> Message:
+        """A checked message for any producer of your own: `producer.send(orders.prepare(order))`. Nothing is sent."""
+        return make_message(self._name, self.encode(value), self._new_key(), **options)
+
+    async def send(self, value: T, *, timeout: float | None = None, **options: Unpack[MessageOptions]) -> SendResult:
+        """Like `Producer.send`, with a producer that has the default settings and closes with the client.
+
+        Raises `MessageIllegal` before anything is sent if the value does not fit the type.
+        """
+        message = self.prepare(value, **options)
+        return await (await self._producer()).send(message, timeout=timeout)
+
+    def consumer(self, *, group: str, **options: Unpack[ConsumerSettings]) -> AbstractAsyncContextManager[Consumer[T]]:
+        """Like `Client.consumer`. Each message has its `value`. A message that does not fit becomes a dead letter with the reason."""
+        return self._client.consumer(self._name, group=group, decode=self._codec.decode, **options)
+
+    async def serve(
+        self,
+        handler: Callable[[Delivery[T]], Awaitable[object]],
+        *,
+        group: str,
+        concurrency: int = 16,
+        ordered_by: str | None = None,
+        **options: Unpack[ConsumerSettings],
+    ) -> None:
+        """Like `Client.serve`. The handler gets only messages that fit, each with its `value`."""
+        decode = self._codec.decode
+        await self._client.serve(self._name, handler, group=group, concurrency=concurrency, ordered_by=ordered_by, decode=decode, **options)

@@ -1,0 +1,195 @@
+"""OpenTelemetry spans for sends and deliveries. Only `connect(tracing=...)` imports this module, and only it makes these subclasses.
+
+A send span's context travels in the message's properties, and becomes the parent of each process span. A process span is the current span
+inside `async with message`. Each face enters that block in the application's own task or thread, or copies its context for the handler.
+
+Source: OpenTelemetry's semantic conventions for messaging spans, and for RocketMQ.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from types import TracebackType
+from typing import Any, Self, cast
+
+import attrs
+from opentelemetry import context, propagate, trace
+
+from trmq.errors import MessageIllegal
+from trmq.message import (
+    CLUSTER,
+    DELAY,
+    KEYS,
+    NAME_SEPARATOR,
+    PROPERTY_SEPARATOR,
+    REPLY_TOPIC_SUFFIX,
+    SHARDING_KEY,
+    TAGS,
+    decode_properties,
+    encode_properties,
+)
+
+from .consumer import Consumer
+from .delivery import Delivery
+from .instance import Instance
+from .messages import SENT_PROPERTIES_BYTES_MAX, Body, Message, Received, SendResult
+from .producer import Producer, check_several
+
+
+class Tracing:
+    """The tracer of one client."""
+
+    def __init__(self, instance: Instance) -> None:
+        self._client_id = instance.client_id
+        self._tracer: trace.Tracer = trace.NoOpTracer()
+
+    def use(self, provider: trace.TracerProvider | None) -> None:
+        """None: the global provider, also if the program sets it later."""
+        self._tracer = trace.get_tracer("trmq", tracer_provider=provider)
+
+    @contextmanager
+    def span(self, operation: str, topic: str, attributes: Mapping[str, Any], links: Iterable[trace.Link] = ()) -> Iterator[trace.Span]:
+        """A span that is current in the block. `operation` is "send" or "process"."""
+        common = {
+            "messaging.system": "rocketmq",
+            "messaging.operation.name": operation,
+            "messaging.operation.type": operation,
+            "messaging.destination.name": topic,
+            "messaging.client.id": self._client_id,
+            "messaging.rocketmq.namespace": "",
+        }
+        kind = trace.SpanKind.PRODUCER if operation == "send" else trace.SpanKind.CONSUMER
+        with self._tracer.start_as_current_span(
+            f"{operation} {topic}", kind=kind, attributes={**common, **attributes}, links=[*links]
+        ) as span:
+            try:
+                yield span
+            except BaseException as error:  # also a cancellation, after which the outcome is unknown
+                span.set_attribute("error.type", type(error).__qualname__)
+                raise
+
+
+def _about(message_id: str, properties: Mapping[str, str]) -> dict[str, Any]:
+    """The attributes of one message."""
+    level = properties.get(DELAY, "")
+    delay = int(level) if len(level) < 3 and level.isdecimal() else 0
+    found = {
+        "messaging.message.id": message_id,
+        "messaging.rocketmq.message.tag": properties.get(TAGS),
+        "messaging.rocketmq.message.keys": properties.get(KEYS, "").split(),
+        "messaging.rocketmq.message.group": properties.get(SHARDING_KEY),
+        "messaging.rocketmq.message.delay_time_level": delay,
+        "messaging.rocketmq.message.type": "delay" if delay else "fifo" if SHARDING_KEY in properties else "normal",
+    }
+    return {name: value for name, value in found.items() if value}
+
+
+def _with_context(properties: Mapping[str, str] | None) -> dict[str, str]:
+    """These properties with the current context. It replaces the context of a message that is passed on."""
+    added: dict[str, str] = {}
+    propagate.inject(added)
+    replaced = propagate.get_global_textmap().fields if added else ()
+    kept = {name: value for name, value in (properties or {}).items() if name not in replaced}
+    return kept | {name: value for name, value in added.items() if value and not {NAME_SEPARATOR, PROPERTY_SEPARATOR} & set(value)}
+
+
+def _carrying(message: Message) -> Message:
+    """The message with the current context, if its properties have room for that."""
+    encoded = encode_properties(_with_context(decode_properties(message.properties)))
+    return attrs.evolve(message, properties=encoded.decode()) if len(encoded) <= SENT_PROPERTIES_BYTES_MAX else message
+
+
+class TracedProducer(Producer):
+    """Each call is one send span."""
+
+    def _span(self, topic: str, attributes: Mapping[str, Any]) -> Any:
+        return self._instance.feature(Tracing).span("send", topic, attributes)
+
+    @contextmanager
+    def _sending(self, topic: str | Message, body: Body, options: dict[str, Any]) -> Iterator[tuple[Message, trace.Span]]:
+        """Takes the options of the message out of `options`."""
+        own = {name: options.pop(name) for name in list(options) if name not in ("queue", "selector", "timeout")}
+        message = self._message(topic, body, cast(Any, own))
+        about = _about(message.unique_key, decode_properties(message.properties))
+        with self._span(message.topic, about | {"messaging.message.body.size": len(message.body)}) as span:
+            yield _carrying(message), span
+
+    async def send(self, topic: str | Message, body: Body = b"", **options: Any) -> SendResult:
+        with self._sending(topic, body, options) as (message, span):
+            result = await super().send(message, **options)
+            span.set_attribute("messaging.destination.partition.id", str(result.queue.queue_id))
+            return result
+
+    async def send_oneway(self, topic: str | Message, body: Body = b"", **options: Any) -> None:
+        with self._sending(topic, body, options) as (message, _):
+            await super().send_oneway(message, **options)
+
+    async def send_batch(self, topic: str, bodies: Iterable[Body | Message], **options: Any) -> SendResult:
+        check_several(bodies)
+        parts = [part if isinstance(part, Message) else self.prepare(topic, part) for part in bodies]
+        with self._span(topic, {"messaging.batch.message_count": len(parts)}):
+            return await super().send_batch(topic, map(_carrying, parts), **options)
+
+    async def send_many(self, topic: str, bodies: Iterable[Body | Message], **options: Any) -> list[SendResult]:
+        def carrying(part: Body | Message) -> Body | Message:
+            try:
+                return _carrying(part if isinstance(part, Message) else self.prepare(topic, part))
+            except (MessageIllegal, TypeError):
+                return part  # `send_many` reports it, and sends the others
+
+        check_several(bodies)
+        with self._span(topic, {}) as span:
+            results = await super().send_many(topic, map(carrying, bodies), **options)
+            span.set_attribute("messaging.batch.message_count", len(results))
+            return results
+
+    async def request(self, topic: str, body: Body, **options: Any) -> Received:
+        with self._span(topic, {}):
+            options["properties"] = _with_context(options.get("properties"))
+            return await super().request(topic, body, **options)
+
+    async def reply(self, request: Received, body: Body, **options: Any) -> bool:
+        with self._span(request.properties.get(CLUSTER, "") + REPLY_TOPIC_SUFFIX, {}):
+            options["properties"] = _with_context(options.get("properties"))
+            return await super().reply(request, body, **options)
+
+
+class TracedDelivery(Delivery):
+    """Each `async with` is one process span. A handler of `serve` is inside such a block already, so its own adds no span."""
+
+    __slots__ = ("_blocks",)
+    _blocks: tuple[ExitStack, ...]
+
+    def again(self) -> Delivery:
+        other = cast(TracedDelivery, super().again())
+        other._blocks = ()
+        return other
+
+    async def __aenter__(self) -> Self:
+        block, outer = ExitStack(), getattr(self, "_blocks", ())
+        if not outer:
+            self._begin_span(block)
+        self._blocks = (*outer, block)
+        return self
+
+    def _begin_span(self, block: ExitStack) -> None:
+        consumer = cast(Consumer, self.owner)
+        attributes = _about(self.message_id, self.properties) | {
+            "messaging.consumer.group.name": consumer.group,
+            "messaging.destination.partition.id": str(self.queue.queue_id),
+            "messaging.rocketmq.consumption_model": "broadcasting" if consumer.options.broadcasting else "clustering",
+        }
+        around, sent = trace.get_current_span(), trace.get_current_span(propagate.extract(self.properties))
+        related = [span.get_span_context() for span in (sent, around)] if sent.get_span_context().is_valid else []
+        block.callback(context.detach, context.attach(propagate.extract(self.properties, context.get_current())))
+        links = [trace.Link(each) for each in related if each.is_valid]
+        block.enter_context(consumer.instance.feature(Tracing).span("process", self.topic, attributes, links))
+
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> bool:
+        blocks, self._blocks = self._blocks, self._blocks[:-1]
+        try:
+            return await super().__aexit__(kind, error, traceback)
+        finally:
+            for block in blocks[-1:]:  # none if a face repeats this call after a signal
+                block.__exit__(kind, error, traceback)
