@@ -155,7 +155,7 @@ def test_handlers_run_side_by_side_and_call_the_client(mq: trmq.sync.Client, nam
 
     with trmq.sync.connect(names) as other:
         producer = other.producer()
-        producer.send_batch("Handled", "abcd")
+        producer.send_batch("Handled", list("abcd"))
         other.serve("Handled", handle, group="Handled", from_where="first", concurrency=4)
     assert lag(mq, "Handled") == 0
     assert sorted(message.body for message in mq.reader("Answers").getmany()) == [b"a", b"b", b"c", b"d"]

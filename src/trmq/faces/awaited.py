@@ -175,7 +175,7 @@ def _method(name: str, method: Method) -> Method:
 
 
 @cache
-def _wrapper(kind: type) -> Callable[[Guest, Any], Any] | None:
+def _wrapper(kind: Any) -> Callable[[Guest, Any], Any] | None:
     if issubclass(kind, Delivery):
         return _delivery
     if is_manager(kind):
