@@ -11,9 +11,10 @@ from trmq.cli.common import ago, amount
 from trmq.cli.delivery_account import Account, summary
 from trmq.cli.dev import default_folder
 from trmq.cli.dev_table import BrokerStatus, event_line, problems_of, row_of, rows_of, state_of
-from trmq.cli.nodes import SMALL, ClusterShape, plan, wanted_ports
+from trmq.cli.nodes import plan, wanted_ports
 from trmq.cli.server_options import parse_options
 from trmq.cli.supervisor import NodeProcess, Supervisor, how_it_ended
+from trmq.config.shape import SMALL, ClusterShape
 from trmq.errors import ConfigError
 
 
@@ -28,8 +29,9 @@ def test_a_plan_has_every_node_in_the_order_of_its_start() -> None:
         ("b-1", "SLAVE", 20_040, 2),
     ]
     slave = nodes[3].arguments
-    assert slave[:7] == ("serve", "--role", "slave", "--broker-name", "a", "--broker-id", "1")
-    assert slave[7:9] == ("--namesrv", "127.0.0.1:20000")
+    wanted = {"brokerRole": "SLAVE", "brokerName": "a", "brokerId": "1", "namesrvAddr": "127.0.0.1:20000", "flushDiskType": "SYNC_FLUSH"}
+    assert slave[0] == "serve"
+    assert parse_options("serve", slave[1:]).flags.items() >= wanted.items()
     assert "slaveTimeout=100" in slave
     assert f"mappedFileSizeCommitLog={SMALL['mappedFileSizeCommitLog']}" in slave
     assert all(node.arguments[node.arguments.index("--end-with") :][:2] == ("--end-with", "stdin") for node in nodes)

@@ -12,7 +12,7 @@ import trio
 
 import trmq
 from testing.users import held, listens, round_trip
-from trmq.broker.commits import Commits
+from trmq.broker.topics import TopicTable
 from trmq.testing import BrokerCrashed, broker
 
 
@@ -27,7 +27,7 @@ async def test_the_fixture_gives_each_test_its_own_broker(trmq_broker) -> None:
         assert await round_trip(other.namesrv, b"two") == b"two"
 
 
-@pytest.mark.trmq_broker(topics={"orders": 3}, maxMessageSize=10)
+@pytest.mark.trmq_broker(topics={"orders": 3}, maxMessageSize=10, broker_name="own")
 async def test_the_marker_gives_topics_and_settings(trmq_broker) -> None:
     trmq_broker.create_topics(["later"])
     assert [await queues(trmq_broker.namesrv, topic) for topic in ("orders", "later")] == [3, 4]
@@ -49,7 +49,12 @@ def test_a_failed_block_keeps_its_error_and_leaves_nothing(error: type[BaseExcep
 
 
 @pytest.mark.parametrize(
-    ("options", "named"), [({"maxMesageSize": 1}, "did you mean maxMessageSize"), ({"topics": ["no spaces"]}, "no spaces")]
+    ("options", "named"),
+    [
+        ({"maxMesageSize": 1}, "did you mean maxMessageSize"),
+        ({"topics": ["no spaces"]}, "no spaces"),
+        ({"listen_port": 1}, "listen_port cannot"),
+    ],
 )
 def test_a_bad_option_is_one_error_and_leaves_nothing(options: dict[str, object], named: str) -> None:
     before = held()
@@ -59,12 +64,12 @@ def test_a_bad_option_is_one_error_and_leaves_nothing(options: dict[str, object]
 
 
 def test_a_crash_is_raised_at_the_end_with_its_cause(monkeypatch) -> None:
-    def add(*_: object) -> None:
+    def bug(*_: object) -> None:
         raise AssertionError("a bug")
 
-    monkeypatch.setattr(Commits, "add", add)
-    with pytest.raises(BrokerCrashed, match=r"a-0 .*a bug") as caught, broker(topics=["orders"]) as running:
-        trio.run(round_trip, running.namesrv)
+    monkeypatch.setattr(TopicTable, "update", bug)
+    with pytest.raises(BrokerCrashed, match=r"a-0 .*a bug") as caught, broker() as running:
+        running.create_topics(["orders"])
     assert isinstance(caught.value.__cause__, AssertionError)
 
 

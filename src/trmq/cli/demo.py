@@ -13,12 +13,13 @@ from typing import Annotated, Any
 import trio
 from cyclopts import Parameter
 
+from trmq.config.shape import ClusterShape, Mode
 from trmq.errors import ConfigError
 
 from .demo_elections import WINDOW_KEYS, ElectionDemo
 from .demo_run import FailoverDemo
 from .exit_codes import EXIT_INTERRUPTED, EXIT_VIOLATED
-from .nodes import ClusterShape, Mode, plan
+from .nodes import plan
 from .supervisor import Supervisor, choose_ports
 
 SETTINGS = {"mappedFileSizeCommitLog": str(16 << 20), "maxHashSlotNum": "50000", "maxIndexNum": "200000"}

@@ -12,13 +12,14 @@ from typing import Any, Literal
 import trio
 
 from trmq.client import connect
+from trmq.config.shape import ClusterShape, Mode, usual_slaves
 from trmq.errors import ConfigError
 from trmq.real_host import RealHost
 
 from .common import folder_of, pairs_of
 from .dev_table import SAMPLE_S, BrokerStatus, event_line, problems_of, rows_of, watch
 from .exit_codes import EXIT_INTERRUPTED, EXIT_USAGE
-from .nodes import ClusterShape, Mode, plan
+from .nodes import plan
 from .options import Settings, Switch
 from .supervisor import NodeProcess, Supervisor, choose_ports, take_folder
 
@@ -66,7 +67,7 @@ def dev(
     set
         Any other configuration key of the brokers, as KEY=VALUE; may be repeated.
     """
-    shape = ClusterShape(groups, (1 if mode == "manual" else 2) if slaves is None else slaves, role, flush, pairs_of(set), mode)
+    shape = ClusterShape(groups, usual_slaves(mode) if slaves is None else slaves, role, flush, pairs_of(set), mode)
     here = folder_of(folder or default_folder(mode))
     received: list[int] = []
 

@@ -22,11 +22,12 @@ from typing import BinaryIO
 import attrs
 import trio
 
+from trmq.config.shape import ClusterShape
 from trmq.errors import ConfigError, StoreLocked
 from trmq.real_host import RealDisk
 from trmq.signals import Broadcast, Signal
 
-from .nodes import PORT_STEP, ClusterShape, NodePlan, wanted_ports
+from .nodes import PORT_STEP, NodePlan, wanted_ports
 
 RESTART_S, RESTART_MAX_S = 2.0, 30.0
 """The pause before a restart. It doubles after each start that fails."""

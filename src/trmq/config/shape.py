@@ -6,7 +6,7 @@ In a group that elects its master, the number is only a name.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from string import ascii_lowercase
 from typing import Literal
 
@@ -51,13 +51,13 @@ class ClusterShape:
             for member in range(1 + self.slaves):
                 yield group, member
 
-    def keys(self, group: str, member: int, election_address: Callable[[str], str]) -> dict[str, object]:
-        """A broker's keys, except for its addresses. `election_address` gives host:port of the node "controller", or of a voter."""
+    def keys(self, group: str, member: int, elections: Mapping[str, str]) -> dict[str, object]:
+        """A broker's keys, except for its addresses. `elections` has the host:port of the node "controller", or of each voter."""
         role: dict[str, object]
         if self.mode == "controller":
-            role = {"enableControllerMode": "true", "controllerAddr": election_address("controller")}
+            role = {"enableControllerMode": "true", "controllerAddr": elections["controller"]}
         elif self.mode == "raft":
-            voters = ";".join(f"n{one}-{election_address(f'{group}-{one}')}" for one in range(1 + self.slaves))
+            voters = ";".join(f"n{one}-{elections[f'{group}-{one}']}" for one in range(1 + self.slaves))
             role = {"enableDLegerCommitLog": "true", "dLegerPeers": voters, "dLegerSelfId": f"n{member}"}
         else:
             role = {"brokerRole": "SLAVE" if member else self.role.upper(), "brokerId": member}

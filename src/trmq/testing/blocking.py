@@ -16,7 +16,7 @@ from trmq.host import T
 from trmq.nursery import first_cause
 
 from .loopback import Loopback
-from .nodes import WAIT_S, Cluster, Topics, create_topics, open_cluster
+from .nodes import WAIT_S, Cluster, Topics, create_topics, open_cluster, settle
 
 
 class RunningBroker:
@@ -79,6 +79,8 @@ class BlockingCluster(RunningBroker):
         self._loop.call(partial(self._cluster.create_topics, topics))
 
     def check(self) -> None:
+        if self._loop.running:
+            self._loop.call(settle)
         self._cluster.check()
 
 
@@ -90,6 +92,10 @@ class Loop:
         self._started: Future[tuple[trio.lowlevel.TrioToken, trio.Nursery]] = Future()
         self._process_id = os.getpid()
         self._thread = threading.Thread(target=self._run, args=(main,), name="trmq.testing", daemon=True)
+
+    @property
+    def running(self) -> bool:
+        return not self.ended.done() and os.getpid() == self._process_id
 
     def __enter__(self) -> Loop:
         self._thread.start()
@@ -118,7 +124,7 @@ class Loop:
 
     def call(self, work: Callable[[], Awaitable[T]]) -> T:
         """Run `work` in the loop and wait. Unlike `trio.from_thread.run`, this also works in a thread that runs another Trio loop."""
-        if self.ended.done() or os.getpid() != self._process_id:
+        if not self.running:
             raise RuntimeError("this cluster is not running here: use it inside its `with` block, in the process that started it")
         result: Future[T] = Future()
 
@@ -130,8 +136,14 @@ class Loop:
             finally:
                 result.cancel()  # only if the loop is ending
 
+        def start() -> None:
+            try:
+                nursery.start_soon(run)
+            except RuntimeError:  # another thread has just left the `with` block
+                result.cancel()
+
         token, nursery = self._started.result()
-        token.run_sync_soon(nursery.start_soon, run)
+        token.run_sync_soon(start)
         return result.result()
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 import attrs
 import trio
+import trio.testing
 
 from trmq.broker.ports import VIP_PORT_STEP
 from trmq.broker.service import Broker
@@ -30,8 +31,9 @@ logger = logging.getLogger("trmq.testing")
 Topics: TypeAlias = Iterable[str] | Mapping[str, int]
 """Names of topics, or names with their numbers of queues."""
 QUEUES = 4
-WAIT_S, LOOK_S = 30.0, 0.01
+WAIT_S, LOOK_S, SETTLE_S = 30.0, 0.01, 1.0
 ROLE_KEYS = ("brokerRole", "brokerId")
+OWN_KEYS = (*ROLE_KEYS, "namesrvAddr", "brokerIP1", "bindAddress", "listenPort", "haListenPort", "storePathRootDir")
 
 
 class BrokerCrashed(Exception):
@@ -71,15 +73,18 @@ class Cluster:
     def __init__(self, shape: ClusterShape, network: Network, nursery: trio.Nursery) -> None:
         self._shape, self._network, self._nursery = shape, network, nursery
         self._crash: BrokerCrashed | None = None
+        self.crashed = trio.Event()
+        """Set when a node ends by itself."""
         self._nodes = {name: Node(name, network.address(name)) for name in ("namesrv", "controller")[: 1 + (shape.mode == "controller")]}
         self.namesrv = self.address("namesrv")
         """The address for clients."""
         self.brokers = [f"{group}-{member}" for group, member in shape.members()]
         """The names of all brokers, running or not."""
-        voters = {name: _text(network.address(name)) for name in self.brokers if shape.mode == "raft"}
+        elections = {name: _text(network.address(name)) for name in self.brokers if shape.mode == "raft"}
+        elections |= {name: self.address(name) for name in self._nodes}
         for name, (group, member) in zip(self.brokers, shape.members(), strict=True):
             ip, port = network.address(name, also_below=VIP_PORT_STEP)
-            keys = shape.keys(group, member, lambda node: voters.get(node) or self.address(node))
+            keys = shape.keys(group, member, elections)
             keys |= {"namesrvAddr": self.namesrv, "brokerIP1": ip, "listenPort": port, "haListenPort": network.address(name)[1]}
             self._nodes[name] = Node(name, (ip, port), group, keys)
 
@@ -106,6 +111,8 @@ class Cluster:
     async def promote(self, name: str) -> None:
         """Make a slave the master of its group, as `trmq ha promote` does. For the manual mode, after the master was killed."""
         node = self._node(name)
+        if self._shape.mode != "manual":
+            raise ConfigError("an election chooses the master in this mode: kill the master, and wait with `master()`")
         if not isinstance(node.server, Broker):
             raise ConfigError(f"{name} is not a running broker: name one of {', '.join(self.brokers)}, and restart it if it is down")
         await node.server.change_role(self._shape.role.upper())
@@ -122,8 +129,10 @@ class Cluster:
     async def in_sync(self, *, timeout: float = WAIT_S) -> None:
         """Wait until each group has a master, and all running slaves have its log and can replace it. Raises `TimeoutError`."""
         for group in dict.fromkeys(self._nodes[name].group for name in self.brokers):
-            await self.master(group, timeout=timeout)
-            await self._until(partial(self._in_sync, group), timeout, f"the slaves of group {group} are not in sync after {timeout:g} s")
+            master = self._nodes[await self.master(group, timeout=timeout)].server
+            assert isinstance(master, Broker)
+            late = f"the slaves of group {group} are not in sync after {timeout:g} s"
+            await self._until(partial(self._in_sync, group, master.store.max_phy), timeout, late)
 
     async def create_topics(self, topics: Topics) -> None:
         """Create topics on every group. A topic without a number has 4 queues in each group."""
@@ -143,23 +152,27 @@ class Cluster:
         self._node(f"{group}-0")
         return [node for node in self._nodes.values() if node.group == group]
 
+    def _broker_name(self, group: str) -> str:
+        keys = self._group(group)[0].keys
+        return str(keys.get("broker_name", keys["brokerName"]))
+
     def _master(self, group: str) -> str | None:
         names = self._nodes["namesrv"].server
-        listed = names.registry.master_address(group) if isinstance(names, NameServer) else None
+        listed = names.registry.master_address(self._broker_name(group)) if isinstance(names, NameServer) else None
         for node in self._group(group):
             if isinstance(broker := node.server, Broker) and _text(node.address) == listed and not broker.is_slave:
                 elected = broker.failover is None or (broker.failover.mandate.rule is not None and not broker.replication.policy.refusal())
                 return node.name if elected and not broker.rounds.leaving.is_set() else None
         return None
 
-    def _in_sync(self, group: str) -> str | None:
+    def _in_sync(self, group: str, log_end: int) -> str | None:
         name, names = self._master(group), self._nodes["namesrv"].server
         if name is None or not isinstance(master := self._nodes[name].server, Broker) or not isinstance(names, NameServer):
             return None
         running = [node.server for node in self._group(group) if isinstance(node.server, Broker)]
         counted = self._shape.mode != "controller" or master.replication.policy.size() >= len(running)
-        copied = all(broker.store.max_phy == master.store.max_phy for broker in running)
-        known = master.replication.policy.in_sync() >= len(running) and names.registry.has_members(group, len(running))
+        copied = all(broker.store.max_phy >= min(log_end, master.store.max_phy) for broker in running)
+        known = master.replication.policy.in_sync() >= len(running) and names.registry.has_members(self._broker_name(group), len(running))
         return name if counted and copied and known else None
 
     async def _until(self, find: Callable[[], str | None], timeout: float, otherwise: str) -> str:
@@ -183,8 +196,12 @@ class Cluster:
         server = self._new_server(node, host)
         node.host, node.ended, listens = host, trio.Event(), trio.Event()
         self._nursery.start_soon(self._run, node, host, partial(_serve, node, server, listens), name=node.name)
-        await unless(node.ended, listens.wait)
+        with trio.move_on_after(WAIT_S):
+            await unless(node.ended, listens.wait)
         self.check()
+        if not listens.is_set():
+            _crash(node)
+            raise TimeoutError(f"{node.name} has not started after {WAIT_S:g} s: restart the name server and the controller first")
 
     def _new_server(self, node: Node, host: Host) -> Broker | NameServer | Controller:
         ip, port = node.address
@@ -199,7 +216,8 @@ class Cluster:
 
     async def _run(self, node: Node, host: Machine, main: Callable[[Host], Awaitable[None]]) -> None:
         try:
-            await host.run(main)
+            with trio.CancelScope(shield=True):  # only a kill ends a node; a cancellation would begin an orderly stop
+                await host.run(main)
         except Exception as error:
             if not host.dead:
                 cause = first_cause(error)
@@ -207,6 +225,7 @@ class Cluster:
                 if self._crash is None:
                     self._crash = BrokerCrashed(f"the node {node.name} of this test crashed: {cause!r}")
                     self._crash.__cause__ = cause
+                self.crashed.set()
         finally:
             _crash(node)
             node.ended.set()
@@ -240,9 +259,23 @@ async def create_topics(namesrv: str, host: Host | None, topics: Topics) -> None
             raise first_cause(group) from None
 
 
+async def settle() -> None:
+    """Let a crashing node finish. It closes its connections first, so its clients may fail before its error is known."""
+    with trio.move_on_after(SETTLE_S, shield=True):
+        await trio.testing.wait_all_tasks_blocked()
+
+
+def _refuse_own_keys(shape: ClusterShape) -> None:
+    own = {key.lower() for key in (*OWN_KEYS, *(["brokerName"] if shape.groups > 1 else []))}
+    for key in shape.settings:
+        if key.replace("_", "").lower() in own:
+            raise ConfigError(f"{key} cannot be set, because the test's cluster chooses names, roles and addresses: leave it out")
+
+
 @asynccontextmanager
 async def open_cluster(shape: ClusterShape, network: Network, topics: Topics) -> AsyncIterator[Cluster]:
     """Start all nodes, and kill them at the end. An error of the block is raised as it is, not in an exception group."""
+    _refuse_own_keys(shape)
     failure: BaseException | None = None
     with ExitStack() as at_end:
         async with trio.open_nursery() as nursery:
@@ -255,7 +288,10 @@ async def open_cluster(shape: ClusterShape, network: Network, topics: Topics) ->
             except BaseException as error:  # pytest's own outcomes are no `Exception`
                 failure = error
             finally:
-                for node in cluster._nodes.values():
-                    _crash(node)
+                try:
+                    await settle()
+                finally:
+                    for node in cluster._nodes.values():
+                        _crash(node)
         if failure is not None:
             raise failure
