@@ -54,6 +54,7 @@ ARROWS: dict[str, set[str]] = {
     "__init__": {"testing", "aio", "sync", "client", "entry", "errors", "message", "structuring"},
     "__main__": {"cli"},
 }
+ARROWS["cli"] |= {"testing"}
 SHELL_ROOMS = WAITING | {"remoting", "broker", "client", "sim", "verify", "cli", "real_host", "__init__", "__main__", "aio", "faces"}
 SHELL_ROOMS |= {"testing"}
 SHELL_MODULES = {

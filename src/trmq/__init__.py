@@ -3,7 +3,8 @@
     async with trmq.connect("127.0.0.1:9876") as mq, mq.producer(group="shop") as producer:
         await producer.send("orders", b"...", tag="paid", keys=["o-17"])
 
-Names are loaded when they are first used, so that importing the package costs nothing.
+Names are loaded when they are first used, so that importing the package costs nothing. The package has a pytest plugin, but no
+tests (PYTEST_DONT_REWRITE).
 """
 
 from __future__ import annotations

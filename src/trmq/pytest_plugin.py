@@ -5,6 +5,7 @@ Every pytest run in the environment loads this module. So it imports the rest of
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
@@ -14,9 +15,16 @@ import pytest
 if TYPE_CHECKING:
     from trmq.testing import RunningBroker
 
-FIXTURES = ("trmq_broker", "trmq_session_broker")
 _REPORTED = pytest.StashKey[list[BaseException]]()
 """The crashes that have failed a test, and need no second report when the broker stops."""
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """pytest rewrites the assertions of every module in a plugin's package. For trmq that takes seconds, and it has no public switch."""
+    marked = getattr(getattr(early_config.pluginmanager, "rewrite_hook", None), "_must_rewrite", None)
+    if isinstance(marked, set):
+        marked -= {name for name in marked if name.partition(".")[0] in ("trmq", "trmq_specs")}
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -58,10 +66,15 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
     try:
         return (yield)
     finally:
-        for name in FIXTURES:
-            if check := getattr((getattr(item, "funcargs", None) or {}).get(name), "check", None):
-                try:
-                    check()
-                except Exception as crash:
-                    item.config.stash.setdefault(_REPORTED, []).append(crash)
-                    raise
+        if (kind := getattr(sys.modules.get("trmq.testing"), "RunningBroker", None)) is not None:
+            for value in (getattr(item, "funcargs", None) or {}).values():
+                if issubclass(type(value), kind):  # `isinstance` would wake another fixture's lazy object
+                    _check(item.config, value)
+
+
+def _check(config: pytest.Config, running: Any) -> None:
+    try:
+        running.check()
+    except Exception as crash:
+        config.stash.setdefault(_REPORTED, []).append(crash)
+        raise

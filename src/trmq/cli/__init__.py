@@ -1,7 +1,7 @@
 """The `trmq` command.
 
-`serve`, `namesrv` and `controller` work with the library alone. The other commands need the extra [cli]. A command's module is imported
-only when it runs, so `--help` and the start of a broker stay fast.
+`serve`, `namesrv`, `controller` and `testserver` work with the library alone. The other commands need the extra [cli]. A command's
+module is imported only when it runs, so `--help` and the start of a broker stay fast.
 """
 
 from __future__ import annotations

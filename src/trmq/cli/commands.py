@@ -16,6 +16,7 @@ VERBS = {
     "serve": ("trmq.cli.serve", "Run a broker until Ctrl-C, with a name server unless you name one."),
     "namesrv": ("trmq.cli.namesrv", "Run a name server until Ctrl-C."),
     "controller": ("trmq.cli.controller", "Run a controller until Ctrl-C. It elects the masters of broker groups."),
+    "testserver": ("trmq.cli.testserver", "Run a broker in memory for a test suite. It prints its address and ends with its parent."),
     "dev": ("trmq.cli.dev", "Run a whole cluster on this machine, a process per node, with a live table."),
     "produce": ("trmq.cli.produce", "Send messages, one per line of standard input (text or jsonl)."),
     "consume": ("trmq.cli.consume", "Print messages as they arrive (text or jsonl)."),
@@ -93,5 +94,5 @@ def plain_help() -> str:
     """The text of `trmq --help` without the extra [cli]."""
     helps = {verb: text for verb, (_, text) in VERBS.items()} | NOUN_HELP
     lines = "\n".join(f"  {name:<11}{text}" for name, text in helps.items())
-    note = "All commands except serve, namesrv and controller need the extra [cli]: pip install 'trmq[cli]'"
+    note = "All commands except serve, namesrv, controller and testserver need the extra [cli]: pip install 'trmq[cli]'"
     return f"Usage: trmq COMMAND\n\n{SUMMARY}\n\n{lines}\n\n{note}\n\n{EPILOGUE}"

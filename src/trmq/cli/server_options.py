@@ -1,4 +1,4 @@
-"""The options of `trmq serve`, `namesrv` and `controller`. They use argparse, so a server needs no extra and starts fast.
+"""The options of `trmq serve`, `namesrv`, `controller` and `testserver`. They use argparse, so a server needs no extra and starts fast.
 
 An option that sets a configuration key names the key here. Nothing else has to know the option.
 """
@@ -90,8 +90,16 @@ SERVERS = {
         Option("--bind ADDRESS", "Address to listen on. Default: its own in the list.", "controllerBindAddress"),
         *COMMON,
     ),
+    "testserver": (
+        Option("--topics LIST", "Topics to create, as NAME or NAME:QUEUES, separated by commas. A first send creates a topic too."),
+        Option("--parent PID", "End with this process. Default: the one that started this command.", type=int),
+        *(option._replace(help=option.help.replace("Default: info", "Default: warning")) for option in COMMON),
+    ),
 }
 EXAMPLES = {
+    "testserver": """example:
+  export NAMESRV_ADDR=$(trmq testserver --parent $$ --topics orders,audit:1 &)
+""",
     "serve": """examples:
   trmq serve --store ./data
   trmq serve -c broker.conf -n 10.0.0.5:9876
@@ -102,7 +110,7 @@ EXAMPLES = {
       --voter n0 --broker-name a -n 10.0.0.5:9876
 
 Other machines reach a broker only with --set brokerIP1=ITS_ADDRESS.
-"""
+""",
 }
 
 
