@@ -5,9 +5,11 @@ from __future__ import annotations
 import pytest
 import trio
 
-from controller.rig import PORT, start_controller
+from controller.rig import PORT, controllers, start_controller
 from failover.group import OK, group, until
-from trmq.errors import RemoteRefused
+from trmq.config import ControllerConfig
+from trmq.controller.service import Controller
+from trmq.errors import RemoteRefused, StoreMismatch
 from trmq.raft import node
 from trmq.raft.group import parse_group
 from trmq.raft.membership import objection
@@ -106,6 +108,17 @@ async def test_brokers_find_the_next_leader_when_all_nodes_of_their_list_are_gon
         await trio.sleep(2.5)
         made.crash(master)
         await until(lambda: not made[made.others(master)[0]].is_slave, 3)
+
+
+async def test_a_node_of_three_does_not_start_alone(autojump_clock, seed):
+    async with controllers(seed, 3) as rig:
+        await rig.leader()
+        await trio.sleep(0.3)
+        rig.crash("n0")
+        with trio.fail_after(5), pytest.RaisesGroup(pytest.RaisesExc(StoreMismatch, match="n0, n1, n2, but controllerDLegerPeers has n0:")):
+            await Controller(rig.world.host("n0"), ControllerConfig()).run()
+        await rig.start("n0")
+        await until(lambda: rig.controllers["n0"].node.raft.election.leader is not None, 3)
 
 
 @pytest.mark.parametrize(

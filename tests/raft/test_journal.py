@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from contextlib import closing, suppress
 
+import msgspec
 import pytest
 
+from trmq.durable_file import replace_file
 from trmq.errors import StoreMismatch
 from trmq.raft.core import Change, merged
 from trmq.raft.entries import Entry, Snapshot
 from trmq.raft.group import parse_group
-from trmq.raft.journal import Journal
-from trmq.raft.messages import Vote
+from trmq.raft.journal import Journal, _record
+from trmq.raft.messages import Position, Vote
 from trmq.sim.disk import Dead
 from trmq.sim.world import World
 
@@ -24,8 +26,8 @@ CHANGES = [
 ]
 
 
-def journal(world: World, me: str = "a") -> Journal:
-    return Journal(world.host("a").disk, "log", parse_group("g", "a-a:1;b-b:1", me))
+def journal(world: World, me: str = "a", members: str = "ab") -> Journal:
+    return Journal(world.host("a").disk, "log", parse_group("g", ";".join(f"{one}-{one}:1" for one in members), me))
 
 
 @pytest.mark.parametrize("how", ["kill", "power"])
@@ -56,4 +58,51 @@ async def test_damage_before_the_last_record_and_another_members_file_are_refuse
         await journal(world, "b").load()
     world.host("a").disk.open("log").write_at(500, b"!")
     with pytest.raises(StoreMismatch, match="log is damaged"):
+        await journal(world).load()
+
+
+async def test_a_damaged_last_record_is_dropped_with_a_warning(autojump_clock, caplog):
+    world = World(1)
+    with closing(journal(world)) as writer:
+        for change in CHANGES[:3]:
+            await writer.save(change)
+    disk = world.host("a").disk
+    disk.flip("log", disk.size_of("log") - 3)
+    for _ in range(2):
+        with closing(journal(world)) as reader:
+            assert await reader.load() == merged(CHANGES[:2])
+    (warning,) = caplog.messages
+    assert f"the last {len(_record(CHANGES[2]))} bytes of log" in warning
+
+
+GROWN = ("a-a:1", "b-b:1", "c-c:1")
+
+
+@pytest.mark.parametrize(
+    ("state", "accepted", "refused"),
+    [
+        (Change(Vote(1, "a"), 0, ()), ["ab"], ["a", "ac", "abc"]),
+        (Change(Vote(1, "a"), 0, (Entry(1, members=GROWN),)), ["abc", "ab"], ["a"]),  # the change may still be truncated
+        (Change(Vote(1, "a"), 2, (), Snapshot(2, 1, b"", GROWN)), ["abc", "a"], []),
+        (Change(Vote(1, "a", Position(1, 9)), 2, (), Snapshot(2, 1, b"", GROWN)), ["ab"], ["a", "abc"]),
+    ],
+)
+async def test_a_start_needs_the_first_list_or_one_of_the_log(autojump_clock, state, accepted, refused):
+    world = World(1)
+    with closing(journal(world)) as writer:
+        await writer.save(state)
+    for members in accepted:
+        with closing(journal(world, members=members)) as reader:
+            assert await reader.load() == merged([state])
+    for members in refused:
+        with pytest.raises(StoreMismatch, match=f"but dLegerPeers has {', '.join(members)}:"):
+            await journal(world, members=members).load()
+
+
+async def test_a_journal_without_a_list_takes_that_of_its_next_start(autojump_clock):
+    world, old = World(1), {"group": "g", "member": "a", "state": msgspec.to_builtins(CHANGES[0])}
+    await replace_file(world.host("a").disk, "log", _record(old))
+    with closing(journal(world, members="abc")) as reader:
+        assert await reader.load() == merged(CHANGES[:1])
+    with pytest.raises(StoreMismatch, match="a group of a, b, c"):
         await journal(world).load()

@@ -54,7 +54,7 @@ def merged(changes: Iterable[Change]) -> Change | None:
     return None if vote is None else Change(vote, log.snapshot.index, log.between(log.snapshot.index, log.last), log.snapshot)
 
 
-def _ids(members: Iterable[str]) -> tuple[str, ...]:
+def ids_of(members: Iterable[str]) -> tuple[str, ...]:
     return tuple(member.partition("-")[0] for member in members)
 
 
@@ -144,7 +144,7 @@ class Raft:
         remove the leader, transfer the leadership first.
         """
         listed, election = tuple(sorted(set(members))), self.election
-        new = _ids(listed)
+        new = ids_of(listed)
         if not self.leading or election.transferring is not None or election.me not in new or len(set(new) ^ set(election.members)) != 1:
             return None
         if self.log.members_at(self.log.last)[0] > self.commit or self.log.term_at(self.commit) != election.term:
@@ -189,7 +189,7 @@ class Raft:
         return self.election.me, member, self.election.term
 
     def _members(self) -> tuple[str, ...]:
-        return _ids(self.changed_members or self._first_members)
+        return ids_of(self.changed_members or self._first_members)
 
     # --- following
 
@@ -229,7 +229,7 @@ class Raft:
         after = self.log.last
         self.log.replace(after, [entry])
         if entry.members is not None:
-            self.election.set_members(_ids(entry.members), self._now)
+            self.election.set_members(ids_of(entry.members), self._now)
         others = [member for member in self.election.members if member != self.election.me]
         self._progress = {member: self._progress.get(member) or _Progress(after) for member in others}
         return after + 1

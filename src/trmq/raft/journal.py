@@ -1,21 +1,27 @@
 """The durable state of a `Raft` in one file: term, vote, snapshot and entries. So a member cannot lose its log and keep its vote.
 
-The file is a series of records: a mark (4 bytes), a length (4), a CRC-32 (4), and MessagePack. The first record has the owner and the whole
-state, and is written by replacing the file. Each later record has one `Change`, and costs one sync. A crash can tear only the last record.
+The file is a series of records: a mark (4 bytes), a length (4), a CRC-32 (4), and MessagePack. The first record has the owner, the members
+of its first start and the whole state. It is written by replacing the file. Each later record has one `Change`, and costs one sync.
+
+A crash can tear only the last record. Damage in that record looks the same, so it is dropped too, with a warning.
 """
 
 from __future__ import annotations
 
+import logging
 import struct
 import zlib
 
 import msgspec
 
 from trmq.durable_file import replace_file
+from trmq.errors import StoreMismatch
 from trmq.host import Disk, File
 
-from .core import Change, merged
+from .core import Change, ids_of, merged
 from .group import Group, Owned
+
+log = logging.getLogger("trmq.raft")
 
 _MARK = b"\xc1RFT"
 _HEAD = struct.Struct(">4sII")
@@ -23,6 +29,8 @@ _HEAD = struct.Struct(">4sII")
 
 class _First(Owned):
     state: Change
+    members: list[str] | None = None
+    """Sorted ids. A file without them takes those of its next start."""
 
 
 class Journal:
@@ -32,6 +40,7 @@ class Journal:
         self._disk = disk
         self._path = path
         self._group = group
+        self._members = sorted(group.addresses)
         self._file: File | None = None
 
     async def load(self) -> Change | None:
@@ -39,8 +48,10 @@ class Journal:
 
         Raises `StoreMismatch`.
         """
-        if (found := self._group.read_own(self._disk, self._path, _whole_state)) is None:
+        if (found := self._group.read_own(self._disk, self._path, self._whole_state)) is None:
             return None
+        self._members = found.members or self._members
+        self._check_members(found.state)
         await self.save(found.state)
         return found.state
 
@@ -48,7 +59,7 @@ class Journal:
         """Raises `DiskFull` or `DiskFailed`. The member must then stop."""
         if self._file is None or change.snapshot is not None:
             self.close()
-            await replace_file(self._disk, self._path, _record(_First(self._group.name, self._group.me, change)))
+            await replace_file(self._disk, self._path, _record(_First(self._group.name, self._group.me, change, self._members)))
             self._file = self._disk.open(self._path)
         else:
             await self._disk.ready()
@@ -60,14 +71,32 @@ class Journal:
             self._file.close()
             self._file = None
 
+    def _whole_state(self, data: bytes) -> _First:
+        """The first record, with all later changes. Raises `ValueError`."""
+        head, *rest = records = _records(data)
+        if dropped := len(data) - sum(_HEAD.size + len(record) for record in records):
+            log.warning(
+                "the last %d bytes of %s are no whole record, and are dropped: unless a crash tore them, check the disk",
+                dropped,
+                self._path,
+            )
+        first = msgspec.msgpack.decode(head, type=_First)
+        state = merged([first.state, *(msgspec.msgpack.decode(record, type=Change) for record in rest)])
+        assert state is not None
+        return msgspec.structs.replace(first, state=state)
 
-def _whole_state(data: bytes) -> _First:
-    """The first record, with all later changes. Raises `ValueError`."""
-    head, *rest = _records(data)
-    first = msgspec.msgpack.decode(head, type=_First)
-    state = merged([first.state, *(msgspec.msgpack.decode(record, type=Change) for record in rest)])
-    assert state is not None
-    return _First(first.group, first.member, state)
+    def _check_members(self, state: Change) -> None:
+        """Refuse a list that the group never had. Its majority could elect a second leader, whose log would later replace the true one."""
+        lists = [self._members]
+        if state.vote.floor is None:  # below its floor, a member ignores the lists in its log
+            if state.snapshot is not None and state.snapshot.members:
+                return  # a committed change: the configured list never counts again
+            lists += [sorted(ids_of(entry.members)) for entry in state.entries if entry.members]
+        if (configured := sorted(self._group.addresses)) not in lists:
+            raise StoreMismatch(
+                f"{self._path} belongs to a group of {', '.join(lists[-1])}, but {self._group.keys}Peers has {', '.join(configured)}: "
+                "start with the group's list, and change its members only with `trmq ha controllers`"
+            )
 
 
 def _record(value: _First | Change) -> bytes:
