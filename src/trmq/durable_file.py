@@ -34,10 +34,7 @@ class Replacement:
         """Put the new content in place. It is durable when this returns."""
         await self._file.sync()
         self.finish_unsynced()
-        folder = self._path.rpartition("/")[0]
-        await self._disk.sync_directory(folder)
-        if folder:  # the folder may be new too
-            await self._disk.sync_directory(folder.rpartition("/")[0])
+        await sync_name(self._disk, self._path)
 
     def finish_unsynced(self) -> None:
         """Put the new content in place without waiting. It survives the death of the process, but a power cut may tear it."""
@@ -48,6 +45,14 @@ class Replacement:
 
     def close(self) -> None:
         self._file.close()
+
+
+async def sync_name(disk: Disk, path: str) -> None:
+    """Make the last rename to `path` durable, also one of a process that was killed."""
+    folder = path.rpartition("/")[0]
+    await disk.sync_directory(folder)
+    if folder:  # the folder may be new too
+        await disk.sync_directory(folder.rpartition("/")[0])
 
 
 async def replace_file(disk: Disk, path: str, data: Buffer, *, backup: bool = False) -> None:

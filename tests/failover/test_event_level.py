@@ -31,8 +31,8 @@ ALSO_HERE = {
     "old_records_are_committed_by_count": (master.MasterRound, "begin_epoch", lambda self: None),
 }
 """These bugs change a call that the simulator makes itself."""
-RARE = {"old_records_are_committed_by_count": 222, "a_wiped_voter_votes_at_once": 696, "an_unanswered_proposal_is_forgotten": 351}
-RARE["the_window_ignores_a_truncation"] = 2334
+RARE = {"old_records_are_committed_by_count": 1263, "a_wiped_voter_votes_at_once": 710, "an_unanswered_proposal_is_forgotten": 351}
+RARE["the_window_ignores_a_truncation"] = 5000
 """Seeded bug -> a seed that shows it. If the runs change, the test goes on with the next seeds, and takes longer."""
 TRIES = 20_000
 WINDOW_BUGS = {name: (plant, {"P-ONCE-1"}) for name, plant in STORE_TWICE.items()} | {

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 import trio
@@ -12,6 +12,7 @@ from trmq.raft.group import parse_group
 from trmq.raft.messages import Heartbeat, Position, Vote
 from trmq.raft.peers import Peers
 from trmq.raft.vote_file import VoteFile
+from trmq.sim.disk import Dead
 from trmq.sim.world import World
 
 PEERS = "a-a:1;b-b:1;c-c:1"
@@ -131,3 +132,21 @@ async def test_a_vote_survives_a_power_cut_and_a_copy_is_refused(autojump_clock,
     assert file("a").load() == vote
     with pytest.raises(StoreMismatch, match="belongs to a of g"):
         file("b").load()
+
+
+async def test_a_vote_that_a_start_has_read_survives_a_power_cut(autojump_clock):
+    def file() -> VoteFile:
+        return VoteFile(world.host("a").disk, "trmq/vote.json", parse_group("g", PEERS, "a"))
+
+    for calls in range(1, 12):
+        world = World(calls)
+        await file().save(Vote(1, "a"))
+        world.host("a").disk.fuse = calls
+        with suppress(Dead):
+            await file().save(Vote(2, "b"))
+        world.hosts["a"].crash("kill")
+        found = (started := file()).load()
+        await started.settle()
+        world.host("a").crash("power", kept="none")
+        assert file().load() == found
+    assert found == Vote(2, "b")

@@ -72,10 +72,11 @@ class Node(Machine):
         self._flushing = False
 
     def open_store(self) -> None:
-        """Recovery syncs what it finds."""
+        """Recovery syncs what it finds, except the vote."""
         self.log.end_at(self.log.max_phy)
         self.log.grown = Wake()
-        self.files.durable = dict(self.files.now)
+        found = {path: data for path, data in self.files.now.items() if path != VOTE}
+        self.files.durable = found | {path: data for path, data in self.files.durable.items() if path == VOTE}
         self.wake, self.leaving, self.truncate_at, self._flushing = Wake(), Wake(), None, False
         self.failover = Failover(self.store, LostTail(self.disk), self.leaving.set)
         self.failover.wake = cast(Signal, self.wake)

@@ -49,6 +49,7 @@ class Voting:
 
     async def _run(self) -> None:
         node, world, election, voter, brokers = self._node, self._world, self._election, self._voter, self._node.group.brokers
+        await self._file.settle()
         while True:
             await node.wake.wait(max(0.0, election.deadline - world.seconds))
             voter.tick(world.seconds)

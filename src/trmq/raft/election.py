@@ -44,6 +44,8 @@ TRANSFER_BEATS = 10
 """Heartbeats are this many times more frequent during a transfer, because their answers show when the follower has caught up."""
 PREFERRED_PAUSE = 5
 """After a failed transfer, the leader waits this many election timeouts before it tries the preferred leader again."""
+VOTE_WAIT_MIN, VOTE_WAIT_MAX = 0.25, 16
+"""The wait for the result of a real vote, in election timeouts."""
 
 
 class Dice(Protocol):
@@ -121,6 +123,7 @@ class Election:
         self._followers = Followers(now)
         self._leader_heard = NEVER
         self._patience = self.timeouts.hurry
+        self._vote_wait = VOTE_WAIT_MIN
         self._transfer_ends = self._preferred_after = self._declines_until = NEVER
         self._resigned = False
         if not self.blank and self._others:
@@ -223,7 +226,7 @@ class Election:
         if not self.see_term(message.term, now) or self.role is Role.LEADER:
             return False
         self._follow(message.sender)
-        self._leader_heard, self._patience = now, self.timeouts.election
+        self._leader_heard, self._patience, self._vote_wait = now, self.timeouts.election, VOTE_WAIT_MIN
         self._wait(now)
         return True
 
@@ -260,10 +263,11 @@ class Election:
         if self.role is not Role.FOLLOWER and (successor is None or not self.transfer(successor, now)):
             self._step_down(now)
 
-    def decline(self, until: float) -> None:
-        """For a former leader that could not serve: let the others campaign first, and ask for no transfer before `until`."""
+    def decline(self, until: float, *, pause: bool) -> None:
+        """For a member that could not win or serve: ask for no transfer before `until`. With `pause`, let the others campaign first."""
         self._declines_until = until
-        self.deadline += PREFERRED_PAUSE * self.timeouts.election
+        if pause:
+            self.deadline += PREFERRED_PAUSE * self.timeouts.election
 
     def lost(self, floor: Position, now: float) -> None:
         """The log has lost its end, which was at `floor`. That is the member's floor now, until all others have shown a lower one."""
@@ -361,8 +365,9 @@ class Election:
         return request.for_term > self.term or (request.for_term == self.term and self._voted_for in (None, request.sender))
 
     def _wait_for_votes(self, now: float) -> None:
-        """A real vote needs two disks, so it gets more time than a pre-vote."""
-        self._patience = max(self._patience, self.timeouts.election / 4)
+        """A real vote needs two disks, so it gets more time than a pre-vote. The time doubles until a leader is known: all may be slow."""
+        self._patience = max(self._patience, self._vote_wait * self.timeouts.election)
+        self._vote_wait = min(2 * self._vote_wait, VOTE_WAIT_MAX)
         self._wait(now)
 
     def _campaign(self, now: float, role: Role, *, transfer: bool = False) -> None:
@@ -383,6 +388,7 @@ class Election:
             self._campaign(now, Role.CANDIDATE)
         elif self.role is Role.CANDIDATE:
             self.role, self.leader, self._token, self._followers = Role.LEADER, self.me, 0, Followers(now)
+            self._vote_wait = VOTE_WAIT_MIN
             self._beat(now)
 
     # --- leading

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from trmq.durable_file import replace_file
+from trmq.durable_file import replace_file, sync_name
 from trmq.host import Disk
 
 from .group import Group, Owned
@@ -37,13 +37,18 @@ class VoteFile:
         self._has_floor = found.vote.floor is not None
         return found.vote
 
-    async def drop_old_list(self) -> None:
-        """Call this before the first message. One answer may let a new list elect without this member, so its old vote must not count
-        again if the old list returns. Raises like `save`."""
+    async def settle(self) -> None:
+        """Make durable what `load` has returned. Call this before the first message. Raises like `save`.
+
+        A killed process may have left a vote that a power cut would undo. And one answer may let a new list elect without this member, so
+        its old vote must not count again if the old list returns.
+        """
         if self._other_list:
             content = _Content(self._group.name, self._group.me, Vote(self.term, None, None), [])
             await replace_file(self._disk, self._path, msgspec.json.encode(content))
             self._other_list = False
+        elif self._disk.exists(self._path):
+            await sync_name(self._disk, self._path)
 
     def loses_floor(self, vote: Vote) -> bool:
         """Whether saving `vote` ends the protection of records that this member has lost. Their new copies must be durable first."""

@@ -85,7 +85,7 @@ class GroupVote:
             peers = Peers(self._broker.host, nursery, self._group, self._on_message, self._on_lost, ElectionMessage | MasterHeartbeat)
             await nursery.start(peers.serve)
             task_status.started()
-            await self._drop_old_list()
+            await self._settle_file()
             while True:
                 with trio.move_on_at(election.deadline):
                     await self._failover.wake.wait()
@@ -104,10 +104,10 @@ class GroupVote:
     def _on_lost(self, member: str) -> None:
         self._voter.on_lost(member, trio.current_time())
 
-    async def _drop_old_list(self) -> None:
+    async def _settle_file(self) -> None:
         while True:
             try:
-                return await self._file.drop_old_list()
+                return await self._file.settle()
             except DiskFull as error:
                 self._failover.problem = f"this voter cannot save its vote: {error}"
                 await trio.sleep(FULL_DISK_S)

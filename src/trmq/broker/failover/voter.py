@@ -11,16 +11,19 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from trmq.raft.election import Election, Role
-from trmq.raft.messages import ElectionMessage, Heartbeat, Message
+from trmq.raft.messages import ElectionMessage, Heartbeat, Message, TakeOver
 from trmq.replica.commit import Majority
 
 from .mandate import Failover, Mandate
 
-LONELY_S = 5.0
-"""A master steps down if no majority is connected to its HA port for this long, although the votes reach it."""
+LONELY_S, LONELY_MAX_S = 5.0, 80.0
+"""A master steps down if no majority is connected to its HA port for this long, although the votes reach it. If it had no commit, the time
+doubles for its next election, because all may be slow. A transfer gets no more time, because another master works."""
+FORGET_S = 600.0
+"""A failure that is older than this does not lengthen that time."""
 DECLINE_MIN_S, DECLINE_MAX_S = 10.0, 3600.0
-"""A master that gave up without any commit declines transfers for a time that doubles. As the preferred voter, it would otherwise take the
-role back from each master that works."""
+"""A voter declines transfers for a time that doubles, if it gave up as the master without any commit, or lost the vote of a transfer. As
+the preferred voter, it would otherwise depose each master that works."""
 
 
 class MasterHeartbeat(Heartbeat, frozen=True):
@@ -39,11 +42,17 @@ class Voter:
         self._rule: Majority | None = None
         self._majority_seen = 0.0
         self._decline_s = DECLINE_MIN_S
+        self._lonely_s, self._failed_at = LONELY_S, 0.0
+        self._taking_over = 0
+        """The term of the campaign that a transfer began, until this voter is the master or has lost."""
 
     def on_message(self, message: ElectionMessage, now: float) -> None:
         if isinstance(message, MasterHeartbeat) and message.term >= self._leader_at[0]:
             self._leader_at = message.term, message.address
+        term = self._election.term
         self._election.step(message, now)
+        if isinstance(message, TakeOver) and self._election.term > term and self._election.role is Role.CANDIDATE:
+            self._taking_over = self._election.term
         self._fence()
         self._failover.wake.set()
 
@@ -58,14 +67,21 @@ class Voter:
             if rule.has_majority:
                 self._majority_seen = now
             if rule.committed:
-                self._decline_s = DECLINE_MIN_S
-            if rule.over or now > self._majority_seen + LONELY_S:
+                self._decline_s, self._lonely_s = DECLINE_MIN_S, LONELY_S
+            if rule.over or now > self._majority_seen + self._lonely_s:
                 election.see_term(election.term + 1, now)
                 if not rule.committed:
-                    election.decline(now + self._decline_s)
-                    self._decline_s = min(2 * self._decline_s, DECLINE_MAX_S)
+                    self._lonely_s, self._failed_at = min(2 * self._lonely_s, LONELY_MAX_S), now
+                    self._decline(now, pause=True)
         election.tick(now)
+        if self._taking_over and (election.term != self._taking_over or election.role not in (Role.CANDIDATE, Role.LEADER)):
+            self._taking_over = 0
+            self._decline(now, pause=False)
         self._fence()
+
+    def _decline(self, now: float, *, pause: bool) -> None:
+        self._election.decline(now + self._decline_s, pause=pause)
+        self._decline_s = min(2 * self._decline_s, DECLINE_MAX_S)
 
     def _fence(self) -> None:
         """Stop acknowledging in the step in which the term rises, because a vote may follow in the same step."""
@@ -83,6 +99,8 @@ class Voter:
         if election.role is Role.LEADER and self._rule is None:
             others = frozenset(number for member, number in self._ids.items() if member != election.me)
             self._rule, self._majority_seen = Majority(failover.own_end, others), now
+            if self._taking_over or now > self._failed_at + FORGET_S:
+                self._taking_over, self._lonely_s = 0, LONELY_S
             failover.assign(Mandate(election.term, self._address(), self._rule))
         elif term == election.term and not failover.mandate.master and election.leader is not None:
             failover.assign(Mandate(term, address))

@@ -1,0 +1,44 @@
+"""Voters whose disks or promotions are slow."""
+
+from __future__ import annotations
+
+import trio
+
+from failover.group import OK, group
+from trmq.broker.failover.mandate import Failover
+from trmq.broker.failover.voter import LONELY_S
+
+
+async def test_voters_elect_although_each_vote_takes_longer_than_an_election_timeout(autojump_clock, seed):
+    async with group("vote", seed=seed) as made:
+        old = await made.master()
+        for name in made.names:
+            made[name].host.disk.latency = 0.35
+        made.crash(old)
+        assert await made.send(await made.master(within=60), b"1") == [OK]
+
+
+async def test_a_preferred_voter_that_loses_its_votes_tries_less_and_less_often(autojump_clock, seed):
+    async with group("vote", seed=seed, preferred_leader_id="n1") as made:
+        await trio.sleep(2)
+        made.crash("1")
+        await made.master()
+        made.world.host("broker-1").disk.latency = 0.7
+        await made.start("1")
+        first = made["0"].failover.mandate.epoch
+        await trio.sleep(60)
+        assert 0 < made["0"].failover.mandate.epoch - first <= 9
+
+
+async def test_a_group_whose_promotions_are_all_slow_gets_a_master(autojump_clock, seed, monkeypatch):
+    open_epoch = Failover.open_epoch
+
+    async def slowly(self: Failover, epoch: int) -> int:
+        await trio.sleep(LONELY_S + 2)
+        return await open_epoch(self, epoch)
+
+    async with group("vote", seed=seed) as made:
+        old = await made.master()
+        monkeypatch.setattr(Failover, "open_epoch", slowly)
+        made.crash(old)
+        assert await made.send(await made.master(within=60), b"1") == [OK]
