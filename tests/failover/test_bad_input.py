@@ -77,13 +77,32 @@ async def test_a_copy_of_a_running_slave_does_not_follow_in_its_name(autojump_cl
         assert "if this store is a copy" in copy.failover.problem
 
 
-async def test_a_copy_of_a_running_slave_stops_before_it_can_get_the_id(autojump_clock, seed):
+@pytest.mark.parametrize("of_master", [False, True], ids=["slave", "master"])
+async def test_a_copy_of_a_running_broker_stops_before_it_can_get_the_id(autojump_clock, seed, of_master):
     async with group("controller", 2, seed) as made:
-        (slave,) = made.others(await whole(made))
+        master = await whole(made)
+        original = made[master if of_master else made.others(master)[0]]
         copy = made.world.host("broker-copy")
-        copy.disk = made[slave].host.disk.clone().crash("kill")
-        with pytest.raises(ConfigError, match="if this store is a copy"), trio.fail_after(10):
-            await Broker(copy, made[slave].configured.config).run()
+        copy.disk = original.host.disk.clone().crash("kill")
+        made.cut("copy", f"broker-{master}")
+        with pytest.raises(ConfigError, match="if this store is a copy"), trio.fail_after(15):
+            await Broker(copy, original.configured.config).run()
+
+
+async def test_brokers_that_move_while_the_controller_restarts_are_not_taken_for_copies(autojump_clock, seed):
+    async with group("controller", 2, seed) as made, trio.open_nursery() as nursery:
+        master = await whole(made)
+        assert await made.send(master, b"1") == [OK]
+        made.world.host("n0").crash()
+        for name in made.names:
+            made.world.host(f"broker-moved{name}").disk = made[name].host.disk.clone().crash("kill")
+            made.crash(name)
+        await start_controller(made.world, made.lab.nursery)
+        made.names[:] = [f"moved{name}" for name in made.names]
+        for name in made.names:
+            nursery.start_soon(made.start, name)
+        await trio.sleep(20)
+        assert await made.read(await made.master()) == [b"1"]
 
 
 async def test_a_broker_does_not_serve_an_epoch_that_its_copy_has_won(autojump_clock, seed):

@@ -90,6 +90,8 @@ class Rules:
             return problem
         elector, old = self.elector(group, now), group.members[id]
         if old.address != address and not elector.dead(id):
+            if not elector.alive(id):
+                return refusal(Code.SYSTEM_BUSY, f"the controller does not know yet whether the broker at {old.address} still runs")
             remedy = "if this store is a copy, remove its file brokerIdentity; if the broker has moved, stop the old one"
             return refusal(Code.CONTROLLER_BROKER_ID_INVALID, f"the broker at {old.address} has the id {id} of {name}: {remedy}")
         has_master = elector.has_master

@@ -95,7 +95,7 @@ class Journal:
         if (configured := sorted(self._group.addresses)) not in lists:
             raise StoreMismatch(
                 f"{self._path} belongs to a group of {', '.join(lists[-1])}, but {self._group.keys}Peers has {', '.join(configured)}: "
-                "start with the group's list, and change its members only with `trmq ha controllers`"
+                "start with the former ids, also if this member has missed a change; only `trmq ha controllers` changes the members"
             )
 
 

@@ -18,7 +18,7 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import partial
-from typing import NoReturn, Protocol
+from typing import Protocol
 
 import trio
 
@@ -146,6 +146,8 @@ class ControllerTalk(ABC):
                 f"copy of the other: keep the one with the newer messages, and remove {PATH} from the other"
             )
         if is_mine and not self._registered:
+            if failover.own_id in told.alive_ids and told.master_address != self._broker.public_address:
+                self._id_is_taken(f"the master at {told.master_address} has this broker's id: if this store is a copy, remove {PATH}")
             await self._refuse_twin(told.master_address or "")
             failover.spent_epoch = max(failover.spent_epoch, epoch)
         if is_mine and epoch <= failover.spent_epoch:
@@ -181,23 +183,23 @@ class ControllerTalk(ABC):
             taken, lost = ResponseCode.CONTROLLER_BROKER_ID_INVALID, ResponseCode.CONTROLLER_BROKER_NEED_TO_BE_REGISTERED
             answer = await self._controller.ask(RequestCode.CONTROLLER_REGISTER_BROKER, fields, also=(taken, lost))
             if answer.code == taken:
-                self._refuse_copy(answer.remark or "another broker has this id")
+                self._id_is_taken(reason := answer.remark or "another broker has this id")
+                raise RemoteProtocolError(reason)
             if answer.code:
                 raise RemoteProtocolError(
                     f"it does not know the id {fields.broker_id}: stop this broker, and remove {PATH} from its store; if the controller "
                     "has lost its log, stop the whole group, and start the broker with the newest messages first, or they are lost"
                 )
-            self._registered = True
+            self._registered, self._id_taken_since = True, math.inf
         if not self._beats and self._failover.lost_tail.former is None:
             self._beats, self._stepped_down_at = True, -math.inf
             self._beat_soon()
 
-    def _refuse_copy(self, reason: str) -> NoReturn:
-        """A copy must not go on asking. It would get the id as soon as the original misses its heartbeats, and could then be elected."""
+    def _id_is_taken(self, reason: str) -> None:
+        """Raises `ConfigError` if that lasts. A copy that went on asking would get the id when the original misses its heartbeats."""
         self._id_taken_since = min(self._id_taken_since, now := self._clock())
         if now > self._id_taken_since + COPY_TIMEOUTS * self._config.controller_heartbeat_timeout_ms / 1000:
             raise ConfigError(reason)
-        raise RemoteProtocolError(reason)
 
     async def _stand(self) -> None:
         """Ask for an election. The first one goes to the broker that asks."""
