@@ -27,6 +27,7 @@ HIDDEN = {
     "Client": "end_consumers",
     "Consumer": "open close detach offer moved reset gained lost acked nacked put_back abandoned after_failure brokers_changed "
     "rebalance_soon heartbeat",
+    "Controls": "instance subscriptions assignment ready handled",
     "Delivery": "again cache owner state",
     "Reader": "open",
 }
@@ -130,7 +131,10 @@ class Stub(ast.NodeTransformer):
                 body.append(ast.AnnAssign(each.target, self.visit(each.annotation), simple=1))
             elif each.name not in overloaded or is_overload(each):
                 body.append(self.function(each))
-        node.body, node.bases, node.decorator_list = body, [self.visit(base) for base in node.bases], []
+        merged = {base.__name__: base for base in kind.__bases__ if is_live(base)}  # `trmq.sync` has no class for such a base
+        node.bases = [self.visit(base) for base in node.bases if ast.unparse(base) not in merged]
+        body += [each for base in merged.values() for each in self.kind(base).body if isinstance(each, ast.FunctionDef)]
+        node.body, node.decorator_list = body, []
         return node
 
     def is_shown(self, kind: type, node: ast.stmt) -> bool:

@@ -12,7 +12,21 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from .client import Client, Consumer, Delivery, FromWhere, Message, Producer, Reader, Received, SendResult, SendStatus, Topic
+    from .client import (
+        Client,
+        Consumer,
+        Delivery,
+        FromWhere,
+        Health,
+        Message,
+        PendingSend,
+        Producer,
+        Reader,
+        Received,
+        SendResult,
+        SendStatus,
+        Topic,
+    )
     from .entry import connect
     from .errors import ConfigError, ConnectionLost, MessageIllegal, RemoteRefused, RequestTimeout, RouteNotFound, SendFailed, TrmqError
     from .message import MessageQueue
@@ -25,9 +39,11 @@ __all__ = [
     "Consumer",
     "Delivery",
     "FromWhere",
+    "Health",
     "Message",
     "MessageIllegal",
     "MessageQueue",
+    "PendingSend",
     "Producer",
     "Reader",
     "Received",
@@ -51,6 +67,7 @@ _HOME = {
         ("ConfigError", "ConnectionLost", "MessageIllegal", "RemoteRefused", "RequestTimeout", "RouteNotFound", "SendFailed", "TrmqError"),
         "errors",
     ),
+    **dict.fromkeys(("Health", "PendingSend"), "client"),
     "MessageQueue": "message",
     "Topic": "client",
     "connect": "entry",

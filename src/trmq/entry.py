@@ -25,12 +25,14 @@ def connect(
     default_topic_queues: int = 4,
     drain_timeout: float = 5.0,
     tracing: bool | TracerProvider = False,
+    stop_on_sigterm: bool = False,
 ) -> AbstractAsyncContextManager[Client]:
     """Open a client for the cluster of these name servers ("host:port;host:port"). Use it with `async with`, in a running Trio loop.
 
     `offsets_folder`: where broadcasting consumers keep their progress (default `~/.rocketmq_offsets`, as in Java's client).
     `default_topic_queues`: queues per broker of a topic that a send creates. `drain_timeout`: seconds that each producer and consumer gets
     to close cleanly. `tracing`: make OpenTelemetry spans, with the global tracer provider (True) or with this one; it needs `trmq[otel]`.
+    `stop_on_sigterm`: SIGTERM calls `Client.stop`, and does not end the process. Without it, the client touches no signal handler.
     `host`: the network, disk and clock, for simulations.
 
     Raises `ConfigError` for a malformed address. Connections are opened on first use.
@@ -42,7 +44,12 @@ def connect(
         from .real_host import RealHost
 
         host = RealHost(offsets_folder or _default_offsets_folder())
-    return open_client(namesrv, host=host, default_topic_queues=default_topic_queues, drain_timeout=drain_timeout, tracing=tracing)
+    opening = open_client(namesrv, host=host, default_topic_queues=default_topic_queues, drain_timeout=drain_timeout, tracing=tracing)
+    if not stop_on_sigterm:
+        return opening
+    from .real_host.sigterm import Sigterm
+
+    return Sigterm().around(opening)  # now, because `trmq.sync` enters the block in another thread
 
 
 def _default_offsets_folder() -> str:

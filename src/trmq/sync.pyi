@@ -10,6 +10,7 @@ from opentelemetry.trace import TracerProvider
 from trmq.client.admin import BrokerInfo, QueueProgress, QueueStats
 from trmq.client.client import Format, Topics
 from trmq.client.delivery import V
+from trmq.client.health_check import Health
 from trmq.client.messages import Body, Message, MessageOptions, Received, SendResult
 from trmq.client.options import ConsumerSettings, FromWhere
 from trmq.client.routes import TopicRoute
@@ -27,6 +28,7 @@ def connect(
     default_topic_queues: int = 4,
     drain_timeout: float = 5.0,
     tracing: bool | TracerProvider = False,
+    stop_on_sigterm: bool = False,
 ) -> Client:
     """Open a client whose calls block. The arguments are those of `trmq.connect`.
 
@@ -43,7 +45,10 @@ def connect(
     """
 
 class Client:
-    """Opens producers, consumers and readers, and holds `admin`. `connect` yields it."""
+    """Opens producers, consumers and readers, and holds `admin`. `connect` yields it.
+
+    This class is long because it lists and describes every option of the client.
+    """
 
     admin: Admin
 
@@ -61,6 +66,10 @@ class Client:
         retry_other_broker_when_not_stored_ok: bool = False,
         retry_in_group: float | None = None,
         then_other_groups: bool = False,
+        linger: float | None = None,
+        max_batch_size: int = ...,
+        buffer_messages: int = ...,
+        buffer_bytes: int = ...,
     ) -> Producer:
         """A producer of `group`.
 
@@ -71,6 +80,8 @@ class Client:
         the message again on another broker. If no try gets SEND_OK, the last status is returned.
         `retry_in_group`: seconds for which a send with an unknown outcome is repeated at the same broker group, which can recognise it
         (duplicateWindowKeys). Then the send fails, or with `then_other_groups` it goes on at other groups and may be stored twice.
+        `linger`: seconds for which a message waits for others, so that they go in one batch of up to `max_batch_size` bytes. While
+        `buffer_messages` or `buffer_bytes` are unanswered, further calls wait. Closing sends the buffer, and raises as `flush` does.
         """
 
     def consumer(
@@ -118,16 +129,33 @@ class Client:
         decode: Callable[[bytes], object] | None = None,
         **options: Unpack[ConsumerSettings],
     ) -> None:
-        """Consume until cancelled: up to `concurrency` calls of `handler(message)` at a time; returning acks, raising nacks.
+        """Consume until cancelled or stopped: up to `concurrency` calls of `handler(message)` at a time; returning acks, raising nacks.
 
         `ordered_by="sharding_key"`: messages with the same sharding key are handled one after the other, in the order they arrive here.
-        `options` as for `consumer`.
+        `options` as for `consumer`. `consumer_of(group)` gives the consumer, to pause it or to seek.
         """
 
     @overload
     def topic(self, name: str, kind: type[T], *, codec: Format = "json", converter: BaseConverter | None = None) -> Topic[T]: ...
     @overload
     def topic(self, name: str, kind: object, *, codec: Format = "json", converter: BaseConverter | None = None) -> Topic[Any]: ...
+    def consumer_of(self, group: str, *, timeout: float = 5.0) -> Consumer:
+        """The open consumer of `group` in this client, such as the one behind `serve`. Raises `ConfigError` if none opens in time."""
+
+    def stop(self) -> None:
+        """Begin a graceful stop, and return at once. `connect(..., stop_on_sigterm=True)` calls this at SIGTERM.
+
+        No consumer hands out another message: each loop over one ends, and each `serve` returns when its handlers have finished. Handlers
+        that take longer than `drain_timeout` are cancelled. Producers stay open, so handlers can still send.
+        """
+
+    @property
+    def stopping(self) -> bool:
+        """Whether `stop` was called. A loop that only sends can end on this."""
+
+    def health(self, *, timeout: float = 0.8) -> Health:
+        """Ask the name servers and the brokers in use, and look at the consumers. It takes at most `timeout` seconds; it never raises."""
+
     def reader(self, topic: str, *, group: str | None = None, filter: str = "*") -> Reader:
         """Read a topic's queues by offset, without joining a consumer group. `committed` and `commit` need a `group`."""
 
@@ -287,6 +315,22 @@ class Producer:
         Raises `MessageIllegal` (nothing was sent), `RouteNotFound`, or `SendFailed` with `unknown` and `unique_key`.
         """
 
+    def enqueue(
+        self, topic: str | Message, body: Body = b"", *, queue: MessageQueue | None = None, **options: Unpack[MessageOptions]
+    ) -> PendingSend:
+        """Put a message into the buffer, and return without waiting for the broker. It waits only while the buffer is full.
+
+        Buffered messages are sent in batches, in order per sharding key. The handle gives the result. A failure that no handle has raised
+        is raised by `flush`, or when the producer closes. A cancelled call has not enqueued its message.
+
+        Raises `MessageIllegal`. If `buffer_messages` failures have piled up, it raises them as `flush` does, and enqueues nothing."""
+
+    def flush(self) -> None:
+        """Send the buffered messages now, and wait until each is stored or has failed. Later messages are not waited for.
+
+        Raises an `ExceptionGroup` with the failures of enqueued messages that were not raised before.
+        """
+
     def send_oneway(
         self,
         topic: str | Message,
@@ -368,6 +412,50 @@ class Consumer(Generic[V]):
 
     def assigned(self) -> None:
         """Wait until the first allocation is done."""
+
+    def pause(self, *queues: MessageQueue) -> None:
+        """Hand out no more messages of these queues. Without queues: none at all, also no retries and none of queues that come later.
+
+        Messages in work go on. The member stays in its group, keeps its locks and commits. A pause belongs to this consumer: it holds again
+        when a queue comes back, and another member that gets the queue consumes it."""
+
+    def resume(self, *queues: MessageQueue) -> None:
+        """End the pause of these queues. Without queues: end every pause."""
+
+    def paused(self) -> frozenset[MessageQueue]:
+        """The paused ones of the queues that this member has now."""
+
+    def position(self, queue: MessageQueue) -> int:
+        """The offset at which the consumer goes on in this queue: that of the next message that it hands out, or a lower one if a filter
+        leaves messages out. Raises `ConfigError` if this member does not have the queue now."""
+
+    def committed(self, queue: MessageQueue) -> int | None:
+        """The group's stored offset in any queue of its topics, or None. It follows the finished messages within 5 s."""
+
+    def lag(self, *queues: MessageQueue) -> dict[MessageQueue, int]:
+        """For each queue, the number of messages from the first unfinished one to the end. The brokers are asked for the ends.
+
+        `mq.admin.progress` shows the whole group. Raises `ConnectionLost` or `RequestTimeout` if no broker of a queue answers.
+        """
+
+    def seek(self, queue: MessageQueue, offset: int) -> None:
+        """Go on at `offset`, and commit that for the group. A seek forward skips the messages from `position` up to `offset`.
+
+        Handlers that are at work go on, and a handler may seek. A message in work before `offset` still has to be finished, and the
+        committed offset waits for it. One at `offset` or later comes again, whatever its handler decides.
+
+        Raises `ConfigError` if this member does not have the queue, or if `offset` is beyond its end. Raises `ConnectionLost` if the master
+        does not store the offset. After an error or a cancellation, the queue goes on at its first unfinished message.
+        """
+
+    def seek_to_beginning(self, *queues: MessageQueue) -> None:
+        """`seek` to the oldest message that each queue still has."""
+
+    def seek_to_end(self, *queues: MessageQueue) -> None:
+        """`seek` past the messages that are stored now. Retries of earlier failures still come."""
+
+    def seek_to_time(self, ms: float, *queues: MessageQueue) -> None:
+        """`seek` to the first message that was stored at `ms` (since the epoch) or later."""
 
     def __enter__(self) -> Self: ...
     def __exit__(self, *error: object) -> None: ...
@@ -461,3 +549,20 @@ class Reader:
     def __exit__(self, *error: object) -> None: ...
     def close(self) -> None:
         """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
+
+class PendingSend:
+    """The handle of a message that `Producer.enqueue` has put into the buffer."""
+
+    @property
+    def unique_key(self) -> str:
+        """The message's UNIQ_KEY. A `SendFailed` from `flush` names the same key."""
+
+    @property
+    def done(self) -> bool:
+        """Whether the message is stored or has failed."""
+
+    def result(self) -> SendResult:
+        """Wait for the broker's answer. Raises like `Producer.send`; `flush` then does not raise that failure again.
+
+        A cancellation ends only this wait. The message is still sent.
+        """

@@ -87,6 +87,16 @@ async def test_every_way_to_send_carries_the_context(autojump_clock: MockClock) 
     assert len(spans.named("send T")) == 6
 
 
+async def test_enqueued_messages_carry_their_own_context_in_one_batch(autojump_clock: MockClock) -> None:
+    spans = Spans()
+    async with running() as lab, lab.connect(tracing=spans.provider) as mq, mq.producer(linger=1) as producer:
+        sends = [await producer.enqueue("T", b"x") for _ in range(2)]
+        assert [(await send.result()).offset for send in sends] == [0, 1]
+        async with mq.reader("T") as reader:
+            parents = [message.properties["traceparent"].split("-")[2] for message in await reader.getmany()]
+    assert parents == [f"{span.context.span_id:016x}" for span in spans.named("send T")]
+
+
 async def test_each_try_of_a_handler_is_one_span_and_a_failure_is_recorded(autojump_clock: MockClock) -> None:
     spans = Spans()
 

@@ -39,6 +39,24 @@ async def test_send_and_read_back(cluster: Cluster, topic: str) -> None:
         assert found.reconsume_times == 0
 
 
+async def test_gathered_sends_get_true_results_and_a_consumer_seeks_among_them(cluster: Cluster, topic: str, group: str) -> None:
+    async with connect(cluster) as mq, mq.producer(linger=0.05) as producer:
+        await mq.admin.create_topic(topic, queues=2)
+        await producer.queues(topic)
+        sends = [await producer.enqueue(topic, f"{n}", tag=f"t{n}", sharding_key=f"k{n % 4}", wait=n < 10) for n in range(20)]
+        results = [await send.result() for send in sends]
+        async with mq.consumer(topic, group=group, from_where="first") as consumer:
+            found = sorted(await take(consumer, 20), key=lambda message: int(message.body))
+            assert [(m.message_id, m.offset_message_id, m.queue, m.offset, m.tag) for m in found] == [
+                (r.message_id, r.offset_message_id, r.queue, r.offset, f"t{n}") for n, r in enumerate(results)
+            ]
+            queue = results[0].queue
+            await consumer.seek(queue, 7)
+            assert await consumer.lag(queue) == {queue: 3}
+            assert [message.offset for message in await take(consumer, 3)] == [7, 8, 9]
+            assert (await mq.health(timeout=PATIENCE)).problems == ()
+
+
 async def test_a_topic_is_created_by_the_first_send(cluster: Cluster, topic: str) -> None:
     async with connect(cluster) as mq, mq.producer(group="shop") as producer:
         results = [await producer.send(topic, str(i)) for i in range(8)]

@@ -3,8 +3,10 @@
 from .client import Client, connect, parse_name_servers
 from .consumer import Consumer
 from .delivery import Delivery
+from .health_check import Health
 from .messages import Message, Received, SendResult, SendStatus
 from .options import FromWhere
+from .outbox import PendingSend
 from .producer import Producer
 from .reader import Reader
 from .topic import Topic
@@ -14,7 +16,9 @@ __all__ = [
     "Consumer",
     "Delivery",
     "FromWhere",
+    "Health",
     "Message",
+    "PendingSend",
     "Producer",
     "Reader",
     "Received",

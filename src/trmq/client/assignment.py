@@ -29,13 +29,16 @@ from .filters import Subscription
 from .instance import Instance
 from .offsets import Offsets
 from .options import ConsumerOptions
-from .parallel import ask_each, ask_together
+from .parallel import ask_each, ask_together, log_level
 from .process_queue import Lease, ProcessQueue, caches_by_broker
 from .queue_locks import QueueLocks
 from .stall_warnings import StallWarnings
 from .start_offsets import CLOCKS_APART_MS, StartOffsets
 
 logger = logging.getLogger("trmq.client")
+
+LOCKS_LOST_TOGETHER = 5.0
+"""Locks of one broker that are lost within this many seconds share a warning."""
 
 
 class AssignmentListener(Protocol):
@@ -56,7 +59,7 @@ class AssignmentListener(Protocol):
 
 
 class Assignment:
-    """The queues of one consumer."""
+    """The queues of one consumer. This class is long because every change of owner has to agree with the commits."""
 
     def __init__(self, instance: Instance, options: ConsumerOptions, offsets: Offsets, consumer: AssignmentListener) -> None:
         self._instance = instance
@@ -71,6 +74,7 @@ class Assignment:
         self.locks = QueueLocks(instance, options.group)
         self.rebalance_wanted = Signal()
         self._broker_changes = 0
+        self._quiet_until: dict[str, float] = {}
         self._committing: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
 
     def held(self) -> list[ProcessQueue[Delivery]]:
@@ -171,7 +175,7 @@ class Assignment:
             try:
                 since = await self.start_offsets.since(cache.queue, cache.newest_ms - CLOCKS_APART_MS)
             except TrmqError as error:
-                logger.info("the new offset of %s is not known yet: %s", cache.queue, error)
+                logger.log(log_level(error), "the new offset of %s is not known yet: %s", cache.queue, error)
                 return
             await self.resume_at(cache, min(since, end))
 
@@ -232,7 +236,7 @@ class Assignment:
         try:
             await ask_together([cache for cache in changed if not self.is_ours(cache)], self.check_stored_offset)
         except TrmqError as error:
-            logger.info("offsets are not committed now: %s", error)
+            logger.log(log_level(error), "offsets are not committed now: %s", error)
             return
         told = {cache.queue: cache.commit_offset for cache in changed if not cache.dropped}  # the check may have dropped some
         if not told:
@@ -244,6 +248,18 @@ class Assignment:
         for cache in changed:
             if cache.queue in stored:
                 cache.committed = told[cache.queue]
+
+    async def commit_chosen(self, caches: Sequence[ProcessQueue[Delivery]]) -> set[MessageQueue]:
+        """Store offsets that the application chose, and return the queues that succeeded. The next commit repeats them."""
+        some = caches_by_broker(caches)
+
+        async def commit(name: str) -> set[MessageQueue]:
+            async with self._committing[name]:
+                told = {cache.queue: cache.commit_offset for cache in some[name] if not cache.dropped}
+                return await self._offsets.commit(told, confirmed=True)
+
+        stored, _ = await ask_each(some, commit)
+        return {queue for queues in stored.values() for queue in queues}
 
     def brokers_changed(self) -> None:
         """A broker was lost or has returned. The next commit repeats all offsets, because it may go to a broker that lacks them."""
@@ -281,7 +297,11 @@ class Assignment:
     def lock_lost(self, cache: ProcessQueue[Delivery], nursery: trio.Nursery) -> None:
         """Another member may have gone on with the queue."""
         if not cache.dropped:
-            logger.warning("the lock of %s was lost; the queue is taken again later", cache.queue)
+            name, now = cache.queue.broker_name, trio.current_time()
+            level = logging.WARNING if now >= self._quiet_until.get(name, now) else logging.DEBUG
+            self._quiet_until[name] = now + LOCKS_LOST_TOGETHER
+            text = "group %s: the lock of %s was lost, perhaps with others of that broker; such queues are taken again later"
+            logger.log(level, text, self._options.group, cache.queue)
             self.forget(cache)
             nursery.start_soon(self._lost, cache)
             self.leaving.setdefault(cache.queue, cache)

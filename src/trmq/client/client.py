@@ -20,6 +20,7 @@ import trio
 from trmq.errors import CLIENT_CLOSED, ConfigError, ConnectionLost
 from trmq.host import Address, Host
 from trmq.route import rebalance
+from trmq.signals import Broadcast
 from trmq.wire.names import INNER_PRODUCER_GROUP
 
 from .admin import Admin
@@ -28,6 +29,7 @@ from .consumer_info import ConsumerRequests
 from .delivery import Delivery
 from .failover import RETRIES
 from .group_retry import GroupSender
+from .health_check import Health, check_health
 from .instance import Instance
 from .local_offsets import LocalOffsets
 from .messages import COMPRESS_OVER
@@ -43,11 +45,13 @@ from .options import (
     subscriptions_of,
     whole_ms,
 )
+from .outbox import Outbox
 from .parallel import ask_each
 from .process_queue import CacheLimits
 from .producer import Producer
 from .reader import Reader
 from .scopes import open_scope
+from .send_buffer import BATCH_BYTES, BUFFER_BYTES, BUFFER_MESSAGES, BufferLimits
 from .sender import SEND_TIMEOUT, Sender
 from .serving import check_serving, serve
 from .topic import T, Topic
@@ -77,7 +81,10 @@ def parse_name_servers(text: str | Sequence[str]) -> list[Address]:
 
 
 class Client:
-    """Opens producers, consumers and readers, and holds `admin`. `connect` yields it."""
+    """Opens producers, consumers and readers, and holds `admin`. `connect` yields it.
+
+    This class is long because it lists and describes every option of the client.
+    """
 
     def __init__(self, instance: Instance, drain_timeout: float, tracing: bool | TracerProvider = False) -> None:
         self._instance = instance
@@ -89,7 +96,10 @@ class Client:
         """The consumers that are opening or open. Each event is set when its consumer has closed."""
         self._handlers: dict[Consumer, trio.CancelScope] = {}
         """The cancel scope of the handlers, for each consumer that `serve` opened."""
-        self._left = False
+        self._opening: dict[Consumer, trio.CancelScope] = {}
+        self._opened = Broadcast()
+        self._outboxes: dict[Outbox, None] = {}
+        self._left = self._stopping = False
         self.admin = Admin(instance)
         instance.feature(ConsumerRequests)
 
@@ -110,6 +120,10 @@ class Client:
         retry_other_broker_when_not_stored_ok: bool = False,
         retry_in_group: float | None = None,
         then_other_groups: bool = False,
+        linger: float | None = None,
+        max_batch_size: int = BATCH_BYTES,
+        buffer_messages: int = BUFFER_MESSAGES,
+        buffer_bytes: int = BUFFER_BYTES,
     ) -> AsyncIterator[Producer]:
         """A producer of `group`.
 
@@ -120,11 +134,14 @@ class Client:
         the message again on another broker. If no try gets SEND_OK, the last status is returned.
         `retry_in_group`: seconds for which a send with an unknown outcome is repeated at the same broker group, which can recognise it
         (duplicateWindowKeys). Then the send fails, or with `then_other_groups` it goes on at other groups and may be stored twice.
+        `linger`: seconds for which a message waits for others, so that they go in one batch of up to `max_batch_size` bytes. While
+        `buffer_messages` or `buffer_bytes` are unanswered, further calls wait. Closing sends the buffer, and raises as `flush` does.
         """
         if self._instance.remoting.closed:
             raise ConnectionLost(CLIENT_CLOSED, definite=True)
         if then_other_groups and retry_in_group is None:
             raise ConfigError("then_other_groups needs retry_in_group: without it, every retry goes to another broker group")
+        limits = BufferLimits(linger, max_batch_size, buffer_messages, buffer_bytes, compress_over)
         make = Sender if retry_in_group is None else partial(GroupSender, stay_s=retry_in_group, then_elsewhere=then_other_groups)
         sender = make(
             self._instance,
@@ -138,17 +155,30 @@ class Client:
         )
         producers = self._instance.producers
         producers[group] = producers.get(group, 0) + 1
+        outbox = Outbox(sender, limits)
+        self._outboxes[outbox] = None
         try:
-            yield self._producer_class(sender)
-        finally:
-            leave_by = trio.current_time() + self._drain_timeout
+            try:
+                yield self._producer_class(sender, outbox)
+            finally:
+                await self._close_producer(sender, outbox)
+        except BaseException:
+            outbox.log_unseen()
+            raise
+        outbox.raise_unseen()
+
+    async def _close_producer(self, sender: Sender, outbox: Outbox) -> None:
+        producers, group, leave_by = self._instance.producers, sender.group, trio.current_time() + self._drain_timeout
+        with trio.CancelScope(deadline=leave_by, shield=True):
+            await outbox.close()
+        with trio.CancelScope(deadline=leave_by, shield=True):
+            await sender.drain()
+        del self._outboxes[outbox]
+        producers[group] -= 1
+        if not producers[group]:
+            del producers[group]
             with trio.CancelScope(deadline=leave_by, shield=True):
-                await sender.drain()
-            producers[group] -= 1
-            if not producers[group]:
-                del producers[group]
-                with trio.CancelScope(deadline=leave_by, shield=True):
-                    await self._instance.heartbeats.unregister(producer=group)
+                await self._instance.heartbeats.unregister(producer=group)
 
     @asynccontextmanager
     async def consumer(
@@ -218,10 +248,23 @@ class Client:
             try:
                 if self._left:
                     consumer.stop()
-                await consumer.open()
+                await self._open(consumer)
                 yield consumer
             finally:
                 consumer.stop()
+
+    async def _open(self, consumer: Consumer) -> None:
+        """Open the consumer. After `stop` it waits for no cluster, and its loop ends at once."""
+        try:
+            with trio.CancelScope() as self._opening[consumer]:
+                if not self._stopping:
+                    await consumer.open()
+        finally:
+            del self._opening[consumer]
+        if self._stopping:
+            consumer.client_stops = True
+            consumer.stop()
+        self._opened.notify_all()
 
     async def _close(self, consumer: Consumer) -> None:
         if consumer.opened:
@@ -242,10 +285,10 @@ class Client:
         decode: Callable[[bytes], object] | None = None,
         **options: Unpack[ConsumerSettings],
     ) -> None:
-        """Consume until cancelled: up to `concurrency` calls of `handler(message)` at a time; returning acks, raising nacks.
+        """Consume until cancelled or stopped: up to `concurrency` calls of `handler(message)` at a time; returning acks, raising nacks.
 
         `ordered_by="sharding_key"`: messages with the same sharding key are handled one after the other, in the order they arrive here.
-        `options` as for `consumer`.
+        `options` as for `consumer`. `consumer_of(group)` gives the consumer, to pause it or to seek.
         """
         check_serving(handler, concurrency, ordered_by)
         async with self.consumer(topic, group=group, decode=decode, **options) as consumer:
@@ -284,6 +327,48 @@ class Client:
             self._topics_producer = await self._at_end.enter_async_context(self.producer())  # this never waits, and opens no scope
         return self._topics_producer
 
+    async def consumer_of(self, group: str, *, timeout: float = 5.0) -> Consumer:
+        """The open consumer of `group` in this client, such as the one behind `serve`. Raises `ConfigError` if none opens in time."""
+        with trio.move_on_after(timeout):
+            while not (found := [each for each in self._consumers if each.group == group and each.opened and each not in self._opening]):
+                await self._opened.wait()
+            return found[0]
+        raise ConfigError(f"this client has no open consumer of group {group!r}: start mq.serve or mq.consumer for it first")
+
+    def stop(self) -> None:
+        """Begin a graceful stop, and return at once. `connect(..., stop_on_sigterm=True)` calls this at SIGTERM.
+
+        No consumer hands out another message: each loop over one ends, and each `serve` returns when its handlers have finished. Handlers
+        that take longer than `drain_timeout` are cancelled. Producers stay open, so handlers can still send.
+        """
+        self._stopping = True
+        for consumer in self._consumers:
+            consumer.client_stops = True
+            if consumer in self._opening:
+                self._opening[consumer].cancel()
+            else:
+                consumer.stop()
+        for consumer, scope in self._handlers.items():
+            scope.deadline = min(scope.deadline, trio.current_time() + consumer.options.drain_timeout)
+
+    @property
+    def stopping(self) -> bool:
+        """Whether `stop` was called. A loop that only sends can end on this."""
+        return self._stopping
+
+    async def health(self, *, timeout: float = 0.8) -> Health:
+        """Ask the name servers and the brokers in use, and look at the consumers. It takes at most `timeout` seconds; it never raises.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq:
+        ...         print(await mq.health(timeout=5))
+        >>> trio.run(main)
+        Health(ok=True, problems=(), warnings=())
+        """
+        if self._stopping or self._left:
+            return Health(False, ("this client is closed" if self._instance.remoting.closed else "this client is stopping",))
+        return await check_health(self._instance, self._consumers, timeout)
+
     async def end_consumers(self) -> None:
         """Stop the consumers that other tasks still use when `connect` ends. They get no new messages, finish the current ones, and commit.
         Slow `serve` handlers are cancelled while the connections are open; otherwise their queues would stay locked. An application's own
@@ -298,6 +383,9 @@ class Client:
         with trio.move_on_after(self._drain_timeout, shield=True):
             held = [(consumer.assignment, name) for consumer in self._consumers for name in sorted(consumer.assignment.brokers)]
             await ask_each(held, lambda each: each[0].hand_over(each[1], at_work=True))
+        with trio.move_on_after(self._drain_timeout, shield=True):  # other tasks may still have producers open
+            for outbox in list(self._outboxes):
+                await outbox.sent()
 
     async def _until_left(self, consumers: list[Consumer]) -> None:
         longest = max([self._drain_timeout, *(consumer.options.drain_timeout for consumer in consumers)])

@@ -26,6 +26,7 @@ from trmq.message import MessageQueue
 
 from .assignment import Assignment
 from .broker_tasks import BrokerTasks
+from .controls import Controls
 from .delivery import DECIDED, Delivery, V
 from .filters import Subscription, subscribe
 from .first_routes import first_routes
@@ -44,11 +45,13 @@ from .stall_warnings import StallWarnings
 
 logger = logging.getLogger("trmq.client")
 
+STOPPED_WAIT = 0.1
+"""After `Client.stop`, `receive` waits this long, so that a loop around it does not spin."""
 ENDING = 1.0
 """A cancellation or Ctrl-C that ends a handler may also close its consumer. The nack waits this many seconds to find out."""
 
 
-class Consumer(Generic[V]):
+class Consumer(Controls, Generic[V]):
     """Made by `Client.consumer`. Iterate it from one task or from several; each message goes to one of them.
 
     This class is long because it joins a consumer's parts: the pullers, the assignment and the decisions all call it.
@@ -58,6 +61,7 @@ class Consumer(Generic[V]):
         self, sender: Sender, options: ConsumerOptions, offsets: Offsets, strategy: Strategy, pulls: trio.Nursery, work: trio.Nursery
     ) -> None:
         """When the consumer leaves, the caller cancels `pulls`, calls `close`, and then cancels `work`."""
+        super().__init__(offsets, self.gained)
         self.instance = instance = sender.instance
         self.options = options
         self.group = options.group
@@ -65,6 +69,7 @@ class Consumer(Generic[V]):
         self.raise_errors = options.raise_errors
         self.commits_with_pull = not options.broadcasting and not options.orderly  # see `Assignment.commit`
         self.started_ms = instance.host.wall_ms()
+        self.client_stops = False
         self.acked_count = 0
         self.nacked_count = 0
         wanted = list(options.subscriptions)
@@ -169,6 +174,9 @@ class Consumer(Generic[V]):
         with trio.move_on_after(inf if timeout is None else max(timeout, 0)):
             async for message in self:
                 return message
+            if self.client_stops and timeout is not None:  # a loop like `while not mq.stopping` ends without an error
+                await trio.sleep(STOPPED_WAIT)
+                return None
             raise ConnectionLost("this consumer is closed: receive inside its `with` block", definite=True)
         return self.take_nowait()
 
@@ -223,6 +231,7 @@ class Consumer(Generic[V]):
             self._tasks.start(cache.queue.broker_name, self.assignment.resume_at, cache, table[cache.queue])
 
     def gained(self, cache: ProcessQueue[Delivery], subscription: Subscription) -> None:
+        cache.suspended = cache.queue in self._pauses
         scope = self._pulls[cache] = trio.CancelScope()
         self._pull_nursery.start_soon(self._pull, scope, Puller(self, cache, subscription))
 

@@ -30,7 +30,8 @@ else:
 
 logger = logging.getLogger("trmq.client")
 
-OPEN, DECIDED = 0, 1
+OPEN, DECIDED, LINED_UP = 0, 1, 2
+"""The states of a delivery. One that is lined up waits in `serve` for an earlier message with its key."""
 
 
 class DeliveryOwner(Protocol):
@@ -62,6 +63,7 @@ class Delivery(Received, Generic[V]):
         """A copy of the message for the next delivery."""
         other = copy(self)
         other.state = OPEN
+        self.cache.renew(other)
         return other
 
     async def ack(self) -> None:

@@ -17,7 +17,7 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.headers.pull import CONFLICTS
 
 from .instance import Instance
-from .parallel import ask_each
+from .parallel import ask_each, log_level
 from .routes import MASTER, TopicRoute
 
 logger = logging.getLogger("trmq.client")
@@ -47,7 +47,7 @@ async def group_members(instance: Instance, group: str, route: TopicRoute, on_co
     for attempt in range(2):
         answers, failures = await ask_each(asked, ask)
         for address, error in failures.items():
-            logger.info("members of %s unknown at %s: %s", group, address, error)
+            logger.log(log_level(error), "members of %s unknown at %s: %s", group, address, error)
             instance.health.suspect(address)
             instance.refresh_soon(route.topic)
         asked = list(answers)

@@ -39,6 +39,7 @@ class Instance:
         if not name_servers:
             raise ConfigError("no name server address: give namesrv as 'host:port', several separated by ';'")
         self.host = host
+        self.nursery = nursery
         self.remoting = RemotingClient(host, nursery, on_request=self._on_request, on_closed=self._on_closed, advice=self._advice)
         self._reached: set[Address] = set()
         """The addresses to which a connection was open once."""

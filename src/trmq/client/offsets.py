@@ -20,7 +20,7 @@ from trmq.wire.trail import Trail
 
 from .calls import SOON
 from .instance import Instance
-from .parallel import NO_ANSWER, ask_each, ask_first, ask_together
+from .parallel import NO_ANSWER, ask_each, ask_first, ask_together, log_level
 
 logger = logging.getLogger("trmq.client")
 
@@ -197,7 +197,7 @@ class BrokerOffsets:
 
         _, failures = await ask_each(names, commit_at)
         for name, error in failures.items():
-            logger.info("offsets of group %s not committed at broker %s: %s", self._group, name, error)
+            logger.log(log_level(error), "offsets of group %s not committed at broker %s: %s", self._group, name, error)
         return stored
 
     async def _commit_one(self, queue: MessageQueue, offset: int, trail: Trail | None, confirmed: bool) -> bool:

@@ -8,6 +8,7 @@ Each `ask` runs in its own task. Put work into `ask` if it must not wait for the
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar
 
@@ -22,6 +23,11 @@ TOGETHER = 32
 """The most requests that `ask_together` has in flight."""
 NO_ANSWER = (ConnectionLost, RequestTimeout)
 """The errors of a server that did not answer. Any other `TrmqError` counts as an answer."""
+
+
+def log_level(error: TrmqError) -> int:
+    """The level for a failed request that is repeated later. `BrokerHealth` and `NameServers` report a lost server, and only once."""
+    return logging.DEBUG if isinstance(error, NO_ANSWER) else logging.INFO
 
 
 async def ask_each(

@@ -74,6 +74,8 @@ class ProcessQueue(Generic[D]):
         """Orderly: a message of this queue is with the application, or on its way to the dead letters."""
         self.paused = False
         """Orderly: the first message waits for its next try."""
+        self.suspended = False
+        """The application has paused the queue."""
         self.closing = False
         """Orderly: the queue is being released. The current message may finish, but no other is delivered."""
         self.on_idle: list[Callable[[], None]] = []
@@ -118,10 +120,23 @@ class ProcessQueue(Generic[D]):
         self.pending.extend(messages)
         self.pull_offset = next_offset
 
+    def unfinished(self) -> list[D]:
+        return list(self._unfinished.values())
+
+    def inherit(self, messages: Sequence[D]) -> None:
+        """Before the first pull: take over delivered, unfinished messages that lie before it, in offset order."""
+        self._unfinished = {message.offset: message for message in messages}
+        self._bytes = sum(message.size for message in messages)
+
+    def renew(self, message: D) -> None:
+        """This copy of an unfinished message takes the place of the earlier one."""
+        if message.offset in self._unfinished:
+            self._unfinished[message.offset] = message
+
     @property
     def has_next(self) -> bool:
         """Whether a message can be delivered now. For an orderly queue, the caller must also check the lock."""
-        return bool(self.pending) and not (self.busy or self.paused or self.closing)
+        return bool(self.pending) and not (self.busy or self.paused or self.closing or self.suspended)
 
     def put_back(self, message: D) -> None:
         """Make a delivered, unfinished message the next one again."""

@@ -21,6 +21,7 @@ from trmq.wire.codes import RequestCode
 from .features import Call, find_calls
 from .key_order import KeyOrder
 from .messages import BODY_BYTES_MAX, Body, Message, MessageOptions, Received, SendResult, make_message
+from .outbox import Outbox, PendingSend
 from .sender import Selector, Sender
 
 MANY = 256
@@ -30,8 +31,9 @@ MANY = 256
 class Producer:
     """Made by `Client.producer`. Any number of tasks may use it; they share one connection per broker."""
 
-    def __init__(self, sender: Sender) -> None:
+    def __init__(self, sender: Sender, outbox: Outbox) -> None:
         self._sender = sender
+        self._outbox = outbox
         self._instance = sender.instance
 
     @property
@@ -70,7 +72,39 @@ class Producer:
 
         Raises `MessageIllegal` (nothing was sent), `RouteNotFound`, or `SendFailed` with `unknown` and `unique_key`.
         """
-        return await self._sender.send(self._message(topic, body, options), timeout=timeout, queue=queue, selector=selector)
+        message = self._message(topic, body, options)
+        if self._outbox.in_use:
+            return await self._outbox.send(message, queue, selector, timeout, hurry=False)
+        return await self._sender.send(message, timeout=timeout, queue=queue, selector=selector)
+
+    async def enqueue(
+        self, topic: str | Message, body: Body = b"", *, queue: MessageQueue | None = None, **options: Unpack[MessageOptions]
+    ) -> PendingSend:
+        """Put a message into the buffer, and return without waiting for the broker. It waits only while the buffer is full.
+
+        Buffered messages are sent in batches, in order per sharding key. The handle gives the result. A failure that no handle has raised
+        is raised by `flush`, or when the producer closes. A cancelled call has not enqueued its message.
+
+        Raises `MessageIllegal`. If `buffer_messages` failures have piled up, it raises them as `flush` does, and enqueues nothing.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer(linger=0.005) as producer:
+        ...         sends = [await producer.enqueue("orders", b"%d" % n, sharding_key="o-17") for n in range(3)]
+        ...         await producer.flush()
+        ...         print([(await send.result()).offset for send in sends])
+        >>> trio.run(main)
+        [0, 1, 2]
+        """
+        message = self._message(topic, body, options)
+        return await self._outbox.enqueue(message, queue)
+
+    async def flush(self) -> None:
+        """Send the buffered messages now, and wait until each is stored or has failed. Later messages are not waited for.
+
+        Raises an `ExceptionGroup` with the failures of enqueued messages that were not raised before.
+        """
+        await self._outbox.sent()
+        self._outbox.raise_unseen()
 
     async def send_oneway(
         self,
@@ -111,7 +145,10 @@ class Producer:
                 try:
                     message = body if isinstance(body, Message) else self.prepare(topic, body)
                     async with order.turn(message.sharding_key):
-                        results[number] = await self._sender.send(message, timeout=timeout)
+                        if self._outbox.in_use:
+                            results[number] = await self._outbox.send(message, None, None, timeout, hurry=True)
+                        else:
+                            results[number] = await self._sender.send(message, timeout=timeout)
                 except (TrmqError, TypeError) as error:
                     failures.setdefault(error, []).append(number)
 

@@ -77,6 +77,8 @@ class Puller:
         self._damaged_at = -1
         """The pull offset at which the next record is known to be damaged."""
         self._damaged_tries = 0
+        self._failed_at = -1
+        """The offset of the last pull that failed. Only its first failure is a warning."""
         self._last_code = 0
         """The code of the previous answer."""
         queue = cache.queue
@@ -108,9 +110,11 @@ class Puller:
             try:
                 await self._pull(choice)
             except (ConnectionLost, RequestTimeout) as error:
-                logger.info("pull of %s: %s", cache.queue, error)  # the loop tries the next broker
+                logger.debug("pull of %s: %s", cache.queue, error)  # the loop tries the next broker
             except TrmqError as error:
-                logger.warning("pull of %s failed, next try in %s s: %s", cache.queue, ERROR_DELAY, error)
+                level = logging.DEBUG if self._failed_at == cache.pull_offset else logging.WARNING
+                self._failed_at = cache.pull_offset
+                logger.log(level, "pull of %s failed, next try in %s s: %s", cache.queue, ERROR_DELAY, error)
                 self._instance.refresh_soon(cache.queue.topic)
                 await trio.sleep(ERROR_DELAY)
 

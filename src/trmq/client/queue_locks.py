@@ -22,7 +22,7 @@ from trmq.wire.codes import RequestCode
 
 from .delivery import Delivery
 from .instance import Instance
-from .parallel import ask_each
+from .parallel import ask_each, log_level
 from .process_queue import FOR_EVER, Lease, ProcessQueue, caches_by_broker
 
 logger = logging.getLogger("trmq.client")
@@ -93,7 +93,7 @@ class QueueLocks:
             for address, some in self._by_master(wanted).items():
                 await self._instance.ask(address, RequestCode.UNLOCK_BATCH_MQ, {}, self._body(some))
         except TrmqError as error:
-            logger.info("queues stay locked for up to a minute: %s", error)
+            logger.log(log_level(error), "queues stay locked for up to a minute: %s", error)
         for queue in wanted:
             self._asked.pop(queue, None)
 
@@ -160,7 +160,7 @@ class LockKeeper:
         _, failures = await ask_each(some, renew)
         late = []
         for name, error in failures.items():
-            logger.info("locks at broker %s not renewed: %s", name, error)
+            logger.log(log_level(error), "locks at broker %s not renewed: %s", name, error)
             for cache in some[name]:
                 self._holder.lock_not_renewed(cache)
                 if self._locks.holds(cache.lease):

@@ -87,6 +87,12 @@ class ReadyQueues:
         cache.free()
         self.offer(cache)
 
+    def unlist_suspended(self) -> None:
+        """Take the paused queues out of the turns."""
+        for cache in self.caches:
+            cache.listed = not cache.suspended
+        self.caches = deque(cache for cache in self.caches if cache.listed)
+
     def prune(self, held_count: int) -> None:
         """Forget the lost queues when they outnumber the held ones."""
         if len(self.caches) > 2 * held_count:

@@ -24,7 +24,7 @@ from .delivery import Delivery
 from .group_members import group_members
 from .instance import Instance
 from .options import ConsumerOptions
-from .parallel import NO_ANSWER, ask_each, ask_together
+from .parallel import NO_ANSWER, ask_each, ask_together, log_level
 from .process_queue import ProcessQueue, by_broker
 from .queue_locks import LockKeeper
 from .routes import TopicRoute
@@ -73,6 +73,7 @@ class Rebalancer:
     def freeze(self) -> None:
         """The consumer is closing: take no new queues. Locks are renewed until the queues are handed over."""
         self._frozen = True
+        self.first_round.set()
 
     async def run(self, nursery: trio.Nursery) -> None:
         """Rebalance until cancelled. Tasks in `nursery` release the orderly queues."""
@@ -148,7 +149,7 @@ class Rebalancer:
             self._missing.add(topic)
             logger.warning("topic %s does not exist (yet); the consumer of group %s waits for it", topic, self._options.group)
         else:
-            logger.info("no queues of %s yet: %s", topic, error)
+            logger.log(logging.DEBUG if topic in self._missing else log_level(error), "no queues of %s yet: %s", topic, error)
 
     def _unlock_unused(self, topic: str, mine: Iterable[MessageQueue], nursery: trio.Nursery) -> None:
         """Unlock the queues that went to another member before this one started them."""
@@ -162,7 +163,7 @@ class Rebalancer:
         there = [name for name in free if self._assignment.can_ask(topic, name)]
         taken, failures = await ask_each(there, lambda name: self._take_of_one(topic, free[name]))
         for name, error in failures.items():
-            logger.info("queues of %s at broker %s not taken yet: %s", topic, name, error)
+            logger.log(log_level(error), "queues of %s at broker %s not taken yet: %s", topic, name, error)
         return sum(len(free[name]) for name in there if taken.get(name)) == len(queues)
 
     async def _take_of_one(self, topic: str, queues: Sequence[MessageQueue]) -> bool:

@@ -128,17 +128,18 @@ class Sender:
         selector: Selector | None = None,
         code: int = RequestCode.SEND_MESSAGE_V2,
         reconsume: Reconsumed | None = None,
+        tries: SendTries | None = None,
     ) -> SendResult:
         key = message.unique_key
         if self._closed:
             raise SendFailed(CLOSED, key, unknown=False)
         fixed = queue is not None or selector is not None or message.sharding_key is not None
-        tries = SendTries(self.retries, fixed_queue=fixed, retry_not_ok=self.retry_not_ok)
+        tries = tries or SendTries(self.retries, fixed_queue=fixed, retry_not_ok=self.retry_not_ok)
         self._active += 1
         try:
             return await self._send(Send(message, code, queue, selector, fixed, reconsume, tries), timeout)
         except trio.Cancelled as cancelled:
-            cancelled.add_note(f"the outcome of a send to {message.topic!r} is unknown; its unique key is {key}")
+            note_unknown(cancelled, message)
             raise
         finally:
             self._active -= 1
@@ -321,6 +322,10 @@ class Sender:
                 return
             self.instance.health.suspect(address)
             avoid = (*avoid, target.broker_name)
+
+
+def note_unknown(cancelled: BaseException, message: Message) -> None:
+    cancelled.add_note(f"the outcome of a send to {message.topic!r} is unknown; its unique key is {message.unique_key}")
 
 
 def _result(answer: Command, queue: MessageQueue, key: str) -> SendResult:

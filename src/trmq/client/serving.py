@@ -13,7 +13,7 @@ import trio
 from trmq.errors import ConfigError
 
 from .consumer import Consumer
-from .delivery import DECIDED, Delivery
+from .delivery import DECIDED, LINED_UP, OPEN, Delivery
 from .scopes import find_error
 
 Handler = Callable[[Delivery], Awaitable[object]]
@@ -113,21 +113,36 @@ async def _work_by_key(consumer: Consumer, handler: Handler, waiting: dict[str, 
             try:
                 while line and not consumer.ready.stopped:
                     message = line.popleft()
+                    message.state = OPEN
                     await _handle(consumer, handler, message)
                     if (again := message.cache.take_again(message)) is not None:
                         line.appendleft(again)
                     await consumer.ready.yield_sometimes()
                     _drop_lost(line)
+                    if line and line[0].cache.suspended:
+                        _put_back_paused(consumer, line)
+                        _drop_lost(line)
             finally:
                 del waiting[key]
 
 
 def _line_up(line: deque[Delivery], message: Delivery) -> None:
     """Append the message. A message that was put back goes before the later messages of its queue."""
-    at = len(line)
+    at, message.state = len(line), LINED_UP
     while at and line[at - 1].cache is message.cache and line[at - 1].offset > message.offset:
         at -= 1
     line.insert(at, message)
+
+
+def _put_back_paused(consumer: Consumer, line: deque[Delivery]) -> None:
+    """Return the messages of paused queues to their caches, in order."""
+    waiting = list(line)
+    line.clear()
+    for message in reversed(waiting):
+        if message.cache.suspended:
+            consumer.put_back(message)
+        else:
+            line.appendleft(message)
 
 
 def _drop_lost(line: deque[Delivery]) -> None:

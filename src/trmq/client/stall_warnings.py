@@ -18,6 +18,8 @@ from .process_queue import ProcessQueue
 logger = logging.getLogger("trmq.client")
 
 AGAIN = 600.0
+LASTS, LASTS_A_ROUND = 7.0, 25.0
+"""Seconds for which a reason counts in the health check. Each is longer than the time until the reason is seen again."""
 UNDECIDED = 8.0
 """Warn when a full cache has had no pull and no delivery for this many seconds."""
 HANGING = 900.0
@@ -36,8 +38,15 @@ class StallWarnings:
     def __init__(self, group: str) -> None:
         self._group = group
         self._told: dict[str, float] = {}
+        self._current: dict[str, tuple[str, float]] = {}
+        """Each reason, and until when it counts unless it is seen again."""
         self._taken = self._taken_by = 0.0
         """The time of the last delivery, and the time since which messages have waited without another delivery."""
+
+    def current(self) -> list[str]:
+        """The reasons that hold now."""
+        now = trio.current_time()
+        return [sentence for sentence, until in self._current.values() if now < until]
 
     def refused(self, topic: str, code: int, remark: str | None) -> None:
         """A broker refuses pulls of this topic."""
@@ -47,11 +56,12 @@ class StallWarnings:
     def unknown(self) -> None:
         """The brokers answer, but do not register the group."""
         remedy = REMEDIES[ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST]
-        self._tell("", f"group {self._group} gets no messages: its brokers do not know it; {remedy}")
+        self._tell("", f"group {self._group} gets no messages: its brokers do not know it; {remedy}", LASTS_A_ROUND)
 
     def unreadable(self, topic: str) -> None:
         """The topic's route has no readable queue."""
-        self._tell(topic, f"group {self._group} gets no messages of topic {topic}: no queue of it may be read; give the topic permission 6")
+        reason = "no queue of it may be read; give the topic permission 6"
+        self._tell(topic, f"group {self._group} gets no messages of topic {topic}: {reason}", LASTS_A_ROUND)
 
     def acked_late(self) -> None:
         """The application has acked a message of a closed consumer."""
@@ -65,7 +75,7 @@ class StallWarnings:
     def look(self, caches: Collection[ProcessQueue[Delivery]]) -> None:
         """The periodic check for stuck full caches, and for messages that no handler takes."""
         now = trio.current_time()
-        waiting = sum(len(cache.pending) for cache in caches if not cache.paused)
+        waiting = sum(len(cache.pending) for cache in caches if not (cache.paused or cache.suspended))
         taken = max((cache.last_taken for cache in caches), default=0.0)
         if not waiting or taken != self._taken:
             self._taken, self._taken_by = taken, now
@@ -76,7 +86,7 @@ class StallWarnings:
                 "all its handlers are busy; set a time limit on calls that may hang",
             )
         for cache in caches:
-            if cache.full and now - max(cache.last_taken, cache.last_pull) >= UNDECIDED:
+            if cache.full and not (cache.suspended and cache.pending) and now - max(cache.last_taken, cache.last_pull) >= UNDECIDED:
                 self._undecided(cache.queue, cache.commit_offset)
 
     def _undecided(self, queue: MessageQueue, offset: int) -> None:
@@ -85,8 +95,9 @@ class StallWarnings:
         remedy = "handle each message within 'async with message', and set a time limit on calls that may hang"
         self._tell(place, f"group {self._group} fetches no more of {place}: {reason}; {remedy}")
 
-    def _tell(self, key: str, sentence: str) -> None:
+    def _tell(self, key: str, sentence: str, lasts: float = LASTS) -> None:
         now = trio.current_time()
+        self._current[key] = sentence, now + lasts
         if now >= self._told.get(key, now):
             self._told[key] = now + AGAIN
             logger.warning("%s", sentence)

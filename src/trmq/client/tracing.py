@@ -34,6 +34,7 @@ from .consumer import Consumer
 from .delivery import Delivery
 from .instance import Instance
 from .messages import SENT_PROPERTIES_BYTES_MAX, Body, Message, Received, SendResult
+from .outbox import PendingSend
 from .producer import Producer, check_several
 
 
@@ -120,6 +121,11 @@ class TracedProducer(Producer):
             result = await super().send(message, **options)
             span.set_attribute("messaging.destination.partition.id", str(result.queue.queue_id))
             return result
+
+    async def enqueue(self, topic: str | Message, body: Body = b"", **options: Any) -> PendingSend:
+        """The span ends when the message is in the buffer."""
+        with self._sending(topic, body, options) as (message, _):
+            return await super().enqueue(message, **options)
 
     async def send_oneway(self, topic: str | Message, body: Body = b"", **options: Any) -> None:
         with self._sending(topic, body, options) as (message, _):

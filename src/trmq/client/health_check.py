@@ -1,0 +1,108 @@
+"""`Health`, and the check behind `Client.health`.
+
+A *problem* keeps this client from doing its work. A *warning* names a fault that the client works around. The two differ because a
+readiness probe must not take all copies of a service away when one of several brokers is down.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+
+import attrs
+import trio
+
+from trmq.errors import RemoteRefused, TrmqError
+from trmq.message import RETRY_PREFIX
+from trmq.wire import fastjson
+from trmq.wire.codes import RequestCode
+
+from .consumer import Consumer
+from .instance import Instance
+from .parallel import ask_each
+from .routes import MASTER, TopicRoute
+
+
+@attrs.frozen
+class Health:
+    """The result of `Client.health`. It is true if `ok` is. `problems` and `warnings` are sentences for people."""
+
+    ok: bool
+    """There are no `problems`."""
+    problems: tuple[str, ...] = ()
+    """What keeps the client from its work."""
+    warnings: tuple[str, ...] = ()
+    """Faults that the client works around."""
+
+    def __bool__(self) -> bool:
+        return self.ok
+
+
+async def check_health(instance: Instance, consumers: Collection[Consumer], timeout: float) -> Health:
+    """Ask all name servers and all brokers in use at the same time, for at most `timeout` seconds."""
+    routes = [route for topic, route in sorted(instance.table.routes.items()) if not topic.startswith(RETRY_PREFIX)]
+    brokers = {address: route.topic for route in routes for address in sorted(route.addresses())}
+    name_servers: dict[str, bool | None] = {f"{ip}:{port}": None for ip, port in instance.name_servers.addresses}
+    answering: set[str] = set()
+
+    async def ask_name_server(number: int) -> None:
+        ip, port = address = instance.name_servers.addresses[number]
+        answer = await instance.ask(address, RequestCode.GET_BROKER_CLUSTER_INFO, timeout=timeout)
+        name_servers[f"{ip}:{port}"] = bool(fastjson.loads(answer.body).get("brokerAddrTable"))
+
+    async def ask_broker(address: str) -> None:
+        with suppress(TrmqError):
+            with suppress(RemoteRefused):
+                await instance.ask(address, RequestCode.GET_TOPIC_CONFIG, {"topic": brokers[address], "lo": "true"}, timeout=timeout)
+            answering.add(address)
+
+    with trio.move_on_after(timeout):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ask_each, range(len(instance.name_servers.addresses)), ask_name_server)
+            nursery.start_soon(ask_each, [address for address in brokers if not instance.health.is_lost(address)], ask_broker)
+    found = _Findings()
+    found.of_name_servers(name_servers, has_routes=bool(routes))
+    for route in routes:
+        found.of_route(route, instance.table.masterless(route.topic), answering)
+    for consumer in consumers:
+        found.of_consumer(consumer, instance.table.borrowed)
+    return Health(not found.problems, tuple(found.problems), tuple(dict.fromkeys(found.warnings)))
+
+
+class _Findings:
+    def __init__(self) -> None:
+        self.problems: list[str] = []
+        self.warnings: list[str] = []
+
+    def of_name_servers(self, has_brokers: Mapping[str, bool | None], *, has_routes: bool) -> None:
+        """None stands for no answer. A client with routes goes on without name servers."""
+        silent = [address for address, answer in has_brokers.items() if answer is None]
+        if any(has_brokers.values()):
+            self.warnings += [f"name server {address} does not answer" for address in silent]
+        elif len(silent) == len(has_brokers):
+            (self.warnings if has_routes else self.problems).append(f"no name server answers ({', '.join(silent)})")
+        else:
+            (self.warnings if has_routes else self.problems).append("no broker is registered at the name server")
+
+    def of_route(self, route: TopicRoute, masterless: Collection[str], answering: Collection[str]) -> None:
+        self.warnings += [f"broker {name} has no master" for name in masterless]
+        for name, members in sorted(route.brokers.items()):
+            for number, address in members.items():
+                if address not in answering:
+                    role = "the master" if number == MASTER else "a slave"
+                    self.warnings.append(f"{role} of broker {name} ({address}) does not answer")
+        if not any(address in answering for address in route.masters().values()):
+            self.problems.append(f"no master of topic {route.topic} answers")
+
+    def of_consumer(self, consumer: Consumer, missing_topics: Collection[str]) -> None:
+        group = consumer.group
+        if consumer.ready.stopped:
+            self.problems.append(f"the consumer of group {group} is stopping")
+        elif not consumer.opened:
+            self.problems.append(f"the consumer of group {group} waits for its cluster")
+        else:
+            self.problems += consumer.stall_warnings.current()
+            topics = [each.topic for each in consumer.options.subscriptions if each.topic in missing_topics]
+            self.warnings += [f"topic {topic} does not exist yet; the consumer of group {group} waits for it" for topic in topics]
+            if paused := consumer.paused():
+                self.warnings.append(f"group {group} has {len(paused)} paused queues here")
