@@ -77,6 +77,7 @@ def test_blocking(namesrv: str) -> None:
     with trmq.sync.connect(namesrv, tracing=spans.provider) as mq:
         orders = mq.topic("T", Order)
         with mq.producer() as producer:
+            assert isinstance(producer, trmq.sync.Producer)
             producer.send("T", BAD)
         for cents in 1, 2:
             with spans.own(f"checkout {cents}"):

@@ -151,6 +151,8 @@ def class_for(kind: type) -> type:
     if issubclass(kind, Delivery):
         base = Decided if kind is Delivery else class_for(Delivery)
         return proxy_class(kind, base, "trmq.sync", _decision)
+    if is_live(parent := kind.__mro__[1]) and not hasattr(kind, "__anext__"):  # a traced producer is a producer
+        return proxy_class(kind, class_for(parent), "trmq.sync", _method)
     return proxy_class(kind, Iterated if hasattr(kind, "__anext__") else Opened, "trmq.sync", _method)
 
 
