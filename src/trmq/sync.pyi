@@ -154,7 +154,9 @@ class Client:
         """Whether `stop` was called. A loop that only sends can end on this."""
 
     def health(self, *, timeout: float = 0.8) -> Health:
-        """Ask the name servers and the brokers in use, and look at the consumers. It takes at most `timeout` seconds; it never raises."""
+        """Ask the name servers and the brokers in use, and look at the consumers. It takes at most `timeout` seconds.
+
+        A fault is reported, and not raised. Like every call, this one raises `ConnectionLost` after the client has closed."""
 
     def reader(self, topic: str, *, group: str | None = None, filter: str = "*") -> Reader:
         """Read a topic's queues by offset, without joining a consumer group. `committed` and `commit` need a `group`."""

@@ -38,7 +38,8 @@ async def test_health_tells_faults_that_the_client_works_around_from_those_that_
                 lab.world.host(name).resume()
             await trio.sleep(5)
             assert await mq.health()
-    assert (await mq.health()).problems == ("this client is closed",)
+    with pytest.raises(trmq.ConnectionLost, match="closed"):
+        await mq.health()
 
 
 async def test_a_client_without_a_cluster_is_not_ready_and_can_be_stopped(autojump_clock: MockClock) -> None:

@@ -193,19 +193,15 @@ async def test_each_failure_is_raised_once_by_its_handle_by_flush_or_by_closing(
         assert failures(at_close) == {in_flight.unique_key: True, behind.unique_key: False}
 
 
-async def test_failures_do_not_pile_up_and_do_not_hide_another_error(autojump_clock: MockClock, caplog: pytest.LogCaptureFixture) -> None:
-    async with running() as lab, lab.connect() as mq:
-        with pytest.raises(KeyError):  # noqa: PT012
-            async with mq.producer(create_topics=False, buffer_messages=5) as producer:
-                for _ in range(5):
-                    await producer.enqueue("missing", b"x", sharding_key="k")
-                await trio.sleep(1)
-                with pytest.raises(ExceptionGroup, match="5 of the enqueued") as caught:
-                    await producer.enqueue("missing", b"x")
-                assert isinstance(caught.value.exceptions[0], RouteNotFound)
-                await producer.enqueue("missing", b"x")
-                raise KeyError
-    assert [each.levelno for each in caplog.records if "enqueued" in each.message] == [logging.WARNING, logging.WARNING, logging.ERROR]
+async def test_failures_do_not_pile_up_and_are_logged_once(autojump_clock: MockClock, caplog: pytest.LogCaptureFixture) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer(create_topics=False, buffer_messages=5) as producer:
+        for _ in range(5):
+            await producer.enqueue("missing", b"x", sharding_key="k")
+        await trio.sleep(1)
+        with pytest.raises(ExceptionGroup, match="5 of the enqueued") as caught:
+            await producer.enqueue("missing", b"x")
+        assert isinstance(caught.value.exceptions[0], RouteNotFound)
+    assert [each.levelno for each in caplog.records if "enqueued" in each.message] == [logging.WARNING]
 
 
 async def test_without_a_name_server_the_keyed_messages_fail_together(autojump_clock: MockClock) -> None:

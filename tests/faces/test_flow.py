@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import pytest
+import trio
 
+import trmq.aio
 import trmq.sync
 from source_tree import ROOT
 from trmq.errors import ConfigError
@@ -97,6 +101,25 @@ def test_a_servers_handler_is_left_alone_by_default_and_still_called_with_the_op
         signal.signal(signal.SIGTERM, before)
     with ThreadPoolExecutor() as pool, pytest.raises(ConfigError, match="main thread"):
         pool.submit(trmq.sync.connect, "127.0.0.1:1", stop_on_sigterm=True).result()
+
+
+@pytest.mark.parametrize("face", ["trio", "asyncio", "sync"])
+def test_a_failed_message_is_logged_and_does_not_hide_the_error_of_the_block(face: str, caplog: pytest.LogCaptureFixture) -> None:
+    async def fail(connect: Any) -> None:
+        async with connect("127.0.0.1:1") as mq, mq.producer() as producer:
+            await producer.enqueue("T", b"x")
+            raise KeyError
+
+    def fail_blocking() -> None:
+        with trmq.sync.connect("127.0.0.1:1") as mq, mq.producer() as producer:
+            producer.enqueue("T", b"x")
+            raise KeyError
+
+    runs = {"trio": lambda: trio.run(fail, trmq.connect), "asyncio": lambda: asyncio.run(fail(trmq.aio.connect)), "sync": fail_blocking}
+    with pytest.raises(KeyError):
+        runs[face]()
+    (error,) = [each.message for each in caplog.records if each.levelname == "ERROR"]
+    assert "1 of the enqueued messages failed" in error
 
 
 @pytest.mark.slow

@@ -357,7 +357,9 @@ class Client:
         return self._stopping
 
     async def health(self, *, timeout: float = 0.8) -> Health:
-        """Ask the name servers and the brokers in use, and look at the consumers. It takes at most `timeout` seconds; it never raises.
+        """Ask the name servers and the brokers in use, and look at the consumers. It takes at most `timeout` seconds.
+
+        A fault is reported, and not raised. Like every call, this one raises `ConnectionLost` after the client has closed.
 
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq:
@@ -365,8 +367,10 @@ class Client:
         >>> trio.run(main)
         Health(ok=True, problems=(), warnings=())
         """
+        if self._instance.remoting.closed:
+            raise ConnectionLost(CLIENT_CLOSED, definite=True)
         if self._stopping or self._left:
-            return Health(False, ("this client is closed" if self._instance.remoting.closed else "this client is stopping",))
+            return Health(False, ("this client is stopping",))
         return await check_health(self._instance, self._consumers, timeout)
 
     async def end_consumers(self) -> None:

@@ -40,6 +40,8 @@ class Opened(Blocking):
         return self
 
     def __exit__(self, *error: object) -> None:
+        if self._held is not None:
+            self._held.body_failed = any(each is not None for each in error)
         self.close()
 
     def close(self) -> None:

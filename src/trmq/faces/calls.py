@@ -5,6 +5,7 @@ Everything here is used in Trio's thread only.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from contextvars import copy_context
@@ -15,6 +16,8 @@ from outcome import Value
 
 from trmq.client import Delivery, Received, SendResult
 from trmq.errors import ConnectionLost
+
+logger = logging.getLogger("trmq.client")
 
 IDLE_MAX = 1024
 """The most tasks that wait for another call: as many as there are sends in flight to one broker."""
@@ -132,6 +135,8 @@ class Held:
         """Why the manager failed, until `raise_error` has told it."""
         self.on_end: Callable[[], object] = lambda: None
         self.leave = trio.Event()
+        self.body_failed = False
+        """The caller's block ends with an error. An error of closing must not replace that one, so it is logged."""
         self._manager, self._workers = manager, workers
         self._call: Call | None = None
         self._entered = False
@@ -155,6 +160,9 @@ class Held:
     def _end(self) -> None:
         assert self._call is not None
         self.error = None if isinstance(self._call.error, Closed) else self._call.error
+        if self.body_failed and isinstance(self.error, Exception):
+            logger.error("closing %r failed too: %s", self.value, self.error, exc_info=self.error)
+            self.error = None
         self._settled.set()
         self.ended.set()
         self.on_end()

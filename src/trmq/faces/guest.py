@@ -119,8 +119,9 @@ class Guest:
                 raise Closed
             held.on_end = interrupt
             yield value
-        except asyncio.CancelledError:
-            if not failed or body.uncancel() > cancelled_before:
+        except BaseException as error:
+            held.body_failed = held.value is not None
+            if not isinstance(error, asyncio.CancelledError) or not failed or body.uncancel() > cancelled_before:
                 raise
         finally:
             held.leave.set()
