@@ -1,0 +1,231 @@
+"""`Channel`: kombu's queues and exchanges on RocketMQ's topics.
+
+A queue is a topic with one consumer group. Bindings are known only in the process that declares them. That is not enough for the temporary
+queues of Celery's remote control and events. So each *open* exchange (fanout, topic, or not durable) has a topic too, and a temporary queue
+that is bound to it is a *listener*: it reads that topic and picks its messages.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from functools import partial
+from typing import Any, NamedTuple
+
+from kombu.transport import virtual
+
+import trmq.sync
+
+from . import envelope as envelopes
+from .envelope import Envelope
+from .feed import ExchangeFeed, Feed, QueueFeed
+from .names import exchange_topic_of, topic_of
+from .session import Session
+
+logger = logging.getLogger("trmq.kombu")
+
+GET_WAIT_S = 0.5
+"""`basic_get` waits this long, because only a consumer that has pulled knows whether its queue is empty."""
+
+
+class Subscription(NamedTuple):
+    queue: str
+    no_ack: bool
+    callback: Callable[[Any], object]
+
+
+class Unacked(NamedTuple):
+    queue: str
+    delivery: trmq.sync.Delivery
+
+
+class Channel(virtual.Channel):
+    """One thread takes the messages, and any thread may ack them."""
+
+    def __init__(self, connection: Any, **options: Any) -> None:
+        super().__init__(connection, **options)
+        self._subscriptions: dict[str, Subscription] = {}
+        self._polled: set[str] = set()
+        """The queues of `basic_get`. Their feeds stay open until the channel closes."""
+        self._unacked: dict[str, Unacked] = {}
+        self._lock = threading.RLock()
+
+    @property
+    def _session(self) -> Session:
+        session: Session = self.connection.session
+        return session
+
+    def _topic(self, queue: str) -> str:
+        return topic_of(queue, self._session.prefix)
+
+    # --- queues and bindings
+
+    def _is_open(self, exchange: str) -> bool:
+        declared = self.state.exchanges.get(exchange)
+        return declared is not None and (declared["type"] != "direct" or not declared["durable"])
+
+    def queue_declare(self, queue: str | None = None, passive: bool = False, **options: Any) -> Any:
+        declared = super().queue_declare(queue, passive, **options)
+        if not passive and (options.get("auto_delete") or options.get("exclusive")):
+            self._session.temporary.add(declared.queue)
+        return declared
+
+    def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **options: Any) -> None:
+        """A listener gets the messages from this moment on, also if its consumer starts later."""
+        super().queue_bind(queue, exchange, routing_key, arguments, **options)
+        session = self._session
+        if queue in session.temporary and self._is_open(exchange) and exchange not in session.listeners.get(queue, ()):
+            wanted = partial(_routes_to, self.typeof(exchange), self.get_table(exchange), exchange, queue)
+            feed = ExchangeFeed(session.bell, session.cluster, exchange_topic_of(exchange, session.prefix), wanted)
+            session.listeners.setdefault(queue, {})[exchange] = feed
+
+    def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **options: Any) -> None:
+        """The topic stays, because other processes may use it. Its messages are purged."""
+        if if_empty and self._size(queue):
+            return
+        self._purge(queue)
+        for exchange, routing_key, arguments in list(self.state.queue_bindings(queue)):
+            self.queue_unbind(queue, exchange, routing_key, arguments)
+        self.state.queue_bindings_delete(queue)
+        self._session.temporary.discard(queue)
+        for feed in self._session.listeners.pop(queue, {}).values():
+            feed.close()
+
+    def _has_queue(self, queue: str, **options: Any) -> bool:
+        return bool(self.state.queue_index.get(queue)) or self._session.cluster.exists(self._topic(queue))
+
+    def _size(self, queue: str) -> int:
+        return 0 if queue in self._session.listeners else self._session.cluster.size(self._topic(queue))
+
+    def _purge(self, queue: str) -> int:
+        return 0 if queue in self._session.listeners else self._session.cluster.purge(self._topic(queue))
+
+    # --- sending
+
+    def basic_publish(self, message: Envelope, exchange: str, routing_key: str, **options: Any) -> None:
+        self._inplace_augment_message(message, exchange, routing_key)
+        session, queues = self._session, self._lookup(exchange, routing_key)
+        if self._is_open(exchange):
+            session.cluster.broadcast(exchange_topic_of(exchange, session.prefix), message)
+        elif not queues:
+            logger.warning("a message is dropped: declare a queue for exchange %r and routing key %r in the sender", exchange, routing_key)
+        for queue in queues:
+            if queue not in session.listeners:
+                session.cluster.send(self._topic(queue), message)
+
+    # --- receiving
+
+    def _feeds(self, queue: str) -> list[Feed]:
+        """The running feeds of a queue."""
+        session = self._session
+        with session.lock:
+            if queue not in session.listeners and queue not in session.consumers:
+                session.consumers[queue] = QueueFeed(session.bell, session.cluster, self._topic(queue))
+            feeds = session.feeds(queue)
+            for feed in feeds:
+                feed.start()
+        return feeds
+
+    def basic_consume(self, queue: str, no_ack: bool, callback: Callable[[Any], object], consumer_tag: str, **options: Any) -> None:
+        self._feeds(queue)
+        self._subscriptions[consumer_tag] = Subscription(queue, no_ack, callback)
+        self._session.bell.ring()
+
+    def basic_cancel(self, consumer_tag: str) -> None:
+        if (subscription := self._subscriptions.pop(consumer_tag, None)) is not None:
+            self._leave(subscription.queue)
+
+    def basic_get(self, queue: str, no_ack: bool = False, **options: Any) -> Any:
+        self._polled.add(queue)
+        for feed in self._feeds(queue):
+            if (item := feed.take(GET_WAIT_S)) is not None:
+                return self._accept(queue, no_ack, *item)
+        return None
+
+    def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
+        self.qos.prefetch_count = prefetch_count
+        self._session.bell.ring()
+
+    def deliver_one(self) -> bool:
+        """Call one consumer with a message that has arrived, if the prefetch limit allows it. The queues take turns."""
+        limit = self.qos.prefetch_count
+        for tag, subscription in list(self._subscriptions.items()):
+            if limit and len(self._unacked) >= limit and not subscription.no_ack:
+                continue
+            for feed in self._session.feeds(subscription.queue):
+                if (item := feed.take()) is not None:
+                    self._subscriptions[tag] = self._subscriptions.pop(tag)
+                    subscription.callback(self._accept(subscription.queue, subscription.no_ack, *item))
+                    return True
+        return False
+
+    def _accept(self, queue: str, no_ack: bool, envelope: Envelope, delivery: trmq.sync.Delivery | None) -> Any:
+        message = self.Message(envelope, channel=self)
+        if delivery is not None and no_ack:
+            delivery.ack()
+        elif delivery is not None:
+            with self._lock:
+                self._unacked[message.delivery_tag] = Unacked(queue, delivery)
+        return message
+
+    # --- decisions
+
+    def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
+        with self._lock:
+            tags = list(self._unacked) if multiple and delivery_tag in self._unacked else [delivery_tag]
+        for tag in tags[: tags.index(delivery_tag) + 1]:
+            self._settle(tag, lambda delivery: delivery.ack())
+
+    def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
+        """Without `requeue` the message becomes a dead letter."""
+        self._settle(delivery_tag, self._requeue if requeue else lambda delivery: delivery.nack(delay_level=-1))
+
+    def basic_recover(self, requeue: bool = False) -> None:
+        """Requeue all unacked messages. After a failed send the others are put back at once, or each would wait for its own timeout."""
+        stored = True
+        for tag in list(self._unacked):
+            stored = self._settle(tag, self._requeue if stored else lambda delivery: delivery.put_back()) is True
+
+    def _requeue(self, delivery: trmq.sync.Delivery) -> bool:
+        """The message goes to the end of its queue. At its old place it would hold back the offset, and later tasks would run twice."""
+        envelope = envelopes.decode(delivery.body)
+        envelope["redelivered"] = envelope["properties"]["delivery_info"]["redelivered"] = True
+        if not (stored := self._session.cluster.move_to_end(delivery, envelope)):
+            delivery.put_back()
+        return stored
+
+    def _settle(self, tag: str, decide: Callable[[trmq.sync.Delivery], object]) -> object:
+        with self._lock:
+            if (unacked := self._unacked.get(tag)) is None:
+                return None
+            result = decide(unacked.delivery)
+            del self._unacked[tag]
+        self._session.bell.ring()
+        self._leave(unacked.queue)
+        return result
+
+    # --- the end
+
+    def needs(self, queue: str) -> bool:
+        """A cancelled consumer stays in its group until its messages are decided. A stopping worker finishes its tasks in that time."""
+        if queue in self._polled or any(one.queue == queue for one in list(self._subscriptions.values())):
+            return True
+        return any(one.queue == queue for one in list(self._unacked.values()))
+
+    def _leave(self, queue: str) -> None:
+        if not any(channel.needs(queue) for channel in list(self.connection.channels)):
+            self._session.leave(queue)
+
+    def close(self) -> None:
+        if not self.closed and self.connection is not None and self.connection.owns_session:
+            self.basic_recover()
+            queues = self._polled | {one.queue for one in self._subscriptions.values()}
+            self._polled, self._subscriptions = set(), {}
+            for queue in queues:
+                self._leave(queue)
+        super().close()
+
+
+def _routes_to(kind: Any, table: list[Any], exchange: str, queue: str, routing_key: str) -> bool:
+    return queue in kind.lookup(table, exchange, routing_key, None)

@@ -1,0 +1,43 @@
+"""`Session`: what the channels of one connection share in one process."""
+
+from __future__ import annotations
+
+import os
+import threading
+from contextlib import ExitStack
+from typing import Any
+
+from .cluster import Cluster
+from .feed import Bell, Feed
+
+
+class Session:
+    def __init__(self, namesrv: list[str], prefix: str, options: dict[str, Any]) -> None:
+        self.process_id, self.prefix = os.getpid(), prefix
+        self.cluster = Cluster(namesrv, options)
+        self.bell = Bell()
+        self.lock = threading.RLock()
+        self.temporary: set[str] = set()
+        """The queues that were declared with `auto_delete` or `exclusive`."""
+        self.listeners: dict[str, dict[str, Feed]] = {}
+        """Queue -> exchange -> feed."""
+        self.consumers: dict[str, Feed] = {}
+        """Queue -> feed. A client can be only one member of a group, so its channels share the feed."""
+
+    def feeds(self, queue: str) -> list[Feed]:
+        feed = self.consumers.get(queue)
+        return [*self.listeners.get(queue, {}).values(), *([feed] if feed else [])]
+
+    def leave(self, queue: str) -> None:
+        """Commit, and let the other members have this connection's share of the queue."""
+        with self.lock:
+            if (feed := self.consumers.pop(queue, None)) is not None:
+                feed.close()
+
+    def close(self) -> None:
+        with ExitStack() as stack:
+            stack.callback(self.bell.close)
+            stack.callback(self.cluster.close)
+            for queue in self.listeners.keys() | self.consumers.keys():
+                for feed in self.feeds(queue):
+                    stack.callback(feed.close)
