@@ -235,7 +235,7 @@ async def test_two_subscribers_cannot_share_a_group(trmq_broker: trmq.testing.Ru
 
 @in_asyncio
 async def test_ping_needs_a_broker_and_not_only_a_name_server() -> None:
-    with trmq.testing.cluster(slaves=0) as cluster:
+    with trmq.testing.cluster(slaves=0, role="async_master") as cluster:
         broker = TrmqBroker(cluster.namesrv, logger=None)
         assert not await broker.ping(PATIENCE)
         async with broker:

@@ -45,6 +45,10 @@ class Channel(virtual.Channel):
 
     def __init__(self, connection: Any, **options: Any) -> None:
         super().__init__(connection, **options)
+        self.forget()
+
+    def forget(self) -> None:
+        """Have no consumers and no messages. In a forked child they are the parent's."""
         self._subscriptions: dict[str, Subscription] = {}
         self._polled: set[str] = set()
         """The queues of `basic_get`. Their feeds stay open until the channel closes."""
@@ -65,11 +69,11 @@ class Channel(virtual.Channel):
         declared = self.state.exchanges.get(exchange)
         return declared is not None and (declared["type"] != "direct" or not declared["durable"])
 
-    def queue_declare(self, queue: str | None = None, passive: bool = False, **options: Any) -> Any:
-        declared = super().queue_declare(queue, passive, **options)
-        if not passive and (options.get("auto_delete") or options.get("exclusive")):
-            self._session.temporary.add(declared.queue)
-        return declared
+    def _new_queue(self, queue: str, auto_delete: bool = False, exclusive: bool = False, **options: Any) -> None:
+        if auto_delete or exclusive:
+            self._session.temporary.add(queue)  # it needs no topic if it becomes a listener
+        elif queue not in self._session.temporary:
+            self._session.cluster.create(self._topic(queue))
 
     def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **options: Any) -> None:
         """A listener gets the messages from this moment on, also if its consumer starts later."""
@@ -93,7 +97,7 @@ class Channel(virtual.Channel):
             feed.close()
 
     def _has_queue(self, queue: str, **options: Any) -> bool:
-        return bool(self.state.queue_index.get(queue)) or self._session.cluster.exists(self._topic(queue))
+        return queue in self._session.temporary or self._session.cluster.exists(self._topic(queue))
 
     def _size(self, queue: str) -> int:
         return 0 if queue in self._session.listeners else self._session.cluster.size(self._topic(queue))

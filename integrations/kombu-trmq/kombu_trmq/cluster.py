@@ -18,6 +18,7 @@ logger = logging.getLogger("trmq.kombu")
 
 QUEUES = 8
 """Per topic and broker. Each belongs to one worker, so further workers get no tasks."""
+UNCONFIRMED = (trmq.SendStatus.FLUSH_DISK_TIMEOUT, trmq.SendStatus.FLUSH_SLAVE_TIMEOUT)
 
 
 class Cluster:
@@ -49,11 +50,11 @@ class Cluster:
             self._mq.admin.create_topic(topic, queues=queues or self._options.get("queues", QUEUES))
             self._known.add(topic)
 
-    def send(self, topic: str, envelope: Envelope) -> None:
+    def send(self, topic: str, envelope: Envelope) -> trmq.SendResult:
         """A task with an `eta` waits in the broker. In a worker it would hold back its queue's offset for all that time."""
         self.create(topic)
         level = envelopes.delay_level(envelope, time.time())
-        self._producer.send(topic, envelopes.encode(envelope), keys=envelopes.keys(envelope), delay_level=level)
+        return self._producer.send(topic, envelopes.encode(envelope), keys=envelopes.keys(envelope), delay_level=level)
 
     def broadcast(self, topic: str, envelope: Envelope) -> None:
         self.create(topic, queues=1)
@@ -92,12 +93,15 @@ class Cluster:
     def move_to_end(self, delivery: trmq.sync.Delivery, envelope: Envelope) -> bool:
         """Store a copy, and then ack the message. Returns False if the copy failed; the message is then still undecided."""
         try:
-            self.send(delivery.topic, envelope)
+            status = self.send(delivery.topic, envelope).status
+            problem = status.name if status in UNCONFIRMED else None
         except trmq.TrmqError as error:
-            logger.warning("%r stays with this consumer, because no broker took it back: %s", delivery, error)
-            return False
-        delivery.ack()
-        return True
+            problem = str(error)
+        if problem is None:
+            delivery.ack()
+        else:
+            logger.warning("%r stays with this consumer, because no broker confirmed its copy: %s", delivery, problem)
+        return problem is None
 
     def reader(self, topic: str) -> trmq.sync.Reader:
         """A reader of what is sent from now on."""

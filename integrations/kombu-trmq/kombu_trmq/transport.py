@@ -49,10 +49,15 @@ class Transport(virtual.Transport):
     def session(self) -> Session:
         """A forked child gets its own connection."""
         if self._session is None or not self.owns_session:
-            client = self.client
+            client, inherited = self.client, self._session
             places = [(client.hostname or "localhost", client.port), *((url.hostname, url.port) for url in map(urlsplit, client.alt))]
             namesrv = list(dict.fromkeys(f"{host}:{port or PORT}" for host, port in places))
             self._session = Session(namesrv, (client.virtual_host or "").strip("/") or "kombu", client.transport_options)
+            if inherited is not None:  # the declarations stay valid
+                self._session.temporary, self._session.listeners = inherited.temporary, {queue: {} for queue in inherited.listeners}
+                self._hub = None
+                for channel in self.channels:
+                    channel.forget()
         return self._session
 
     def establish_connection(self) -> Any:

@@ -1,0 +1,186 @@
+"""The kombu transport, with the real kombu and a real broker. test_celery.py adds workers."""
+
+from __future__ import annotations
+
+import doctest
+import os
+import warnings
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Any
+
+import pytest
+from kombu import Connection, Exchange, Queue
+from kombu.exceptions import OperationalError
+
+import trmq.sync
+import trmq.testing
+from kombu_trmq import envelope, names, topic_of
+from process.server import wait_until
+from trmq.message import DELAY_LEVELS_MS
+from trmq.wire.names import check_group, check_topic
+
+pytestmark = pytest.mark.slow
+
+PATIENCE = 10
+JOBS = Queue("jobs.urgent", Exchange("jobs"), routing_key="urgent")
+TOPIC = topic_of(JOBS.name)
+
+
+def connect(server: trmq.testing.RunningBroker) -> Connection:
+    return Connection(f"trmq://{server.namesrv}", transport_options={"queues": 1})
+
+
+@pytest.fixture
+def connection(trmq_broker: trmq.testing.RunningBroker) -> Iterator[Connection]:
+    with connect(trmq_broker) as opened:
+        yield opened
+
+
+@pytest.fixture
+def mq(trmq_broker: trmq.testing.RunningBroker) -> Iterator[trmq.sync.Client]:
+    with trmq.sync.connect(trmq_broker.namesrv) as client:
+        yield client
+
+
+def publish(connection: Connection, *bodies: Any, **options: Any) -> None:
+    for body in bodies:
+        connection.Producer().publish(body, exchange=JOBS.exchange, routing_key="urgent", declare=[JOBS], **options)
+
+
+class Inbox:
+    def __init__(self, connection: Connection, queue: Queue = JOBS, **options: Any) -> None:
+        self._connection, self._messages = connection, []
+        self.consumer = connection.Consumer([queue], on_message=self._messages.append, **options)
+        self.consumer.consume()
+
+    def next(self, timeout: float = PATIENCE) -> Any:
+        self._connection.drain_events(timeout=timeout)
+        return self._messages.pop()
+
+
+def test_every_name_becomes_a_legal_topic_of_its_own() -> None:
+    queues = ["a.b", "a_b", "a-b", "a|b", "celery@host.dq2", "队列", "邮件", "%DLQ%a", "x" * 300, "x" * 301, "", "b"]
+    topics = [make(queue, prefix) for queue in queues for prefix in ("p", "p-a", "p.a") for make in (topic_of, names.exchange_topic_of)]
+    assert len(set(topics)) == len(topics)
+    assert not any(check_topic(topic) or check_group(topic) for topic in topics)
+    assert doctest.testmod(names) == (0, 1)
+
+
+@pytest.mark.parametrize(("ahead", "level"), [(-5, 0), (0.9, 0), (1, 1), (59, 4), (60, 5), (86_400, 18)])
+def test_a_delay_never_ends_after_the_eta(ahead: float, level: int) -> None:
+    assert envelope.delay_level({"headers": {"eta": datetime.fromtimestamp(1e9 + ahead, UTC).isoformat()}}, 1e9) == level
+    assert [seconds * 1000 for seconds in envelope.DELAYS_S] == list(DELAY_LEVELS_MS)
+
+
+def test_prefetch_limits_the_unacked_messages(connection: Connection) -> None:
+    publish(connection, 1, 2, 3, b"\xff", headers={"a": [1]})
+    inbox = Inbox(connection, prefetch_count=2)
+    first, second = inbox.next(), inbox.next()
+    assert (first.payload, second.payload, first.headers, first.delivery_info["routing_key"]) == (1, 2, {"a": [1]}, "urgent")
+    with pytest.raises(TimeoutError):
+        inbox.next(timeout=0.2)
+    second.ack(multiple=True)
+    assert [inbox.next().payload, inbox.next().payload] == [3, b"\xff"]
+
+
+def test_a_rejected_message_comes_again_or_is_a_dead_letter(connection: Connection, mq: trmq.sync.Client) -> None:
+    publish(connection, "again", "dead")
+    mq.producer().send(TOPIC, b"not from kombu")
+    inbox = Inbox(connection)
+    inbox.next().requeue()
+    inbox.next().reject()
+    again = inbox.next()
+    assert (again.payload, again.delivery_info["redelivered"]) == ("again", True)
+    again.ack()
+    inbox.consumer.cancel()
+    assert (mq.admin.dead_letters(TOPIC), JOBS(connection).queue_declare(passive=True).message_count) == (2, 0)
+
+
+def test_after_a_close_only_the_unacked_messages_come_again(trmq_broker: trmq.testing.RunningBroker, connection: Connection) -> None:
+    publish(connection, "unacked", "acked")
+    with connect(trmq_broker) as other:
+        inbox = Inbox(other)
+        inbox.next()
+        inbox.next().ack()
+    publish(connection, "last")
+    inbox = Inbox(connection)
+    assert [inbox.next().payload, inbox.next().payload] == ["unacked", "last"]
+
+
+def test_a_cancelled_consumer_leaves_its_group_after_its_last_ack(connection: Connection, mq: trmq.sync.Client) -> None:
+    publish(connection, 1, 2)
+    inbox = Inbox(connection)
+    message = inbox.next()
+    inbox.consumer.cancel()
+    assert len(mq.admin.members(TOPIC)) == 1
+    message.ack()
+    assert (mq.admin.members(TOPIC), [one.lag for one in mq.admin.progress(TOPIC, TOPIC)]) == ([], [1])
+
+
+def test_size_purge_and_get(connection: Connection) -> None:
+    with connection.SimpleQueue("simple") as queue:
+        for number in range(3):
+            queue.put(number)
+        assert (queue.qsize(), queue.clear(), queue.qsize()) == (3, 3, 0)
+        queue.put("new")
+        assert wait_until(queue.queue.get, "a message").payload == "new"
+        assert queue.queue.get() is None
+
+
+@pytest.mark.parametrize(("kind", "bodies"), [("fanout", ["other", "mine"]), ("topic", ["mine"]), ("direct", ["mine"])])
+def test_temporary_queues_hear_another_connection_from_their_binding_on(
+    trmq_broker: trmq.testing.RunningBroker, connection: Connection, mq: trmq.sync.Client, kind: str, bodies: list[str]
+) -> None:
+    exchange = Exchange("news", kind, durable=False)
+    queues = [Queue(name, exchange, routing_key="a.*" if kind == "topic" else "a.b", auto_delete=True) for name in ("one", "two")]
+    with connect(trmq_broker) as sender:
+        producer = sender.Producer(exchange=exchange)
+        producer.publish("too early", routing_key="a.b")
+        for queue in queues:
+            queue(connection).declare()
+        producer.publish("other", routing_key="x.y")
+        producer.publish("mine", routing_key="a.b")
+    for queue in queues:
+        inbox = Inbox(connection, queue)
+        assert [inbox.next().payload for _ in bodies] == bodies
+    assert [topic for topic in mq.admin.topics() if "kombu" in topic] == ["kombu|news"]
+
+
+def test_a_forked_child_makes_its_own_connection_and_leaves_the_parent_alone(connection: Connection) -> None:
+    publish(connection, "parent")
+    inbox = Inbox(connection)
+    unacked = inbox.next()
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # Python 3.12 warns of a fork with threads
+        child = os.fork()
+    if not child:
+        code = 1
+        try:
+            publish(connection, "child")
+            connection.close()
+            code = 0
+        finally:
+            os._exit(code)
+    assert os.waitpid(child, 0)[1] == 0
+    unacked.ack()
+    publish(connection, "last")
+    assert [inbox.next().payload, inbox.next().payload] == ["child", "last"]
+
+
+def test_the_url_gives_several_name_servers_and_a_prefix(trmq_broker: trmq.testing.RunningBroker, mq: trmq.sync.Client) -> None:
+    with Connection("trmq://127.0.0.1:1") as nowhere, pytest.raises(OperationalError, match=r"127\.0\.0\.1:1"):
+        nowhere.ensure_connection(max_retries=0)
+    with Connection(f"trmq://127.0.0.1:1/shop;trmq://{trmq_broker.namesrv}/shop") as connection:
+        connection.ensure_connection(max_retries=0)
+        publish(connection, "x", headers={"id": "task-1"})
+    assert len(mq.admin.messages_by_key(topic_of(JOBS.name, "shop"), "task-1")) == 1
+
+
+def test_a_consumer_goes_on_after_a_restart_of_the_broker() -> None:
+    with trmq.testing.cluster(slaves=0, role="async_master") as cluster, connect(cluster) as connection:
+        inbox, name = Inbox(connection, no_ack=True), cluster.master()
+        cluster.kill(name)
+        cluster.restart(name)
+        with connect(cluster) as sender:
+            publish(sender, "after", retry=True)
+        assert inbox.next().payload == "after"
