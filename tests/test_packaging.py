@@ -83,6 +83,15 @@ def test_the_lab_is_a_wheel_of_its_own(site: Path, tmp_path: Path) -> None:
     assert metadata(lab).requires == [f"trmq[cli]=={metadata(site).version}"]
 
 
+@pytest.mark.parametrize("framework", ["faststream", "kombu"])
+def test_an_integration_is_a_wheel_of_its_own_and_uses_only_public_names(framework: str, tmp_path: Path) -> None:
+    wheel = install(ROOT / "integrations" / f"{framework}-trmq", tmp_path)
+    assert top_level(wheel) == {f"{framework}_trmq"}
+    assert {re.match(r"\w+", line)[0] for line in metadata(wheel).requires} == {"trmq", framework}
+    text = "".join(path.read_text() for path in wheel.rglob("*.py"))
+    assert set(re.findall(r"(?:from|import) (trmq\b[\w.]*)", text)) <= {"trmq", "trmq.aio", "trmq.sync", "trmq.testing"}
+
+
 @pytest.mark.parametrize(
     ("pattern", "files"), [(r"(from|import) trmq_lab", []), (r"\btrio(\.\w+)*(\.| import )_[a-z]", ["trio_internals.py"])]
 )

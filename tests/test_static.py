@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import json
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from integrations import examples
 
 pytestmark = pytest.mark.slow
 
@@ -17,3 +21,28 @@ ROOT = Path(__file__).parent.parent
 def test_clean(command: list[str]) -> None:
     done = subprocess.run([sys.executable, "-m", *command], cwd=ROOT, capture_output=True, text=True)
     assert done.returncode == 0, f"{' '.join(command)}\n{done.stdout}{done.stderr}"
+
+
+@pytest.fixture
+def example_files(tmp_path: Path) -> list[Path]:
+    """The examples as a user would copy them, with the notebook's cell as a file."""
+    for name, text in examples.sources().items():
+        assert len(text.splitlines()) <= 40, f"the example {name} is too long"
+        (tmp_path / name).write_text(text)
+    return sorted(tmp_path.iterdir())
+
+
+def test_the_examples_pass_mypy(example_files: list[Path]) -> None:
+    """With the settings of the run above, so that it can use that cache."""
+    done = subprocess.run([sys.executable, "-m", "mypy", "--strict", *example_files], cwd=ROOT, capture_output=True, text=True)
+    assert f"no issues found in {len(example_files)} source files" in done.stdout, done.stdout + done.stderr
+
+
+@pytest.mark.skipif(not shutil.which("npx"), reason="Node.js is needed to check the examples with pyright")
+def test_the_examples_pass_pyright(example_files: list[Path], tmp_path: Path) -> None:
+    settings = {"typeCheckingMode": "strict", "extraPaths": [str(ROOT / "src")]}
+    (tmp_path / "pyrightconfig.json").write_text(json.dumps(settings))
+    command = ["npx", "--yes", "pyright@1.1.414", "--warnings", "--outputjson", "--pythonpath", sys.executable]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert json.loads(done.stdout)["summary"]["filesAnalyzed"] == len(example_files)

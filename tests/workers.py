@@ -11,7 +11,17 @@ from xdist.scheduler import LoadFileScheduling
 from xdist.workermanage import WorkerController
 
 CORES_MAX, WAITING_WORKERS = 6, 2
-WAITING = ("interop/", "process/", "real/", "verify/", "cli/test_demo.py", "cli/test_dev.py", "cli/test_serve.py", "cli/test_switch.py")
+WAITING = (
+    "interop/",
+    "process/",
+    "real/",
+    "verify/",
+    "integrations/",
+    "cli/test_demo.py",
+    "cli/test_dev.py",
+    "cli/test_serve.py",
+    "cli/test_switch.py",
+)
 """Folders and files whose tests mostly wait."""
 LONG = (
     "chaos/test_scenarios.py",

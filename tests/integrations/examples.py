@@ -1,4 +1,4 @@
-"""Runs each program of examples/ as its README says, against any cluster. test_examples.py and interop/ call `EXAMPLES`."""
+"""Runs each program of examples/ as its README says, against any cluster. interop/test_trmq_client.py calls `EXAMPLES`."""
 
 from __future__ import annotations
 
@@ -55,7 +55,9 @@ def django(namesrv: str, scratch: Path) -> None:
             mq.admin.create_topic(topic)
         producer.send("orders", json.dumps({"id": 18, "item": "rice"}))
         count = sum(one.max_offset for one in mq.admin.topic_stats("orders"))  # a shared cluster has the service's order too
-        with python("manage.py", "ship_orders", "--count", count, folder=FOLDER / "django_site", output=output, NAMESRV_ADDR=namesrv) as run:
+        with python(
+            "manage.py", "ship_orders", "--count", count, folder=FOLDER / "django_site", output=output, NAMESRV_ADDR=namesrv
+        ) as run:
             assert run.wait(PATIENCE) == 0
         assert "shipped rice" in output.read_text()
         with mq.reader("shipments") as reader:
@@ -70,7 +72,8 @@ def notebook(namesrv: str, scratch: Path) -> None:
     assert "[('tea', 2), ('rice', 1)]" in output.read_text()
 
 
-EXAMPLES: list[Callable[[str, Path], None]] = [fastapi, django, notebook]
+Example = Callable[[str, Path], None]
+EXAMPLES: list[Example] = [fastapi, django, notebook]
 
 
 def sources() -> dict[str, str]:

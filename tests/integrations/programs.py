@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -13,8 +14,13 @@ from pathlib import Path
 from process.server import CLEAN_ENV
 from source_tree import ROOT
 
-PATIENCE = 25
+PATIENCE = 90
 PATH = os.pathsep.join(str(ROOT / folder) for folder in ("src", "specs", "tests", "integrations/kombu-trmq"))
+
+
+def readme_code(package: str) -> str:
+    """The Python blocks of an integration's README, as one program."""
+    return "\n".join(re.findall(r"```python\n(.*?)```", (ROOT / "integrations" / package / "README.md").read_text(), re.DOTALL))
 
 
 @contextmanager

@@ -17,7 +17,7 @@ from kombu_trmq import topic_of
 from process.server import wait_until
 
 from . import celery_app
-from .programs import PATIENCE, python
+from .programs import PATIENCE, python, readme_code
 
 pytestmark = pytest.mark.slow
 
@@ -48,11 +48,9 @@ class Shop:
 @contextmanager
 def open_shop(folder: Path) -> Iterator[Shop]:
     with trmq.testing.broker() as server, trmq.sync.connect(server.namesrv) as mq:
-        shop = Shop(mq, f"trmq://{server.namesrv}", folder)
         try:
-            yield shop
+            yield Shop(mq, f"trmq://{server.namesrv}", folder)
         finally:
-            shop.app.backend.result_consumer.stop()
             pools.reset()
 
 
@@ -89,7 +87,10 @@ def test_rejected_and_unknown_tasks_are_dead_letters(shop: Shop) -> None:
 def test_a_countdown_waits_in_the_broker_and_the_result_comes_back(shop: Shop) -> None:
     sent = time.time()
     shop.app.send_task("note", ["far ahead"], countdown=3600)
-    assert shop.app.send_task("clock", countdown=2.8).get(timeout=PATIENCE) >= sent + 2.8
+    try:
+        assert shop.app.send_task("clock", countdown=2.8).get(timeout=PATIENCE) >= sent + 2.8
+    finally:
+        shop.app.backend.result_consumer.stop()
     assert shop.app.control.inspect(["main@test"], timeout=PATIENCE).scheduled() == {"main@test": []}
     assert "far ahead" not in shop.log()
 
@@ -133,3 +134,12 @@ def test_kill_9_loses_no_task_and_a_warm_shutdown_repeats_none(tmp_path: Path, p
             finished = [f"finished {number}" for number in range(6)]
             shop.wait_for(*finished)
         assert sorted(line for line in shop.log() if line.startswith("finished")) == finished
+
+
+def test_the_readme_runs_and_its_sender_exits_by_itself(trmq_broker: trmq.testing.RunningBroker, tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(readme_code("kombu-trmq").replace("127.0.0.1:9876", trmq_broker.namesrv))
+    output = tmp_path / "output"
+    with python("-c", "import shop; shop.bill.delay(17)", folder=tmp_path, output=output) as sender:
+        assert (sender.wait(PATIENCE), output.read_text()) == (0, "")
+    with python("-m", "celery", "-A", "shop", "worker", "--pool=solo", folder=tmp_path, output=output):
+        wait_until(lambda: "billed" in output.read_text(), "the task runs", PATIENCE)

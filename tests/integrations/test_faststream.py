@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import logging
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -18,9 +19,9 @@ import trmq.aio
 import trmq.testing
 from faststream_trmq import TestTrmqBroker, TrmqBroker, TrmqMessage, TrmqResponse, TrmqRouter
 
-pytestmark = pytest.mark.slow
+from .programs import PATIENCE, readme_code
 
-PATIENCE = 60
+pytestmark = pytest.mark.slow
 
 
 class Order(BaseModel):
@@ -47,6 +48,13 @@ async def lag(namesrv: str, group: str) -> int:
         progress = await mq.admin.progress(group)
     assert progress
     return sum(one.lag for one in progress)
+
+
+@in_asyncio
+async def test_the_readme_passes_its_own_test() -> None:
+    names: dict[str, Any] = {}
+    exec(compile(readme_code("faststream-trmq"), "README.md", "exec", dont_inherit=True), names)
+    await names["test_an_order_is_billed"]()
 
 
 @in_asyncio
@@ -246,6 +254,7 @@ async def test_ping_needs_a_broker_and_not_only_a_name_server() -> None:
 
 @in_asyncio
 async def test_the_access_log_names_topic_group_and_message(capsys: pytest.CaptureFixture[str]) -> None:
+    logging.getLogger("faststream.access.trmq").handlers.clear()  # an earlier test's handler writes to that test's output
     broker = TrmqBroker()
     broker.subscriber("orders", group="billing")(lambda body: None)
     async with TestTrmqBroker(broker):

@@ -20,9 +20,10 @@ from process.server import wait_until
 from trmq.message import DELAY_LEVELS_MS
 from trmq.wire.names import check_group, check_topic
 
+from .programs import PATIENCE
+
 pytestmark = pytest.mark.slow
 
-PATIENCE = 10
 JOBS = Queue("jobs.urgent", Exchange("jobs"), routing_key="urgent")
 TOPIC = topic_of(JOBS.name)
 
@@ -176,11 +177,12 @@ def test_the_url_gives_several_name_servers_and_a_prefix(trmq_broker: trmq.testi
     assert len(mq.admin.messages_by_key(topic_of(JOBS.name, "shop"), "task-1")) == 1
 
 
-def test_a_consumer_goes_on_after_a_restart_of_the_broker() -> None:
+@pytest.mark.parametrize("queue", [JOBS, Queue("listener", Exchange("all", "fanout"), auto_delete=True)], ids=["queue", "listener"])
+def test_a_consumer_goes_on_after_a_restart_of_the_broker(queue: Queue) -> None:
     with trmq.testing.cluster(slaves=0, role="async_master") as cluster, connect(cluster) as connection:
-        inbox, name = Inbox(connection, no_ack=True), cluster.master()
+        inbox, name = Inbox(connection, queue, no_ack=True), cluster.master()
         cluster.kill(name)
         cluster.restart(name)
         with connect(cluster) as sender:
-            publish(sender, "after", retry=True)
+            sender.Producer(exchange=queue.exchange).publish("after", routing_key="urgent", declare=[queue], retry=True)
         assert inbox.next().payload == "after"

@@ -33,6 +33,9 @@ from .subscriber import Subscriber
 
 
 class _AccessLog(DefaultLoggerStorage):
+    def register_subscriber(self, params: dict[str, Any]) -> None:
+        """The columns have no fixed width, so there is nothing to measure."""
+
     def get_logger(self, *, context: ContextRepo) -> LoggerProto:
         if (logger := self._get_logger_ref()) is None:
             line = "%(asctime)s %(levelname)-8s - %(topic)s | %(group)s | %(message_id)s - %(message)s"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import AbstractAsyncContextManager
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 logger = logging.getLogger("trmq.faststream")
 
@@ -33,7 +33,8 @@ class Held(Generic[T]):
     async def value(self) -> T:
         """Wait until the block is entered. Raises the error that prevented it, or that ended it."""
         if not self._value.done():
-            await asyncio.wait([self._value, self._task], return_when=asyncio.FIRST_COMPLETED)
+            either: list[asyncio.Future[Any]] = [self._value, self._task]
+            await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
         if self._task.done():
             self._task.result()
         return self._value.result()

@@ -55,7 +55,9 @@ class Publisher(PublisherUsecase):
         **options: Unpack[SendOptions],
     ) -> trmq.SendResult:
         """Like `TrmqBroker.publish`."""
-        cmd = self._complete(TrmqPublishCommand(message, options=options, headers=headers, correlation_id=correlation_id, reply_to=reply_to))
+        cmd = self._complete(
+            TrmqPublishCommand(message, options=options, headers=headers, correlation_id=correlation_id, reply_to=reply_to)
+        )
         return cast(trmq.SendResult, await self._basic_publish(cmd, producer=self._outer_config.connection, _extra_middlewares=()))
 
     async def request(

@@ -36,11 +36,11 @@ class TestTrmqBroker(TestBroker[TrmqBroker, TrmqBroker], broker=TrmqBroker):
     async def _create_ctx(self) -> AsyncGenerator[list[TrmqBroker], None]:
         async with AsyncExitStack() as stack:
             if self._own_server:
-                await self._redirect(self.brokers[0], stack)
+                self._redirect(self.brokers[0], stack)
             yield await stack.enter_async_context(super()._create_ctx())
 
     @staticmethod
-    async def _redirect(broker: TrmqBroker, stack: AsyncExitStack) -> None:
+    def _redirect(broker: TrmqBroker, stack: AsyncExitStack) -> None:
         import trmq.testing  # the application itself needs no server
 
         def replace(owner: object, name: str, value: object) -> None:
@@ -48,7 +48,9 @@ class TestTrmqBroker(TestBroker[TrmqBroker, TrmqBroker], broker=TrmqBroker):
             setattr(owner, name, value)
 
         connection, config = broker.connection, broker.config.broker_config
-        replace(connection, "namesrv", stack.enter_context(trmq.testing.broker()).namesrv)
+        topics = {topic for subscriber in broker.subscribers if isinstance(subscriber, Subscriber) for topic in subscriber.topics}
+        topics |= {publisher.topic for publisher in broker.publishers if isinstance(publisher, Publisher)}
+        replace(connection, "namesrv", stack.enter_context(trmq.testing.broker(topics=sorted(topics))).namesrv)
         replace(connection, "client_options", connection.client_options | {"offsets_folder": stack.enter_context(TemporaryDirectory())})
         replace(config, "broker_middlewares", (partial(_Waiting, _Work(broker)), *config.broker_middlewares))
 
