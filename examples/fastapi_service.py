@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
 from fastapi import FastAPI, Request
@@ -22,7 +22,7 @@ async def bill(message: trmq.Delivery) -> None:
 
 
 @asynccontextmanager
-async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, trmq.Producer]]:
+async def lifespan(app: FastAPI) -> AsyncGenerator[dict[str, trmq.Producer]]:
     namesrv = os.environ.get("NAMESRV_ADDR", "127.0.0.1:9876")
     async with asyncio.TaskGroup() as tasks, trmq.aio.connect(namesrv) as mq, mq.producer(group="shop") as producer:
         await mq.admin.create_topic("orders")

@@ -136,6 +136,7 @@ def test_kill_9_loses_no_task_and_a_warm_shutdown_repeats_none(tmp_path: Path, p
         assert sorted(line for line in shop.log() if line.startswith("finished")) == finished
 
 
+@pytest.mark.long
 def test_the_readme_runs_and_its_sender_exits_by_itself(trmq_broker: trmq.testing.RunningBroker, tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(readme_code("kombu-trmq").replace("127.0.0.1:9876", trmq_broker.namesrv))
     output = tmp_path / "output"

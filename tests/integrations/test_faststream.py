@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
+import runpy
 from collections.abc import Callable, Coroutine
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -51,10 +53,9 @@ async def lag(namesrv: str, group: str) -> int:
 
 
 @in_asyncio
-async def test_the_readme_passes_its_own_test() -> None:
-    names: dict[str, Any] = {}
-    exec(compile(readme_code("faststream-trmq"), "README.md", "exec", dont_inherit=True), names)
-    await names["test_an_order_is_billed"]()
+async def test_the_readme_passes_its_own_test(tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(readme_code("faststream-trmq"))
+    await runpy.run_path(str(tmp_path / "shop.py"))["test_an_order_is_billed"]()
 
 
 @in_asyncio
@@ -89,15 +90,15 @@ async def test_a_typed_message_passes_a_chain_of_handlers_with_all_its_fields(br
 async def test_bodies_batches_and_tag_filters(broker: TrmqBroker) -> None:
     bodies = []
 
-    @broker.subscriber("a", "b", group="g", tags="red || blue")
+    @broker.subscriber("one", "two", group="g", tags="red || blue")
     async def take(body: Any) -> None:
         bodies.append(body)
 
     async with TestTrmqBroker(broker):
-        await broker.publish("filtered out", "a", tag="green")
+        await broker.publish("filtered out", "one", tag="green")
         for body in (b"", b"\0", "12", [1]):
-            await broker.publish(body, "a", tag="red")
-        await broker.publish_batch(1, 2, 3, topic="b", tag="blue")
+            await broker.publish(body, "one", tag="red")
+        await broker.publish_batch(1, 2, 3, topic="two", tag="blue")
     assert bodies == [b"", b"\0", "12", [1], 1, 2, 3]
 
 
@@ -233,12 +234,12 @@ async def test_a_handler_can_stop_its_own_subscriber(broker: TrmqBroker) -> None
 @in_asyncio
 async def test_two_subscribers_cannot_share_a_group(trmq_broker: trmq.testing.RunningBroker) -> None:
     broker = TrmqBroker(trmq_broker.namesrv, logger=None)
-    for topic in "ab":
+    for topic in "one", "two":
         broker.subscriber(topic, group="g")
     with pytest.raises(SetupError, match="give each its own group"):
         await broker.start()
     with pytest.raises(IncorrectState, match="not connected"):
-        await broker.publish("x", "a")
+        await broker.publish("x", "one")
 
 
 @in_asyncio

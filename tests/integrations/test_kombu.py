@@ -87,7 +87,8 @@ def test_prefetch_limits_the_unacked_messages(connection: Connection) -> None:
 
 def test_a_rejected_message_comes_again_or_is_a_dead_letter(connection: Connection, mq: trmq.sync.Client) -> None:
     publish(connection, "again", "dead")
-    mq.producer().send(TOPIC, b"not from kombu")
+    for damaged in b"not from kombu", b'{"body": "x", "properties": {"delivery_info": {}, "body_encoding": "base64"}}':
+        mq.producer().send(TOPIC, damaged)
     inbox = Inbox(connection)
     inbox.next().requeue()
     inbox.next().reject()
@@ -95,7 +96,7 @@ def test_a_rejected_message_comes_again_or_is_a_dead_letter(connection: Connecti
     assert (again.payload, again.delivery_info["redelivered"]) == ("again", True)
     again.ack()
     inbox.consumer.cancel()
-    assert (mq.admin.dead_letters(TOPIC), JOBS(connection).queue_declare(passive=True).message_count) == (2, 0)
+    assert (mq.admin.dead_letters(TOPIC), JOBS(connection).queue_declare(passive=True).message_count) == (3, 0)
 
 
 def test_after_a_close_only_the_unacked_messages_come_again(trmq_broker: trmq.testing.RunningBroker, connection: Connection) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import b64decode
 from bisect import bisect_right
 from datetime import datetime
 from typing import Any
@@ -26,9 +27,18 @@ def decode(body: bytes) -> Envelope:
         envelope["properties"]["delivery_tag"] = str(uuid4())
         envelope["properties"]["delivery_info"].setdefault("routing_key", "")
         envelope["headers"] = dict(envelope.get("headers") or {})
+        _check_body(envelope["body"], envelope["properties"].get("body_encoding"))
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
         raise ValueError(f"it is not a message of kombu ({error!r})") from None
     return envelope
+
+
+def _check_body(body: str, encoding: str | None) -> None:
+    """kombu would raise this error in the worker's loop, and again after each restart."""
+    if encoding == "base64":
+        b64decode(body)
+    elif (encoding or "utf-8").lower() != "utf-8":
+        raise ValueError(f"unknown body_encoding {encoding!r}")
 
 
 def keys(envelope: Envelope) -> list[str]:
