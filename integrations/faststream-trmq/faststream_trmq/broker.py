@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Iterable, Mapping, Sequence
 from types import TracebackType
@@ -113,21 +112,14 @@ class TrmqBroker(Decorators, BrokerUsecase[trmq.Received, trmq.Client, Config]):
             await self.connection.close()
 
     async def ping(self, timeout: float | None) -> bool:
-        """Whether a master broker answers within `timeout` seconds, and no subscriber has failed."""
+        """Whether trmq's health check passes within `timeout` seconds, and no subscriber has failed."""
         if any(isinstance(subscriber, Subscriber) and subscriber.failed for subscriber in self.subscribers):
             return False
         try:
-            async with asyncio.timeout(timeout):
-                admin = (await self.connection.client()).admin
-                for master in await admin.masters():
-                    try:
-                        await admin.broker_runtime(master.address)
-                    except trmq.TrmqError:
-                        continue
-                    return True
-        except (trmq.TrmqError, TimeoutError, IncorrectState):
-            pass
-        return False
+            mq = await self.connection.client()
+        except (trmq.TrmqError, IncorrectState):
+            return False
+        return (await mq.health(timeout=timeout or REQUEST_TIMEOUT)).ok
 
     def _command(self, *bodies: Any, correlation_id: str | None, **fields: Any) -> TrmqPublishCommand:
         return TrmqPublishCommand(*bodies, correlation_id=correlation_id or self.config.id_generator(), **fields)
