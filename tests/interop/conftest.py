@@ -13,7 +13,7 @@ from .cluster import WITH_TIMERS, Cluster
 
 def needs_java(item: pytest.Item) -> bool:
     """All tests here need Java, except those of trmq's client against trmq."""
-    if item.module.__name__.rpartition(".")[2] != "test_trmq_client":  # type: ignore[attr-defined]  # every item here is a function
+    if item.path.stem != "test_trmq_client" and not item.name.startswith("test_the_example_runs"):
         return True
     return "apache" in item.name
 

@@ -9,7 +9,6 @@ import pytest
 import trio
 
 import trmq
-from integrations.examples import EXAMPLES, Example
 
 from .client_helpers import PATIENCE, connect, take, until, until_counted, until_route
 from .cluster import Cluster
@@ -23,11 +22,6 @@ def topic(request: pytest.FixtureRequest) -> str:
 @pytest.fixture
 def group(topic: str) -> str:
     return "g" + topic
-
-
-@pytest.mark.parametrize("example", EXAMPLES)
-def test_the_example_runs(cluster: Cluster, example: Example, tmp_path: Path) -> None:
-    example(cluster.name_server, tmp_path)
 
 
 async def test_send_and_read_back(cluster: Cluster, topic: str) -> None:

@@ -1,4 +1,4 @@
-"""Request-reply between trmq's client (through `trmq.aio`) and the official Java client, on trmq's broker and on Apache's."""
+"""Programs without Trio, on trmq's broker and on Apache's: the examples, and request-reply with the official Java client."""
 
 from __future__ import annotations
 
@@ -7,8 +7,11 @@ from contextlib import suppress
 from pathlib import Path
 from subprocess import PIPE
 
+import pytest
+
 import trmq
 import trmq.aio
+from integrations.examples import EXAMPLES, Example
 
 from . import jvm
 from .client_helpers import PATIENCE
@@ -51,3 +54,8 @@ def test_requests_and_replies_in_both_directions(cluster: Cluster, tmp_path: Pat
                 await java.communicate()
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("example", EXAMPLES)
+def test_the_example_runs(cluster: Cluster, example: Example, tmp_path: Path) -> None:
+    example(cluster.name_server, tmp_path)
