@@ -36,6 +36,12 @@ def connect(
     `host`: the network, disk and clock, for simulations.
 
     Raises `ConfigError` for a malformed address. Connections are opened on first use.
+
+    >>> async def main():
+    ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+    ...         print((await producer.send("orders", b"hello")).status.name)
+    >>> trio.run(main)
+    SEND_OK
     """
     from .client import connect as open_client
 

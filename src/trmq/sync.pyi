@@ -53,7 +53,9 @@ class Client:
     admin: Admin
 
     @property
-    def client_id(self) -> str: ...
+    def client_id(self) -> str:
+        """The name under which brokers and `trmq group show` know this client."""
+
     def producer(
         self,
         *,
@@ -115,8 +117,7 @@ class Client:
         acknowledged messages, each for `duplicate_window_s` seconds. `decode(body)` makes each `message.value`; if it raises, the message
         becomes a dead letter with the reason.
 
-        If the cluster is not up yet, this logs a warning and waits. Raises `ConfigError` or `RouteNotFound` before anything is consumed.
-        """
+        If the cluster is not up yet, this logs a warning and waits. Raises `ConfigError` or `RouteNotFound` before anything is consumed."""
 
     def serve(
         self,
@@ -132,8 +133,7 @@ class Client:
         """Consume until cancelled or stopped: up to `concurrency` calls of `handler(message)` at a time; returning acks, raising nacks.
 
         `ordered_by="sharding_key"`: messages with the same sharding key are handled one after the other, in the order they arrive here.
-        `options` as for `consumer`. `consumer_of(group)` gives the consumer, to pause it or to seek.
-        """
+        `options` as for `consumer`. `consumer_of(group)` gives the consumer, to pause it or to seek."""
 
     @overload
     def topic(self, name: str, kind: type[T], *, codec: Format = "json", converter: BaseConverter | None = None) -> Topic[T]: ...
@@ -184,12 +184,18 @@ class Admin:
     def ha_status(self, address: str) -> HARuntimeInfo:
         """The replication status of a broker. A master reports its slaves; a slave reports its connection to the master."""
 
-    def broker_config(self, address: str) -> dict[str, str]: ...
+    def broker_config(self, address: str) -> dict[str, str]:
+        """A broker's configuration, as text by key."""
+
     def change_role(self, address: str, role: str, broker_id: int = 0) -> None:
         """Make a running trmq broker a SYNC_MASTER, an ASYNC_MASTER, or a SLAVE with `broker_id`. Returns when it serves in that role."""
 
-    def update_broker_config(self, address: str, values: Mapping[str, str]) -> None: ...
-    def topics(self) -> list[str]: ...
+    def update_broker_config(self, address: str, values: Mapping[str, str]) -> None:
+        """Change keys of a running broker. Raises `RemoteRefused` if the broker does not allow that."""
+
+    def topics(self) -> list[str]:
+        """The names of all topics, sorted. System topics are included."""
+
     def route(self, topic: str) -> TopicRoute:
         """The route as it is now. Raises `RouteNotFound`."""
 
@@ -213,8 +219,7 @@ class Admin:
 
         `queues` counts per broker. `perm`: 2 write, 4 read, 6 both. Without `shrink`, queues beyond that count stay readable if they hold
         messages, but get no new ones; too few `read_queues` then raise `ConfigError`. Each broker keeps its `queues`, `perm` and `order`
-        unless you give them. A new topic has 8, 6 and False.
-        """
+        unless you give them. A new topic has 8, 6 and False."""
 
     def hidden(self, topic: str, queues: int | None, *, cluster: str | None = None, broker: str | None = None) -> tuple[int, int]:
         """Returns the topic's largest queue count on one broker, and the number of messages beyond the first `queues` queues."""
@@ -291,7 +296,9 @@ class Producer:
     """Made by `Client.producer`. Any number of tasks may use it; they share one connection per broker."""
 
     @property
-    def group(self) -> str: ...
+    def group(self) -> str:
+        """The producer group's name."""
+
     def prepare(self, topic: str, body: Body, **options: Unpack[MessageOptions]) -> Message:
         """A checked message whose `unique_key` is known before it is sent; pass it to `send`. Nothing is sent.
 
@@ -314,8 +321,7 @@ class Producer:
         changes. `timeout`: seconds for all tries. About a thousand sends are in flight to one broker; the others wait in line, and that
         wait does not count. Use `trio.fail_after` to limit the wait too.
 
-        Raises `MessageIllegal` (nothing was sent), `RouteNotFound`, or `SendFailed` with `unknown` and `unique_key`.
-        """
+        Raises `MessageIllegal` (nothing was sent), `RouteNotFound`, or `SendFailed` with `unknown` and `unique_key`."""
 
     def enqueue(
         self, topic: str | Message, body: Body = b"", *, queue: MessageQueue | None = None, **options: Unpack[MessageOptions]
@@ -364,8 +370,7 @@ class Producer:
         """Store several messages of one topic at consecutive offsets of one queue, with one request. All are stored, or none.
 
         Give bodies, or prepared messages (for tags, keys, properties) without a delay. The batch may have at most 4 MiB. It may have only
-        one sharding key, unless you choose the queue. With a broker's window, a failover can leave a gap between the offsets.
-        """
+        one sharding key, unless you choose the queue. With a broker's window, a failover can leave a gap between the offsets."""
 
     def queues(self, topic: str) -> tuple[MessageQueue, ...]:
         """The queues a send may choose from now. Raises `RouteNotFound`."""
@@ -468,7 +473,9 @@ class Topic(Generic[T]):
     """Made by `Client.topic`. It needs no closing, and any number of tasks may use it."""
 
     @property
-    def name(self) -> str: ...
+    def name(self) -> str:
+        """The topic's name."""
+
     def encode(self, value: T) -> bytes:
         """The body for this value. Raises `MessageIllegal`, which names the field, if the value does not fit the type."""
 
@@ -502,11 +509,15 @@ class Reader:
     """Made by `Client.reader`. Starts at the beginning of every queue. For one task at a time."""
 
     @property
-    def topic(self) -> str: ...
+    def topic(self) -> str:
+        """The topic's name."""
+
     def refresh(self) -> None:
         """Add the topic's new queues. The other queues keep their positions."""
 
-    def queues(self) -> tuple[MessageQueue, ...]: ...
+    def queues(self) -> tuple[MessageQueue, ...]:
+        """The topic's readable queues, as far as this reader knows them."""
+
     def position(self, queue: MessageQueue) -> int:
         """The offset of the next message `getmany` returns of this queue."""
 
@@ -514,19 +525,27 @@ class Reader:
         """Go to `offset`. Below the queue's start, reading begins at the first message. Beyond the end, Apache's broker moves it to the
         end. trmq's broker assumes a lost log and moves it back, as far as the first message, so that nothing is skipped."""
 
-    def seek_to_beginning(self, *queues: MessageQueue) -> None: ...
-    def seek_to_end(self, *queues: MessageQueue) -> None: ...
+    def seek_to_beginning(self, *queues: MessageQueue) -> None:
+        """Go to the oldest message of these queues, or of all."""
+
+    def seek_to_end(self, *queues: MessageQueue) -> None:
+        """Go past the newest message of these queues, or of all."""
+
     def seek_to_time(self, ms: float, *queues: MessageQueue) -> None:
         """Go to the first message stored at or after `ms` (since the epoch) in each queue."""
 
     def seek_to_committed(self) -> None:
         """Go to the group's committed offsets. A queue without one keeps its position."""
 
-    def min_offset(self, queue: MessageQueue) -> int: ...
+    def min_offset(self, queue: MessageQueue) -> int:
+        """The offset of the oldest message that the queue still has."""
+
     def max_offset(self, queue: MessageQueue) -> int:
         """Exclusive: the offset the next stored message gets."""
 
-    def offset_at(self, queue: MessageQueue, ms: float) -> int: ...
+    def offset_at(self, queue: MessageQueue, ms: float) -> int:
+        """The offset of the first message stored at or after `ms` (since the epoch)."""
+
     def committed(self, queue: MessageQueue) -> int | None:
         """The offset that the reader's group has committed, or None."""
 

@@ -154,6 +154,7 @@ class Admin:
         return decode_body((await self._instance.ask(address, RequestCode.GET_BROKER_HA_STATUS)).body, HARuntimeInfo)
 
     async def broker_config(self, address: str) -> dict[str, str]:
+        """A broker's configuration, as text by key."""
         return _properties((await self._instance.ask(address, RequestCode.GET_BROKER_CONFIG)).body)
 
     async def change_role(self, address: str, role: str, broker_id: int = 0) -> None:
@@ -161,12 +162,14 @@ class Admin:
         await change_role(self._instance, address, role, broker_id)
 
     async def update_broker_config(self, address: str, values: Mapping[str, str]) -> None:
+        """Change keys of a running broker. Raises `RemoteRefused` if the broker does not allow that."""
         body = "".join(f"{name}={value}\n" for name, value in values.items()).encode()
         await self._instance.ask(address, RequestCode.UPDATE_BROKER_CONFIG, {}, body)
 
     # --- topics
 
     async def topics(self) -> list[str]:
+        """The names of all topics, sorted. System topics are included."""
         answer = await self._instance.name_servers.ask(RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER)
         return sorted(fastjson.loads(answer.body).get("topicList") or ())
 
@@ -207,6 +210,13 @@ class Admin:
         `queues` counts per broker. `perm`: 2 write, 4 read, 6 both. Without `shrink`, queues beyond that count stay readable if they hold
         messages, but get no new ones; too few `read_queues` then raise `ConfigError`. Each broker keeps its `queues`, `perm` and `order`
         unless you give them. A new topic has 8, 6 and False.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq:
+        ...         await mq.admin.create_topic("orders", queues=8)
+        ...         print(len(await mq.admin.topic_stats("orders")))
+        >>> trio.run(main)
+        8
         """
         _require(check_topic(topic))
         if (queues is not None and queues < 1) or perm not in (None, *range(8)):

@@ -105,6 +105,7 @@ class Client:
 
     @property
     def client_id(self) -> str:
+        """The name under which brokers and `trmq group show` know this client."""
         return self._instance.client_id
 
     @asynccontextmanager
@@ -213,6 +214,16 @@ class Client:
         becomes a dead letter with the reason.
 
         If the cluster is not up yet, this logs a warning and waits. Raises `ConfigError` or `RouteNotFound` before anything is consumed.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await producer.send("orders", b"o-17", tag="created", sharding_key="ann")
+        ...         await producer.send("orders", b"o-18", tag="paid", sharding_key="ann")
+        ...         async with mq.consumer("orders", group="billing", filter="paid", from_where="first") as consumer:
+        ...             async with await anext(consumer) as message:
+        ...                 print(message.body)
+        >>> trio.run(main)
+        b'o-18'
         """
         instance = self._instance
         if strategy not in STRATEGIES:
@@ -289,6 +300,16 @@ class Client:
 
         `ordered_by="sharding_key"`: messages with the same sharding key are handled one after the other, in the order they arrive here.
         `options` as for `consumer`. `consumer_of(group)` gives the consumer, to pause it or to seek.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         async def bill(message):
+        ...             print(message.body)
+        ...             mq.stop()
+        ...         await producer.send("orders", b"o-17")
+        ...         await mq.serve("orders", bill, group="billing", from_where="first")
+        >>> trio.run(main)
+        b'o-17'
         """
         check_serving(handler, concurrency, ordered_by)
         async with self.consumer(topic, group=group, decode=decode, **options) as consumer:
@@ -399,7 +420,16 @@ class Client:
 
     @asynccontextmanager
     async def reader(self, topic: str, *, group: str | None = None, filter: str = "*") -> AsyncIterator[Reader]:
-        """Read a topic's queues by offset, without joining a consumer group. `committed` and `commit` need a `group`."""
+        """Read a topic's queues by offset, without joining a consumer group. `committed` and `commit` need a `group`.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await producer.send_batch("orders", [b"a", b"b"])
+        ...         async with mq.reader("orders") as reader:
+        ...             print([(message.offset, message.body) for message in await reader.getmany(timeout=10)])
+        >>> trio.run(main)
+        [(0, b'a'), (1, b'b')]
+        """
         if group is not None:
             check_group_name(group)
         (subscription,) = subscriptions_of(topic, filter, self._instance.host.wall_ms())

@@ -314,26 +314,31 @@ class Received:
 
     @property
     def properties(self) -> Mapping[str, str]:
+        """All properties: the producer's own, and those of RocketMQ, such as TAGS."""
         if self._properties is None:
             self._properties = decode_properties(self._raw_properties)
         return self._properties
 
     @property
     def topic(self) -> str:
+        """The topic to which the producer sent the message, also for a retry."""
         if self.queue.topic.startswith(RETRY_PREFIX):
             return self.properties.get(RETRY_TOPIC, self.queue.topic)
         return self.queue.topic
 
     @property
     def tag(self) -> str | None:
+        """The word that consumers filter by, if any."""
         return self.properties.get(TAGS)
 
     @property
     def keys(self) -> tuple[str, ...]:
+        """The keys by which `admin.messages_by_key` finds the message."""
         return tuple(key for key in self.properties.get(KEYS, "").split(KEY_SEPARATOR) if key)
 
     @property
     def sharding_key(self) -> str | None:
+        """The key that chose the queue, if any."""
         return self.properties.get(SHARDING_KEY)
 
     @property
@@ -343,6 +348,7 @@ class Received:
 
     @property
     def offset_message_id(self) -> str:
+        """The broker's address and the record's log offset, for `admin.message_by_id`."""
         return message_id(self.store_host, self.phy_offset)
 
     @property

@@ -38,6 +38,7 @@ class Producer:
 
     @property
     def group(self) -> str:
+        """The producer group's name."""
         return self._sender.group
 
     def prepare(self, topic: str, body: Body, **options: Unpack[MessageOptions]) -> Message:
@@ -71,6 +72,14 @@ class Producer:
         wait does not count. Use `trio.fail_after` to limit the wait too.
 
         Raises `MessageIllegal` (nothing was sent), `RouteNotFound`, or `SendFailed` with `unknown` and `unique_key`.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         first = await producer.send("orders", b"paid", tag="paid", keys=["o-17"], sharding_key="ann")
+        ...         second = await producer.send("orders", b"shipped", sharding_key="ann")
+        ...         print(first.queue == second.queue, first.offset, second.offset)
+        >>> trio.run(main)
+        True 0 1
         """
         message = self._message(topic, body, options)
         if self._outbox.in_use:
@@ -175,6 +184,13 @@ class Producer:
 
         Give bodies, or prepared messages (for tags, keys, properties) without a delay. The batch may have at most 4 MiB. It may have only
         one sharding key, unless you choose the queue. With a broker's window, a failover can leave a gap between the offsets.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         result = await producer.send_batch("orders", [b"a", b"b", b"c"])
+        ...         print(len(result.message_id.split(",")), result.offset)
+        >>> trio.run(main)
+        3 0
         """
         check_several(bodies)
         parts = [part if isinstance(part, Message) else self.prepare(topic, part) for part in bodies]

@@ -48,6 +48,7 @@ class Reader:
 
     @property
     def topic(self) -> str:
+        """The topic's name."""
         return self._subscription.topic
 
     async def open(self) -> None:
@@ -75,6 +76,7 @@ class Reader:
         self._positions.add(begins)
 
     def queues(self) -> tuple[MessageQueue, ...]:
+        """The topic's readable queues, as far as this reader knows them."""
         return self._positions.queues()
 
     def _check_open(self) -> None:
@@ -108,10 +110,12 @@ class Reader:
         self._positions.chosen.pop(queue, None)
 
     async def seek_to_beginning(self, *queues: MessageQueue) -> None:
+        """Go to the oldest message of these queues, or of all."""
         for queue in queues or self.queues():
             await self._go(self._check(queue), await self.min_offset(queue))
 
     async def seek_to_end(self, *queues: MessageQueue) -> None:
+        """Go past the newest message of these queues, or of all."""
         for queue in queues or self.queues():
             await self._go(self._check(queue), await self.max_offset(queue))
 
@@ -127,6 +131,7 @@ class Reader:
                 await self._go(queue, offset)
 
     async def min_offset(self, queue: MessageQueue) -> int:
+        """The offset of the oldest message that the queue still has."""
         return await self._offset(RequestCode.GET_MIN_OFFSET, queue)
 
     async def max_offset(self, queue: MessageQueue) -> int:
@@ -134,6 +139,7 @@ class Reader:
         return await self._offset(RequestCode.GET_MAX_OFFSET, queue)
 
     async def offset_at(self, queue: MessageQueue, ms: float) -> int:
+        """The offset of the first message stored at or after `ms` (since the epoch)."""
         return await self._offset(RequestCode.SEARCH_OFFSET_BY_TIMESTAMP, queue, {"timestamp": str(whole_ms("ms", ms))})
 
     async def committed(self, queue: MessageQueue) -> int | None:

@@ -44,6 +44,7 @@ class Topic(Generic[T]):
 
     @property
     def name(self) -> str:
+        """The topic's name."""
         return self._name
 
     def encode(self, value: T) -> bytes:

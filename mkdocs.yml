@@ -1,0 +1,52 @@
+# `mkdocs build` writes the site to build/site. Neither the build nor the pages use the network.
+site_name: trmq
+site_description: Apache RocketMQ in Python
+site_dir: build/site
+strict: true
+use_directory_urls: false
+exclude_docs: |
+  site.py
+  __pycache__/
+hooks: [docs/site.py]
+validation:
+  omitted_files: warn
+  unrecognized_links: warn
+  anchors: warn
+
+theme:
+  name: material
+  font: false
+  features: [navigation.sections, navigation.footer, content.code.copy, search.highlight]
+  palette:
+    - { media: "(prefers-color-scheme: light)", scheme: default, primary: teal }
+    - { media: "(prefers-color-scheme: dark)", scheme: slate, primary: teal }
+
+markdown_extensions:
+  - tables
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      slugify: !!python/object/apply:pymdownx.slugs.slugify { kwds: { case: lower } }  # the anchors of GitHub
+
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [src]
+          options:
+            heading_level: 2
+            show_root_heading: true
+            show_root_full_path: false
+            show_source: false
+            show_bases: false
+            show_signature_annotations: true
+            separate_signature: true
+            line_length: 88
+            members_order: source
+            show_if_no_docstring: true
+            filters: ["!^_"]
+
+nav:
+  - Home: index.md
