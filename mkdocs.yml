@@ -50,3 +50,38 @@ plugins:
 
 nav:
   - Home: index.md
+  - Tutorial: tutorial.md
+  - How to:
+      - how-to/run-a-service.md
+      - how-to/frameworks.md
+      - how-to/typed-messages.md
+      - how-to/batching.md
+      - how-to/pause-and-seek.md
+      - how-to/tracing.md
+      - how-to/errors.md
+      - how-to/testing.md
+      - testing-with-the-simulator.md
+      - operations.md
+  - Python API: [api/client.md, api/send.md, api/consume.md, api/typed.md, api/admin.md, api/testing.md, api/errors.md]
+  - Reference: [configuration.md, spec.md, guarantees.md, benchmarks.md, known-defects.md, changelog.md]
+  - Explanations:
+      - client.md
+      - failover.md
+      - controller.md
+      - duplicates.md
+      - store.md
+      - verification.md
+      - architecture.md
+      - adding-a-feature.md
+  - Apache RocketMQ:
+      - reference/README.md
+      - reference/protocol.md
+      - reference/client.md
+      - reference/name-server.md
+      - reference/store.md
+      - reference/ha.md
+      - reference/ha-semantics.md
+      - reference/features.md
+      - reference/design.md
+      - reference/articles.md
+  - 中文: [简介: zh/index.md, 教程: zh/tutorial.md]
