@@ -23,12 +23,13 @@ class Blocking(Proxy):
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_") or not (hasattr(type(self._target), name) or hasattr(self._target, name)):
             raise AttributeError(f"{type(self).__name__!r} has no public attribute {name!r}")
-        if hasattr(type(self._target), name):  # a property
-            return wrap(self._thread, self._thread.plain(partial(getattr, self._target, name)))
-        value = getattr(self._target, name)
+        value = self._thread.plain(partial(getattr, self._target, name))
         if inspect.ismethod(value) or isinstance(value, partial):
             return partial(_method(name, value), self)
-        return wrap(self._thread, value)
+        found = wrap(self._thread, value)
+        if isinstance(found, Blocking) and not hasattr(type(self._target), name):
+            setattr(self, name, found)  # a part, such as `admin`
+        return found
 
 
 class Opened(Blocking):
