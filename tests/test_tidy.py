@@ -49,6 +49,7 @@ ARROWS: dict[str, set[str]] = {
     "faces": {"client", "errors"},
     "aio": {"client", "entry", "faces"},
     "sync": {"client", "entry", "faces"},
+    "trio_asyncio": {"client", "errors"},
     "testing": VALUES | WAITING | {"route", "broker", "controller", "real_host", "sim", "entry"},
     "pytest_plugin": {"testing"},
     "__init__": {"testing", "aio", "sync", "client", "entry", "errors", "message", "structuring"},
@@ -58,6 +59,7 @@ ARROWS["cli"] |= {"testing"}
 SHELL_ROOMS = WAITING | {"remoting", "broker", "client", "sim", "verify", "cli", "real_host", "__init__", "__main__", "aio", "faces"}
 SHELL_ROOMS |= {"testing"}
 SHELL_MODULES = {
+    "trio_asyncio.py",
     "controller/service.py",
     "controller/watch.py",
     "log/truncate.py",

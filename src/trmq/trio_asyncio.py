@@ -1,0 +1,91 @@
+"""Handlers for libraries that need asyncio, such as a database driver, in a Trio program. Install `trmq[trio-asyncio]`.
+
+Importing this module imports `trio_asyncio`, which changes asyncio for the whole process: `asyncio.run` then runs on Trio, and `trmq.aio`
+cannot be used in it. So nothing else in trmq imports this module.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import ParamSpec, TypeVar
+
+import trio
+from outcome import Outcome, acapture
+
+from .client.serving import check_serving
+from .errors import ConfigError
+
+try:
+    import trio_asyncio  # type: ignore[import-untyped]
+except ModuleNotFoundError as error:
+    raise ConfigError("trmq.trio_asyncio needs the package trio-asyncio: pip install 'trmq[trio-asyncio]'") from error
+
+__all__ = ["Loop", "open_loop"]
+
+P = ParamSpec("P")
+M = TypeVar("M")
+T = TypeVar("T")
+
+
+class Loop:
+    """An asyncio loop inside the Trio program. `open_loop` yields it."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+
+    async def run(self, function: Callable[P, Awaitable[T]], /, *args: P.args, **options: P.kwargs) -> T:
+        """From Trio: await an asyncio function. A cancellation cancels it and waits for its end. If it returns anyway, so does this."""
+
+        async def call() -> T:
+            return await function(*args, **options)
+
+        task: asyncio.Task[Outcome[T]] = asyncio.Task(acapture(call), loop=self._loop)
+        ended = trio.Event()
+        task.add_done_callback(lambda _: ended.set())
+        cancelled: BaseException | None = None
+        try:
+            await ended.wait()
+        except (trio.Cancelled, KeyboardInterrupt) as error:
+            cancelled = error
+            task.cancel()
+            with trio.CancelScope(shield=True):
+                await ended.wait()
+            if isinstance(error, KeyboardInterrupt):
+                raise
+        try:
+            return task.result().unwrap()
+        except asyncio.CancelledError as error:
+            raise cancelled or RuntimeError(f"{function!r} was cancelled in asyncio") from error
+
+    async def run_trio(self, function: Callable[P, Awaitable[T]], /, *args: P.args, **options: P.kwargs) -> T:
+        """From asyncio: await a Trio function, such as `producer.send`. A message's `ack`, `nack` and `put_back` do not need this."""
+        result: T = await trio_asyncio.trio_as_aio(partial(function, *args, **options), loop=self._loop)()
+        return result
+
+    def handler(self, function: Callable[[M], Awaitable[object]]) -> Callable[[M], Awaitable[object]]:
+        """A handler for `serve` that runs the asyncio function `function(message)`. Returning acks, and raising nacks."""
+        check_serving(function, 1, None)  # type: ignore[arg-type]
+        return partial(self.run, function)
+
+
+@asynccontextmanager
+async def open_loop() -> AsyncIterator[Loop]:
+    """Run an asyncio loop for as long as the block lasts. Open it around the client, so that handlers end before the loop does.
+
+    ```python
+    async with trmq.trio_asyncio.open_loop() as loop, trmq.connect(namesrv) as mq:
+        pool = await loop.run(asyncpg.create_pool, dsn)
+        await mq.serve("orders", loop.handler(partial(save, pool)), group="billing")
+    ```
+    """
+    own: BaseException | None = None
+    async with trio_asyncio.open_loop() as loop:
+        try:
+            yield Loop(loop)
+        except (Exception, KeyboardInterrupt, SystemExit) as error:
+            own = error  # the nurseries of trio_asyncio would put it into a group
+    if own is not None:
+        raise own

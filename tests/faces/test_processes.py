@@ -1,0 +1,143 @@
+"""What needs a process of its own: fork, the interpreter's exit, and `trio_asyncio`, whose import changes asyncio."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+
+import trmq.sync
+from source_tree import ROOT, read
+
+pytestmark = pytest.mark.slow
+
+
+def run(program: str, namesrv: str) -> list[str]:
+    """The lines that the program prints. It must end well and warn of nothing."""
+    command = [sys.executable, "-W", "error", "-W", "ignore::DeprecationWarning", "-u", "-c", f"namesrv = {namesrv!r}\n{program}"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120, env=os.environ | {"PYTHONPATH": str(ROOT / "src")})
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout.splitlines()
+
+
+FORKS = """
+import gc, logging, os, sys, trmq, trmq.sync
+
+mq = trmq.sync.connect(namesrv)
+producer = mq.producer()
+producer.send("Forked", "parent")
+with mq.consumer("Forked", group="Forked", from_where="first") as consumer, next(consumer) as message:
+    for ending in "at once", "after some calls":
+        if os.fork() == 0:
+            if ending == "after some calls":
+                for call in lambda: producer.send("Forked", "x"), mq.producer, consumer.__next__, message.ack, lambda: consumer.queues:
+                    try:
+                        call()
+                    except trmq.ConfigError as error:
+                        print("call trmq.sync.connect in the child" in str(error))
+                mq.close()
+                del mq, producer
+                gc.collect()
+                trmq.sync.connect(namesrv).producer().send("Forked", "child")
+            sys.exit(0)  # leaves the `with` blocks, and runs `atexit`
+        print(os.wait()[1])
+    logging.basicConfig(level=logging.INFO)  # a lost connection would be logged
+    print(next(consumer).body, producer.send("Forked", "again").status.name, len(mq.admin.members("Forked")))
+    logging.disable()
+"""
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")
+def test_a_forked_child_leaves_the_parent_s_client_alone_and_opens_its_own(names: str) -> None:
+    assert run(FORKS, names) == ["0", *["True"] * 5, "0", "b'child' SEND_OK 1"]
+
+
+EXITS = """
+import threading, trmq.sync
+
+mq = trmq.sync.connect(namesrv)
+mq.producer().send("Exit", "x")
+next(mq.consumer("Exit", group="Exit", from_where="first")).ack()
+handled = threading.Event()
+serve = lambda: mq.serve("Exit", lambda message: handled.set(), group="Daemon", from_where="first")
+threading.Thread(target=serve, daemon=True).start()
+handled.wait()
+"""
+
+
+def test_a_client_that_is_open_at_the_exit_commits_and_leaves(names: str) -> None:
+    assert run(EXITS, names) == []
+    with trmq.sync.connect(names) as mq:
+        for group in "Exit", "Daemon":
+            assert sum(each.consumer_offset for each in mq.admin.progress(group, "Exit")) == 1
+
+
+HANDLES = """
+import asyncio, logging, sniffio, trio, trmq, trmq.aio, trmq.trio_asyncio
+logging.disable()
+
+async def main():
+    async def handle(message):
+        await asyncio.sleep(0)
+        if message.body == b"good":
+            print(sniffio.current_async_library(), (await loop.run_trio(producer.send, "Copied", "x")).status.name)
+        elif message.body == b"raises":
+            raise LookupError
+        elif message.body == b"awaits what was cancelled":
+            raise asyncio.CancelledError
+        elif message.body == b"dead":
+            await message.nack(delay_level=-1)
+        else:
+            consumers.append(message.owner)
+            scope.cancel()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.sleep(0)
+                print("cleaned up")
+
+    consumers = []
+    async with trmq.trio_asyncio.open_loop() as loop, trmq.connect(namesrv) as mq, mq.producer() as producer:
+        await producer.send_batch("Hosted", ["good", "raises", "awaits what was cancelled", "dead", "stops"])
+        with trio.CancelScope() as scope:
+            await mq.serve("Hosted", loop.handler(handle), group="Hosted", from_where="first", concurrency=1)
+        print(consumers[0].acked_count, consumers[0].nacked_count, sum(each.lag for each in await mq.admin.progress("Hosted", "Hosted")))
+        def plain(message): ...
+        loop.handler(plain)
+
+async def in_asyncio():
+    async with trmq.aio.connect(namesrv):
+        pass
+
+for program in lambda: trio.run(main), lambda: asyncio.run(in_asyncio()):
+    try:
+        program()
+    except trmq.ConfigError as error:
+        print(str(error).partition(":")[0].partition(",")[0])
+"""
+
+
+def test_asyncio_handlers_run_in_a_trio_consumer_and_trmq_aio_says_why_it_cannot(names: str) -> None:
+    assert run(HANDLES, names) == [
+        "asyncio SEND_OK",
+        "cleaned up",
+        "1 3 1",
+        "handler plain is not async",
+        "Trio already runs in this thread",
+    ]
+
+
+def test_only_one_module_imports_trio_asyncio() -> None:
+    importers = {source.path for source in read("src") for name in source.imports if "trio_asyncio" in name.split(".")}
+    assert importers == {"src/trmq/trio_asyncio.py"}
+
+
+def test_the_examples_of_the_page_run(names: str) -> None:
+    page = (ROOT / "docs" / "how-to" / "sync-and-asyncio.md").read_text()
+    examples = re.findall(r"```python\n(.*?)```\n\nIt prints `(.*?)`", page, re.DOTALL)
+    assert len(examples) == page.count("```python")
+    for code, printed in examples:
+        assert run(code.replace('"127.0.0.1:9876"', "namesrv"), names) == [printed]
