@@ -20,10 +20,16 @@ from faces.adapter import held
 from faces.in_asyncio import InAsyncio, run_as_guest
 from faces.in_threads import InThreads
 
-NOT_THROUGH: dict[str, dict[str, str]] = {"aio": {}, "sync": {}}
+NOT_THROUGH = {
+    "aio": {},
+    "sync": {
+        "test_a_plain_function_is_refused_before_it_is_called": "its handlers are plain functions",
+        "test_one_that_is_found_out_late_costs_no_try": "its handlers are plain functions",
+    },
+}
 """The tests that cannot run through a face, and why."""
-SEARCHES = ("test_consumer_runs.py",)
-"""Files of random searches. They use the two other faces only with `--profile long`."""
+SEARCHES = ("test_consumer_runs.py", "test_seeded_bugs.py")
+"""Random searches, and the tests of the tests. They use the two other faces only with `--profile long`."""
 OPENERS = {"connect", "played", "BUGS"}
 """Names by which a test opens a client. Functions of this folder that use such a name count too."""
 
@@ -73,4 +79,3 @@ def face(request: pytest.FixtureRequest) -> Iterator[str]:
             patch.setattr(trio, "run", run_as_guest)
         yield name or "trio"
     assert name or not opened, "this test opens a client, but runs through one face only: add the name that it calls to OPENERS"
-    assert opened or name != "trio", "NOCLIENT"

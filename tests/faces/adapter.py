@@ -85,6 +85,9 @@ class Adapter:
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._proxy._target, name, value)
 
+    def __delattr__(self, name: str) -> None:
+        delattr(self._proxy._target, name)
+
     def __repr__(self) -> str:
         return repr(self._proxy._target)
 
@@ -110,6 +113,7 @@ class Adapter:
         return adapt(self._program, await self._program.call(partial(method, *args, **options)))
 
     def __aiter__(self) -> Adapter:
+        (iter if hasattr(self._proxy, "__next__") else aiter)(self._proxy)
         return self
 
     async def __anext__(self) -> Any:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from functools import partial, wraps
+from functools import partial
 from inspect import isawaitable
 from typing import Any
 from unittest import mock
@@ -14,6 +14,8 @@ import trio
 from outcome import Outcome, acapture, capture
 
 import trmq.aio
+from trmq.client.serving import check_serving
+from trmq.errors import ConfigError
 from trmq.faces import guest as guests
 
 from .adapter import KeepAwake, outcome_of
@@ -101,9 +103,12 @@ class InAsyncio:
                 if not finished:
                     raise
 
-        @wraps(handler)
         def call(*args: Any) -> Any:
             answer = handler(*args)
             return wait(answer) if isawaitable(answer) else answer
 
-        return call if callable(handler) else handler
+        try:
+            check_serving(handler, 1, None)
+        except ConfigError:
+            return handler  # the face must refuse it too
+        return call

@@ -131,7 +131,8 @@ def test_asyncio_handlers_run_in_a_trio_consumer_and_trmq_aio_says_why_it_cannot
 
 
 def test_only_one_module_imports_trio_asyncio() -> None:
-    importers = {source.path for source in read("src") for name in source.imports if "trio_asyncio" in name.split(".")}
+    mentions = [source for source in read("src") if "trio_asyncio" in source.text]
+    importers = {source.path for source in mentions for name in source.imports if "trio_asyncio" in name.split(".")}
     assert importers == {"src/trmq/trio_asyncio.py"}
 
 

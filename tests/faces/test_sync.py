@@ -70,9 +70,9 @@ def test_closing_the_client_closes_what_was_opened_without_with(names: str, mq: 
     consumer = other.consumer("Loose", group="Loose", from_where="first")
     next(consumer).ack()
     with ThreadPoolExecutor(1) as pool:
-        rest = pool.submit(list, consumer)
+        rest = pool.submit(next, consumer, None)
         other.close()
-        assert rest.result() == []
+        assert rest.result() is None
     assert lag(mq, "Loose") == 0
     assert [each for each in threading.enumerate() if each.name == "trmq"] == threads
     for again in other, producer, consumer:

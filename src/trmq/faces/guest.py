@@ -70,10 +70,8 @@ class Guest:
             )
 
     def soon(self, function: Callable[..., object], *args: object) -> None:
-        """Call `function` in the loop's thread: at once, if this is that thread. Nothing happens after the guest's end."""
-        if self.ended.done():
-            return
-        if get_ident() == self._ident:
+        """Call `function` in the loop's thread: at once, if this is that thread or the guest has ended."""
+        if get_ident() == self._ident or self.ended.done():
             function(*args)
         else:
             with suppress(RuntimeError):  # the loop has just closed

@@ -112,12 +112,12 @@ class TrioThread:
             raise Closed from None
 
     def soon(self, function: Callable[..., object], *args: object) -> None:
-        """Have Trio's thread call `function` before all later calls, and do not wait. Nothing happens if the client is closed."""
-        with suppress(Closed):
-            if self._is_here():
-                function(*args)
-            else:
-                self._post(function, *args)
+        """Have Trio's thread call `function` before all later calls, and do not wait. After that thread's end, call it here."""
+        if not self._is_here():
+            with suppress(Closed):
+                return self._post(function, *args)
+        function(*args)
+        return None
 
     def _is_here(self) -> bool:
         return threading.get_ident() == self._ident and trio.lowlevel.in_trio_run() and not self.inherited
@@ -210,7 +210,11 @@ class TrioThread:
         def work() -> None:
             outcomes.append(capture(context.run, function))
 
-        start_thread(work, lambda: None if self.inherited else self.soon(ended.set))
+        def then() -> None:
+            with suppress(Closed, ConfigError):  # the handler was left behind, or has forked
+                self._post(ended.set)
+
+        start_thread(work, then)
         try:
             await ended.wait()
         except trio.Cancelled:
