@@ -84,6 +84,7 @@ async def test_use_after_close(autojump_clock: MockClock, caplog: Caught) -> Non
             with pytest.raises(trmq.ConnectionLost, match="this consumer is closed: receive inside"):
                 await take(consumer, 1)
             await message.ack()
+            await trio.sleep(0.1)  # trmq.sync does not wait for the client's thread
             assert "acknowledged after its consumer had closed, so group g gets it again" in caplog.text
 
             async with mq.reader("T", group="g") as reader:

@@ -11,13 +11,13 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from typing import Any, Protocol
+from unittest import mock
 
 import trio
 from outcome import Error, Outcome
 
 import trmq.sync
 from trmq.faces.blocking import Decided
-from trmq.faces.calls import at_once
 from trmq.faces.proxies import Proxy, is_live
 
 
@@ -128,7 +128,9 @@ class Message(Adapter):
         return partial(self._decide, member) if inspect.iscoroutinefunction(getattr(self._proxy._target, name)) else member
 
     async def _decide(self, method: Callable[..., Any], *args: Any, **options: Any) -> Any:
-        return at_once(self._program.call(partial(method, *args, **options)))
+        """In the test's own context, where `__enter__` ran. The decision is posted, as from another thread."""
+        with mock.patch.object(self._proxy._thread, "_ident", None):
+            return method(*args, **options)
 
     async def __aenter__(self) -> Message:
         self._proxy.__enter__()

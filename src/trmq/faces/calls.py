@@ -15,7 +15,7 @@ import trio
 from outcome import Value
 
 from trmq.client import Delivery, Received, SendResult
-from trmq.errors import ConnectionLost
+from trmq.errors import CLIENT_CLOSED, ConnectionLost
 
 logger = logging.getLogger("trmq.client")
 
@@ -26,7 +26,7 @@ IDLE_MAX = 1024
 class Closed(ConnectionLost):
     """The client was closed before or during the call."""
 
-    def __init__(self, text: str = "this client is closed: use it inside its `with` block, or open another", *, definite: bool = True):
+    def __init__(self, text: str = CLIENT_CLOSED, *, definite: bool = True) -> None:
         super().__init__(text, definite=definite)
 
 
