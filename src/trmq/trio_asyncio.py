@@ -68,7 +68,7 @@ class Loop:
     def handler(self, function: Callable[[M], Awaitable[object]]) -> Callable[[M], Awaitable[object]]:
         """A handler for `serve` that runs the asyncio function `function(message)`. Returning acks, and raising nacks."""
         check_serving(function, 1, None)  # type: ignore[arg-type]
-        return partial(self.run, function)
+        return lambda message: self.run(function, message)
 
 
 @asynccontextmanager

@@ -7,7 +7,7 @@ import pytest
 from process.server import Server
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def names(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The address of a real broker process. Each test uses topics and groups of its own."""
     server = Server(tmp_path_factory.mktemp("faces")).start()

@@ -19,17 +19,20 @@ def run(program: str, namesrv: str) -> list[str]:
     """The lines that the program prints. It must end well and warn of nothing."""
     command = [sys.executable, "-W", "error", "-W", "ignore::DeprecationWarning", "-u", "-c", f"namesrv = {namesrv!r}\n{program}"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, env=os.environ | {"PYTHONPATH": str(ROOT / "src")})
-    assert (done.returncode, done.stderr) == (0, "")
+    warnings = [line for line in done.stderr.splitlines() if "does not exist (yet)" not in line]  # a send has just created the topic
+    assert (done.returncode, warnings) == (0, [])
     return done.stdout.splitlines()
 
 
 FORKS = """
-import gc, logging, os, sys, trmq, trmq.sync
+import gc, os, sys, trmq, trmq.sync
 
 mq = trmq.sync.connect(namesrv)
 producer = mq.producer()
 producer.send("Forked", "parent")
 with mq.consumer("Forked", group="Forked", from_where="first") as consumer, next(consumer) as message:
+    addresses = lambda: [member["clientAddr"] for member in mq.admin.members("Forked")]
+    before = addresses()
     for ending in "at once", "after some calls":
         if os.fork() == 0:
             if ending == "after some calls":
@@ -44,15 +47,13 @@ with mq.consumer("Forked", group="Forked", from_where="first") as consumer, next
                 trmq.sync.connect(namesrv).producer().send("Forked", "child")
             sys.exit(0)  # leaves the `with` blocks, and runs `atexit`
         print(os.wait()[1])
-    logging.basicConfig(level=logging.INFO)  # a lost connection would be logged
-    print(next(consumer).body, producer.send("Forked", "again").status.name, len(mq.admin.members("Forked")))
-    logging.disable()
+    print(next(consumer).body, producer.send("Forked", "again").status.name, addresses() == before != [])
 """
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")
 def test_a_forked_child_leaves_the_parent_s_client_alone_and_opens_its_own(names: str) -> None:
-    assert run(FORKS, names) == ["0", *["True"] * 5, "0", "b'child' SEND_OK 1"]
+    assert run(FORKS, names) == ["0", *["True"] * 5, "0", "b'child' SEND_OK True"]
 
 
 EXITS = """

@@ -153,6 +153,7 @@ def test_handlers_run_side_by_side_and_call_the_client(mq: trmq.sync.Client, nam
         together.wait(30)
         producer.send("Answers", message.body)
 
+    mq.admin.create_topic("Answers")
     with trmq.sync.connect(names) as other:
         producer = other.producer()
         producer.send_batch("Handled", list("abcd"))

@@ -6,7 +6,7 @@ A call is an async function. Modules whose names begin with `_` have no call. A 
 * `sender.instance.feature(State)` for state that all producers of the client share;
 * `instance.handle(code, handler)`, in `State.__init__`, to answer a request that brokers send to the client.
 
-A call works through `trmq.aio` as it is. Type checkers know a call when `Producer` declares its signature.
+A call works through `trmq.aio` and `trmq.sync` as it is. Type checkers know a call when `Producer` declares its signature.
 """
 
 from __future__ import annotations
