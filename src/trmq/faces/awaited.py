@@ -20,7 +20,7 @@ from trmq.client import Consumer, Delivery
 from trmq.client.ready_queues import YIELD_EVERY, YIELD_S
 from trmq.client.serving import RUN_WORKER
 
-from .calls import Closed
+from .calls import Closed, until_closed
 from .guest import Guest
 from .proxies import Decisions, Method, Proxy, is_live, is_manager, proxy_class
 
@@ -168,7 +168,9 @@ def _method(name: str, method: Method) -> Method:
     async def call(self: Awaited, *args: Any, **options: Any) -> Any:
         guest, begin = self._guest, partial(getattr(self._target, name), *args, **options)
         if takes_handler:
-            begin = partial(_Serving(guest).around, begin)
+            with until_closed():
+                return await guest.run(partial(_Serving(guest).around, begin))
+            return None
         return wrap(guest, await guest.run(begin, self._target))
 
     return call if iscoroutinefunction(method) else plain

@@ -11,7 +11,7 @@ from trmq.client import Delivery, Received
 from trmq.client.delivery import OPEN
 from trmq.errors import ConfigError
 
-from .calls import Closed, Held, at_once
+from .calls import Closed, Held, at_once, until_closed
 from .proxies import Decisions, Method, Proxy, is_live, is_manager, proxy_class
 from .trio_thread import FORKED, TrioThread
 
@@ -121,7 +121,9 @@ def _method(name: str, method: Method) -> Method:
         if takes_handler:
             bound = inspect.signature(function).bind(*args, **options)
             bound.arguments["handler"] = _in_threads(thread, bound.arguments["handler"])
-            args, options = bound.args, bound.kwargs
+            with until_closed():
+                return thread.run(partial(function, *bound.args, **bound.kwargs))
+            return None
         begin = partial(function, *args, **options)
         return wrap(thread, thread.run(begin, target) if waits else thread.plain(begin))
 

@@ -6,8 +6,8 @@ Everything here is used in Trio's thread only.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager
 from contextvars import copy_context
 from typing import Any
 
@@ -28,6 +28,16 @@ class Closed(ConnectionLost):
 
     def __init__(self, text: str = CLIENT_CLOSED, *, definite: bool = True) -> None:
         super().__init__(text, definite=definite)
+
+
+@contextmanager
+def until_closed() -> Iterator[None]:
+    """Around `serve`, which returns when its client closes. The end of Trio's run may cancel its last steps."""
+    try:
+        yield
+    except Closed as error:
+        if error.definite:  # it has never begun
+            raise
 
 
 class Call:
