@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-import trio
 
 from client.consumer_runs import ROUGH, VERBS, Broken, consumer_run
 from trmq.client.delivery import Delivery
@@ -21,7 +20,7 @@ def test_every_call_keeps_its_promise(seed: int, verbs: tuple[str, ...]) -> None
 
 def test_a_run_notices_who_keeps_what_was_put_back(monkeypatch: pytest.MonkeyPatch) -> None:
     async def keep(self: Delivery) -> None:
-        await trio.lowlevel.checkpoint()
+        pass
 
     monkeypatch.setattr(Delivery, "put_back", keep)
     with pytest.raises(BaseExceptionGroup) as caught:

@@ -144,8 +144,10 @@ class TrioThread:
 
     def _abandon(self, call: Call, source: object, gate: Gate) -> None:
         def end() -> None:
-            give_back(source, call.result)
-            gate.open()
+            try:
+                give_back(source, call.result)
+            finally:
+                gate.open()
 
         if call.done or not call.started:
             end()
