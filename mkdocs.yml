@@ -52,6 +52,7 @@ nav:
   - Home: index.md
   - Tutorial: tutorial.md
   - How to:
+      - how-to/sync-and-asyncio.md
       - how-to/run-a-service.md
       - how-to/frameworks.md
       - how-to/typed-messages.md

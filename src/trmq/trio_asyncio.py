@@ -75,11 +75,18 @@ class Loop:
 async def open_loop() -> AsyncIterator[Loop]:
     """Run an asyncio loop for as long as the block lasts. Open it around the client, so that handlers end before the loop does.
 
-    ```python
-    async with trmq.trio_asyncio.open_loop() as loop, trmq.connect(namesrv) as mq:
-        pool = await loop.run(asyncpg.create_pool, dsn)
-        await mq.serve("orders", loop.handler(partial(save, pool)), group="billing")
-    ```
+    >>> import asyncio, trmq.trio_asyncio
+    >>> async def main():
+    ...     async def save(message):
+    ...         await asyncio.sleep(0)  # stands for a library that needs asyncio
+    ...         print(message.body)
+    ...         stop.cancel()
+    ...     async with trmq.trio_asyncio.open_loop() as loop, trmq.connect(namesrv) as mq, mq.producer() as producer:
+    ...         await producer.send("lines", b"17")
+    ...         with trio.CancelScope() as stop:
+    ...             await mq.serve("lines", loop.handler(save), group="saving", from_where="first")
+    >>> trio.run(main)
+    b'17'
     """
     own: BaseException | None = None
     async with trio_asyncio.open_loop() as loop:

@@ -131,6 +131,11 @@ def test_asyncio_handlers_run_in_a_trio_consumer_and_trmq_aio_says_why_it_cannot
     ]
 
 
+def test_the_example_in_the_docstring_of_trio_asyncio_runs(names: str) -> None:
+    program = "import doctest, trio, trmq.trio_asyncio\nprint(*doctest.testmod(trmq.trio_asyncio, globs=globals(), verbose=False))"
+    assert run(program, names) == ["0 3"]
+
+
 def test_only_one_module_imports_trio_asyncio() -> None:
     mentions = [source for source in read("src") if "trio_asyncio" in source.text]
     importers = {source.path for source in mentions for name in source.imports if "trio_asyncio" in name.split(".")}
