@@ -15,7 +15,8 @@ import trio.testing
 import trmq
 from trmq.client import sender, window
 from trmq.client.client import Client, ConsumerSettings
-from trmq.client.messages import BODY_BYTES_MAX, compress, make_message
+from trmq.client.messages import BODY_BYTES_MAX, make_message
+from trmq.client.packing import compress
 from trmq.client.producer import MessageOptions
 
 from .lab import pair, running

@@ -32,7 +32,6 @@ from .group_retry import GroupSender
 from .health_check import Health, check_health
 from .instance import Instance
 from .local_offsets import LocalOffsets
-from .messages import COMPRESS_OVER
 from .offsets import BrokerOffsets, Offsets
 from .options import (
     DUPLICATE_WINDOW_S,
@@ -46,6 +45,7 @@ from .options import (
     whole_ms,
 )
 from .outbox import Outbox
+from .packing import COMPRESS_OVER
 from .parallel import ask_each
 from .process_queue import CacheLimits
 from .producer import Producer

@@ -29,8 +29,9 @@ from trmq.wire.headers.send import SendMessageResponse
 
 from .failover import RETRIES, QueueChooser, SendTries
 from .instance import Instance
-from .messages import COMPRESS_OVER, Message, SendResult, SendStatus, compress
+from .messages import Message, SendResult, SendStatus
 from .options import check_group_name
+from .packing import COMPRESS_OVER, compress
 from .parallel import NO_ANSWER
 from .publish_routes import PublishRoutes
 from .retry import Verdict, is_definite, shard
