@@ -138,3 +138,22 @@ def test_a_change_that_could_leave_no_running_majority_is_refused(wanted, answer
     three = parse_group("g", listed("012"), "n0")
     found = objection(three, three.with_peers(wanted), [f"n{one}" for one in answering], ("n3", listed("0123")))
     assert found is None if said is None else said in found
+
+
+async def test_a_removal_that_was_not_committed_is_undone_by_the_node_that_it_would_remove(autojump_clock, seed, caplog):
+    async with controllers(seed, 3) as rig:
+        old = await rig.leader()
+        kept, removed = (name for name in rig.names if name != old)
+        nodes = {name: rig.controllers[name].node for name in rig.names}
+        await trio.sleep(1)
+        for other in (kept, removed):
+            rig.world.net.cut(old, other)
+        with pytest.raises(node.NotLeader):
+            await nodes[old].change_members(listed(sorted(name[1:] for name in (old, kept))))
+        await until(lambda: nodes[kept].raft.settled or nodes[removed].raft.settled, 10)
+        if nodes[kept].raft.leading:
+            await nodes[kept].resign()
+        await until(lambda: nodes[removed].raft.settled, 10)
+        rig.world.net.heal()
+        await until(lambda: nodes[old].raft.election.leader == removed and len(nodes[old].raft.election.members) == 3, 10)
+        assert "have changed" not in caplog.text, "the operator must not write down a list that may be undone"

@@ -110,6 +110,11 @@ class Raft:
             return None
         return self.log.members_at(self.log.last)[1]
 
+    @property
+    def change_is_open(self) -> bool:
+        """Whether the log has a change of the members that is not known to be committed."""
+        return self.log.members_at(self.log.last)[0] > self.commit
+
     def tick(self, now: float) -> None:
         self._now = now
         self.election.tick(now)
@@ -147,7 +152,7 @@ class Raft:
         new = ids_of(listed)
         if not self.leading or election.transferring is not None or election.me not in new or len(set(new) ^ set(election.members)) != 1:
             return None
-        if self.log.members_at(self.log.last)[0] > self.commit or self.log.term_at(self.commit) != election.term:
+        if self.change_is_open or self.log.term_at(self.commit) != election.term:
             return None
         return self._append(Entry(election.term, members=listed))
 

@@ -52,6 +52,7 @@ class Node:
         self._work = Signal()
         self._changed = Broadcast()
         self._said = ""
+        self._told = group
         self._started = trio.current_time()
         self._members: tuple[str, ...] | None = None
         self._use_members()
@@ -158,12 +159,14 @@ class Node:
             self.raft.compact(self._machine.dump())
 
     def _use_members(self) -> None:
-        """A list in the log replaces the configured one."""
+        """A list in the log replaces the configured one. The operator hears of it only after its commit."""
         if (members := self.raft.changed_members) != self._members:
             self._members, group = members, self.group if members is None else self.group.with_peers(";".join(members))
             self.peers.use(group, changed=members is not None)
-            if group.addresses != self.group.addresses:
-                log.warning("the members of %s have changed: set %sPeers=%s in the configuration", group.name, group.keys, group.peers)
+        self.peers.undecided = members is not None and self.raft.change_is_open
+        if not self.peers.undecided and (group := self.peers.group).addresses != self._told.addresses:
+            self._told = group
+            log.warning("the members of %s have changed: set %sPeers=%s in the configuration", group.name, group.keys, group.peers)
 
     def _report(self) -> None:
         election = self.raft.election

@@ -65,6 +65,8 @@ class Peers:
         self._on_lost = on_lost
         self._decode = msgspec.msgpack.Decoder(kind).decode
         self.use(group, changed=False)
+        self.undecided = False
+        """The list's change may not be committed. A member that it removes can still be elected, and then undoes the change."""
         self._stranger: dict[str, Address] = {}  # at most one member that this member's log does not have yet
         self._applicant, self._applied_at = ("", ""), -math.inf
         limits = Limits(outbox_bytes_max=UNREAD_BYTES_MAX)
@@ -167,7 +169,7 @@ class Peers:
         group, sender = self.group, header.sender
         if sender in group.addresses:
             return bool(header.changed or self._header.changed) and group.entry(sender) in header.peers[:LIST_MAX].split(";")
-        if header.changed:
+        if header.changed or self.undecided:
             with suppress(ConfigError, KeyError):
                 address = group.with_peers(header.peers[:LIST_MAX]).addresses[sender]
                 for former in self._stranger.keys() - {sender}:
