@@ -100,10 +100,9 @@ async def test_one_bad_message_fails_alone(autojump_clock: MockClock) -> None:
         await mq.admin.create_topic("T", queues=1)
         await producer.queues("T")
         too_many = [str(key) for key in range(1001)]
-        async with mq.producer(linger=1) as lingering:
-            sends = [await lingering.enqueue("T", b"%d" % n, sharding_key="k", keys=too_many if n == 1 else ()) for n in range(4)]
-            with pytest.raises(ExceptionGroup) as caught:
-                await lingering.flush()
+        with pytest.raises(ExceptionGroup) as caught:
+            async with mq.producer(linger=1) as lingering:
+                sends = [await lingering.enqueue("T", b"%d" % n, sharding_key="k", keys=too_many if n == 1 else ()) for n in range(4)]
         assert failures(caught) == {sends[1].unique_key: False}
         assert [each.body for each in await stored(mq)] == [b"0", b"2", b"3"]
 
@@ -172,7 +171,7 @@ async def test_a_send_without_linger_stays_behind_enqueued_messages(autojump_clo
         assert (await producer.send("T", b"late", sharding_key="k")).offset == 5
 
 
-async def test_each_failure_is_raised_once_by_its_handle_by_flush_or_by_closing(autojump_clock: MockClock) -> None:
+async def test_every_flush_raises_a_failure_and_closing_does_unless_its_handle_has(autojump_clock: MockClock) -> None:
     async with running() as lab, lab.connect(drain_timeout=1) as mq:
         with pytest.raises(ExceptionGroup) as at_close:  # noqa: PT012
             async with mq.producer(linger=0.1) as producer:
@@ -182,15 +181,15 @@ async def test_each_failure_is_raised_once_by_its_handle_by_flush_or_by_closing(
                 with pytest.raises(SendFailed) as own:
                     await seen.result()
                 assert own.value.unique_key == seen.unique_key
-                with pytest.raises(ExceptionGroup) as at_flush:
-                    await producer.flush()
-                assert failures(at_flush) == {unseen.unique_key: True}
-                await producer.flush()
+                for _ in range(2):  # the first caller may be a stranger, or cancelled
+                    with pytest.raises(ExceptionGroup) as at_flush:
+                        await producer.flush()
+                    assert failures(at_flush) == {seen.unique_key: True, unseen.unique_key: True}
                 in_flight = await producer.enqueue("T", b"x", sharding_key="k")
                 await trio.sleep(0.2)
                 behind = await producer.enqueue("T", b"x", sharding_key="k")
         lab.world.host("broker-a").resume()
-        assert failures(at_close) == {in_flight.unique_key: True, behind.unique_key: False}
+        assert failures(at_close) == {unseen.unique_key: True, in_flight.unique_key: True, behind.unique_key: False}
 
 
 async def test_failures_do_not_pile_up_and_are_logged_once(autojump_clock: MockClock, caplog: pytest.LogCaptureFixture) -> None:
@@ -201,15 +200,18 @@ async def test_failures_do_not_pile_up_and_are_logged_once(autojump_clock: MockC
         with pytest.raises(ExceptionGroup, match="5 of the enqueued") as caught:
             await producer.enqueue("missing", b"x")
         assert isinstance(caught.value.exceptions[0], RouteNotFound)
+        with pytest.raises(ExceptionGroup, match="5 of the enqueued"):
+            await producer.flush()
     assert [each.levelno for each in caplog.records if "enqueued" in each.message] == [logging.WARNING]
 
 
 async def test_without_a_name_server_the_keyed_messages_fail_together(autojump_clock: MockClock) -> None:
-    async with running() as lab, lab.connect() as mq, mq.producer(linger=0.1) as producer:
+    async with running() as lab, lab.connect() as mq:
         lab.world.net.cut("client", "names")
-        sends = [await producer.enqueue("T", b"x", sharding_key="k") for _ in range(50)]
-        with trio.fail_after(7), pytest.raises(ExceptionGroup) as caught:
-            await producer.flush()
+        with trio.fail_after(7), pytest.raises(ExceptionGroup) as caught:  # noqa: PT012
+            async with mq.producer(linger=0.1) as producer:
+                sends = [await producer.enqueue("T", b"x", sharding_key="k") for _ in range(50)]
+                await producer.flush()
         assert failures(caught) == {send.unique_key: False for send in sends}
 
 

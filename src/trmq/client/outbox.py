@@ -4,12 +4,15 @@ One task keeps the time, and each request has a task. They belong to the client,
 
 A broker refuses a whole batch for one bad message. Then each message is sent again alone, and only the bad one fails.
 
-**No failure passes unnoticed.** The failure of an enqueued message is kept until its handle, `flush` or the closing producer raises it.
+**No failure passes unnoticed.** After an enqueued message has failed, every `flush` raises. The closing producer raises the failures that
+no handle has raised. Rejected: a `flush` that raises a failure only once. Its caller may not be the one who enqueued the message, or may
+be cancelled before it gets the error.
 """
 
 from __future__ import annotations
 
 import logging
+from collections import deque
 from collections.abc import Sequence
 
 import trio
@@ -28,6 +31,8 @@ logger = logging.getLogger("trmq.client")
 
 YIELD_S = 0.002
 """While the buffer has room, `enqueue` lets other tasks run after this many seconds."""
+FAILED_NOTE = "an enqueued message has failed, so each later flush() of this producer raises"
+"""The faces copy the notes of an error to a cancellation that takes its place."""
 
 
 class _Buffered(Entry):
@@ -81,7 +86,7 @@ class PendingSend:
         return self._entry.outcome is not None
 
     async def result(self) -> SendResult:
-        """Wait for the broker's answer. Raises like `Producer.send`; `flush` then does not raise that failure again.
+        """Wait for the broker's answer. Raises like `Producer.send`; the closing producer then does not raise that failure again.
 
         A cancellation ends only this wait. The message is still sent.
         """
@@ -100,6 +105,9 @@ class Outbox:
         self._sender = sender
         self._limits = limits
         self._unseen: dict[_Buffered, Exception] = {}
+        self._failures: deque[Exception] = deque(maxlen=limits.buffer_messages)
+        """The latest failures of enqueued messages, seen or not."""
+        self._failed_count = 0
         self._look = Signal()
         self._ended = Broadcast()
         self._scope: trio.CancelScope | None = None
@@ -143,7 +151,8 @@ class Outbox:
             try:
                 await entry.change()
             except BaseException as error:
-                self._withdraw(entry, error)
+                if not self._withdraw(entry, error):  # it got room, and left with a request
+                    note_unknown(error, message)
                 raise
         elif now >= self._yield_at:
             await trio.lowlevel.cancel_shielded_checkpoint()
@@ -156,6 +165,13 @@ class Outbox:
         self._look.set()
         while self.buffer.holds(last):
             await self._ended.wait()
+
+    def raise_failures(self) -> None:
+        """For `flush`. It forgets nothing."""
+        if self._failures:
+            group = ExceptionGroup(f"{self._failed_count} of the enqueued messages failed", list(dict.fromkeys(self._failures)))
+            group.add_note(f"{FAILED_NOTE}: open a new producer, or wait with result() for your own messages")
+            raise group
 
     def raise_unseen(self) -> None:
         """Raise the failures that the application has not seen yet, as one group."""
@@ -244,7 +260,11 @@ class Outbox:
         if not entry.watched and isinstance(outcome, Exception):
             if not self._unseen:
                 logger.warning("an enqueued message has failed; flush() raises this and later failures: %s", outcome)
+            if FAILED_NOTE not in getattr(outcome, "__notes__", ()):
+                outcome.add_note(FAILED_NOTE)
             self._unseen[entry] = outcome
+            self._failures.append(outcome)
+            self._failed_count += 1
         entry.wake()
 
     def _give_up(self) -> None:

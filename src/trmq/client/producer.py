@@ -91,10 +91,10 @@ class Producer:
     ) -> PendingSend:
         """Put a message into the buffer, and return without waiting for the broker. It waits only while the buffer is full.
 
-        Buffered messages are sent in batches, in order per sharding key. The handle gives the result. A failure that no handle has raised
-        is raised by `flush`, or when the producer closes. A cancelled call has not enqueued its message.
+        Buffered messages are sent in batches, in order per sharding key. The handle gives the result. `flush` raises every failure, and
+        the closing producer raises those that no handle has raised. A cancelled call may have enqueued its message.
 
-        Raises `MessageIllegal`. If `buffer_messages` failures have piled up, it raises them as `flush` does, and enqueues nothing.
+        Raises `MessageIllegal`. If `buffer_messages` such failures have piled up, it raises them once, and enqueues nothing.
 
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq, mq.producer(linger=0.005) as producer:
@@ -110,10 +110,11 @@ class Producer:
     async def flush(self) -> None:
         """Send the buffered messages now, and wait until each is stored or has failed. Later messages are not waited for.
 
-        Raises an `ExceptionGroup` with the failures of enqueued messages that were not raised before.
+        Raises an `ExceptionGroup` if any message that this producer has ever enqueued has failed. So each later `flush` raises too. In
+        a producer that is shared or lives long, wait with `PendingSend.result` instead.
         """
         await self._outbox.sent()
-        self._outbox.raise_unseen()
+        self._outbox.raise_failures()
 
     async def send_oneway(
         self,
