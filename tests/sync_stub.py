@@ -26,7 +26,7 @@ STUB = Path(__file__).parent.parent / "src" / "trmq" / "sync.pyi"
 HIDDEN = {
     "Client": "end_consumers",
     "Consumer": "open close detach offer moved reset gained lost acked nacked put_back abandoned after_failure brokers_changed "
-    "rebalance_soon heartbeat",
+    "rebalance_soon heartbeat take_again",
     "Controls": "instance subscriptions assignment ready handled",
     "Delivery": "again cache owner state",
     "Reader": "open",

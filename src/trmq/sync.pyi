@@ -328,15 +328,16 @@ class Producer:
     ) -> PendingSend:
         """Put a message into the buffer, and return without waiting for the broker. It waits only while the buffer is full.
 
-        Buffered messages are sent in batches, in order per sharding key. The handle gives the result. A failure that no handle has raised
-        is raised by `flush`, or when the producer closes. A cancelled call has not enqueued its message.
+        Buffered messages are sent in batches, in order per sharding key. The handle gives the result. `flush` raises every failure, and
+        the closing producer raises those that no handle has raised. A cancelled call may have enqueued its message.
 
-        Raises `MessageIllegal`. If `buffer_messages` failures have piled up, it raises them as `flush` does, and enqueues nothing."""
+        Raises `MessageIllegal`. If `buffer_messages` such failures have piled up, it raises them once, and enqueues nothing."""
 
     def flush(self) -> None:
         """Send the buffered messages now, and wait until each is stored or has failed. Later messages are not waited for.
 
-        Raises an `ExceptionGroup` with the failures of enqueued messages that were not raised before.
+        Raises an `ExceptionGroup` if any message that this producer has ever enqueued has failed. So each later `flush` raises too. In
+        a producer that is shared or lives long, wait with `PendingSend.result` instead.
         """
 
     def send_oneway(
@@ -411,7 +412,10 @@ class Consumer(Generic[V]):
     def __iter__(self) -> Self: ...
     def __next__(self) -> Delivery[V]: ...
     def receive(self, timeout: float | None = None) -> Delivery[V] | None:
-        """The next message, or None if none comes within `timeout` seconds. Raises `ConnectionLost` if the consumer is closed."""
+        """The next message, or None if none comes within `timeout` seconds. After `Client.stop` it is None, also without a timeout.
+
+        Raises `ConnectionLost` if the consumer is closed.
+        """
 
     @property
     def queues(self) -> tuple[MessageQueue, ...]:
@@ -583,7 +587,7 @@ class PendingSend:
         """Whether the message is stored or has failed."""
 
     def result(self) -> SendResult:
-        """Wait for the broker's answer. Raises like `Producer.send`; `flush` then does not raise that failure again.
+        """Wait for the broker's answer. Raises like `Producer.send`; the closing producer then does not raise that failure again.
 
         A cancellation ends only this wait. The message is still sent.
         """

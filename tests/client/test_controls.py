@@ -204,6 +204,85 @@ async def test_a_seek_that_does_not_end_well_skips_nothing(
         assert numbers(await rest(consumer, quiet=15)) == list(range(3, 10))
 
 
+async def test_two_overlapping_seeks_that_fail_skip_nothing(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def not_stored(*_: object) -> set[trmq.MessageQueue]:
+        await trio.sleep(1)
+        return set()
+
+    async def seek(offset: int) -> None:
+        with pytest.raises(ConnectionLost):
+            await consumer.seek(Q, offset)
+
+    monkeypatch.setattr(Assignment, "commit_chosen", not_stored)
+    async with consuming() as (_, consumer):
+        await take(consumer, 3)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(seek, 7)
+            nursery.start_soon(seek, 8)
+        assert numbers(await rest(consumer)) == list(range(3, 10))
+
+
+@pytest.mark.parametrize(("orderly", "down_s"), [(False, 1), (True, 70)], ids=["plain", "lock lost"])
+async def test_a_seek_back_outlives_a_broker_that_forgets_it(autojump_clock: MockClock, orderly: bool, down_s: float) -> None:
+    async with consuming(orderly=orderly) as (lab, consumer):
+        await rest(consumer, quiet=20)
+        await consumer.seek(Q, 0)
+        await take(consumer, 2)
+        lab.crash("a")
+        await trio.sleep(down_s)
+        await lab.start_broker("a")
+        await trio.sleep(40)
+        assert await consumer.committed(Q) == 2
+        assert numbers(await rest(consumer)) == list(range(2, 10))
+
+
+async def test_the_ack_of_a_message_that_a_seek_repeats_does_not_make_it_a_duplicate(autojump_clock: MockClock) -> None:
+    async with consuming(duplicate_window=100) as (_, consumer):
+        async with await anext(consumer):
+            await consumer.seek(Q, 0)
+        assert numbers(await rest(consumer)) == list(range(10))
+
+
+@pytest.mark.parametrize("pause", [True, False])
+async def test_put_back_keeps_the_order_of_each_key_and_gives_a_fresh_value(autojump_clock: MockClock, pause: bool) -> None:
+    tried: set[int] = set()
+    done: list[str] = []
+
+    async def handle(message: trmq.Delivery) -> None:
+        text = message.value.pop()
+        await trio.sleep(0.1 if message.sharding_key == "A" else 0.11)
+        if text[1] == "0" and message.offset not in tried:
+            tried.add(message.offset)
+            if pause:
+                (await mq.consumer_of("g")).pause()
+            await message.put_back()
+            await trio.sleep(0.05)
+        else:
+            done.append(text)
+
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer, trio.open_nursery() as nursery:
+        await mq.admin.create_topic("T", queues=1)
+        texts = ["A0", "A1", "A2", "B0", "B1", "B2"]
+        await producer.send_batch("T", [producer.prepare("T", text, sharding_key=text[0]) for text in texts], queue=Q)
+        options: dict[str, Any] = {"ordered_by": "sharding_key", "concurrency": 2 + pause, "decode": lambda body: [body.decode()]}
+        nursery.start_soon(lambda: mq.serve("T", handle, group="g", from_where="first", **options))
+        await trio.sleep(2)
+        (await mq.consumer_of("g")).resume()
+        await trio.sleep(2)
+        mq.stop()
+    assert sorted(done, key=lambda text: text[0]) == texts
+
+
+async def test_receive_without_a_timeout_gives_none_at_a_graceful_stop(autojump_clock: MockClock) -> None:
+    async def stop() -> None:
+        await trio.sleep(1)
+        mq.stop()
+
+    async with running() as lab, lab.connect() as mq, mq.consumer("T", group="g") as consumer, trio.open_nursery() as nursery:
+        nursery.start_soon(stop)
+        assert await consumer.receive() is None
+
+
 async def test_without_its_master_a_queue_is_not_moved_but_tells_its_lag(autojump_clock: MockClock) -> None:
     async with pair() as lab, lab.connect() as mq:
         await fill(mq)

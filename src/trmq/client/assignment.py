@@ -73,6 +73,8 @@ class Assignment:
         self.start_offsets = StartOffsets(instance, options, offsets)
         self.locks = QueueLocks(instance, options.group)
         self.rebalance_wanted = Signal()
+        self._replays: dict[MessageQueue, ProcessQueue[Delivery]] = {}
+        """The queues whose lock was lost while they repeated messages after a seek."""
         self._broker_changes = 0
         self._quiet_until: dict[str, float] = {}
         self._committing: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
@@ -85,9 +87,13 @@ class Assignment:
         self.rebalance_wanted.set()
 
     def add(self, queue: MessageQueue, offset: int, lease: Lease) -> ProcessQueue[Delivery]:
-        """Hold a queue from this offset on."""
+        """Hold a queue from this offset on, unless the offset is one that our own seek has replaced."""
+        stale_to = 0
+        if (before := self._replays.pop(queue, None)) is not None:
+            stale_to = before.stale_to
+            offset = min(offset, before.commit_offset) if offset <= stale_to else offset
         cache: ProcessQueue[Delivery] = ProcessQueue(queue, offset, self._options.limits, orderly=self._options.orderly)
-        cache.lease = lease
+        cache.lease, cache.stale_to = lease, stale_to
         cache.trail = self._offsets.trail(queue)
         cache.newest_ms = self._instance.host.wall_ms()
         cache.known_by = self._connection(queue)
@@ -152,6 +158,7 @@ class Assignment:
         The queues of other members are ignored, because the broker notifies those members too.
         """
         self.start_offsets.moved(queues)
+        self._replays = {queue: cache for queue, cache in self._replays.items() if queue not in queues}
         for queue in queues.keys() & self.taking.keys():
             self.taking[queue] = queues[queue]
         caches = [cache for cache in self.held() if cache.queue in queues]
@@ -206,6 +213,9 @@ class Assignment:
         if cache.dropped:
             return False
         if stored is None or stored <= cache.commit_offset:
+            return True
+        if stored <= cache.stale_to:  # the broker may have lost a seek; if it is another member's progress, messages only come twice
+            cache.committed = -1
             return True
         logger.info("%s is taken again: another member has read it up to %d meanwhile", cache.queue, stored)
         self.forget(cache)
@@ -303,6 +313,8 @@ class Assignment:
             text = "group %s: the lock of %s was lost, perhaps with others of that broker; such queues are taken again later"
             logger.log(level, text, self._options.group, cache.queue)
             self.forget(cache)
+            if cache.commit_offset < cache.stale_to:
+                self._replays[cache.queue] = cache
             nursery.start_soon(self._lost, cache)
             self.leaving.setdefault(cache.queue, cache)
 

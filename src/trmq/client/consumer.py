@@ -170,11 +170,14 @@ class Consumer(Controls, Generic[V]):
         raise StopAsyncIteration
 
     async def receive(self, timeout: float | None = None) -> Delivery[V] | None:
-        """The next message, or None if none comes within `timeout` seconds. Raises `ConnectionLost` if the consumer is closed."""
+        """The next message, or None if none comes within `timeout` seconds. After `Client.stop` it is None, also without a timeout.
+
+        Raises `ConnectionLost` if the consumer is closed.
+        """
         with trio.move_on_after(inf if timeout is None else max(timeout, 0)):
             async for message in self:
                 return message
-            if self.client_stops and timeout is not None:  # a loop like `while not mq.stopping` ends without an error
+            if self.client_stops:
                 await trio.sleep(STOPPED_WAIT)
                 return None
             raise ConnectionLost("this consumer is closed: receive inside its `with` block", definite=True)
@@ -189,6 +192,12 @@ class Consumer(Controls, Generic[V]):
                 self._refuse(message, reason_of(error))
                 return None
         return message
+
+    def take_again(self, message: Delivery) -> Delivery | None:
+        """For `serve`: the next try of a message that was put back, if no other worker has taken it."""
+        if (decode := self.options.decode) is None:
+            return message.cache.take_again(message)
+        return self._take_decoded(partial(message.cache.take_again, message), decode)
 
     @property
     def queues(self) -> tuple[MessageQueue, ...]:

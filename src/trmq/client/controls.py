@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 
+import trio
+
 from trmq.errors import ConfigError, ConnectionLost
 from trmq.message import RETRY_PREFIX, MessageQueue
 from trmq.wire.codes import RequestCode
@@ -44,6 +46,7 @@ class Controls:
         self._offsets = offsets
         self._start_pulling = pull
         self._pauses = Pauses()
+        self._seeking = trio.Lock()
 
     # --- pausing
 
@@ -135,6 +138,11 @@ class Controls:
         await self._move(await _ask_all(self._chosen(queues), partial(self.assignment.start_offsets.since, ms=whole_ms("ms", ms))))
 
     async def _move(self, targets: Mapping[MessageQueue, int]) -> None:
+        """One seek at a time. Otherwise a failed one would go back to the target of another that fails too."""
+        async with self._seeking:
+            await self._move_alone(targets)
+
+    async def _move_alone(self, targets: Mapping[MessageQueue, int]) -> None:
         old = [self._cache(queue) for queue in targets]
         masters = {queue.broker_name: self.instance.master(queue.topic, queue.broker_name) for queue in targets}
         if missing := sorted(name for name, at in masters.items() if at is None or self.instance.health.is_lost(at)):
@@ -161,6 +169,7 @@ class Controls:
         begun = [message for message in old.unfinished() if message.offset < offset and message.offset not in waiting]
         new = self.assignment.add(old.queue, offset, old.lease)
         new.known_by, new.suspended, new.busy = old.known_by, old.suspended, old.busy
+        new.stale_to = max(old.stale_to, old.commit_offset)
         new.inherit(begun)
         for message in begun:
             message.cache = new

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from hashlib import blake2b
+from math import inf
 
 import trio
 
@@ -52,6 +53,7 @@ class Handled:
         self._finish = finish
         self._put_back = put_back
         self._stamped = -1.0
+        self._forgotten_at = -inf
         self._delivered: dict[Delivery, Digest] = {}
         """The messages that the application has not decided yet."""
         self._waiting: dict[Digest, list[Delivery]] = {}
@@ -79,6 +81,8 @@ class Handled:
         return False
 
     def acked(self, message: Delivery) -> None:
+        if message.cache.dropped and message.cache.last_taken <= self._forgotten_at:
+            return  # it was in work when the offset was moved, so it has to come again
         if (digest := self._delivered.pop(message, None) or digest_of(message)) is None:
             return
         self._tell_time()
@@ -99,8 +103,9 @@ class Handled:
             self.not_acked(message)
 
     def forget(self) -> None:
-        """A tool has moved the group's offsets: somebody wants the messages again."""
+        """A seek or a tool has moved the group's offsets: somebody wants the messages again."""
         self._window.clear()
+        self._forgotten_at = trio.current_time()
 
     def _suppress(self, message: Delivery) -> None:
         self.suppressed += 1

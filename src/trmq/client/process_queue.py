@@ -12,9 +12,11 @@ Plain data: no clock, no I/O. Source: `ProcessQueue`, `DefaultMQPushConsumerImpl
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from math import inf
+from operator import attrgetter
 from typing import Generic, Protocol, TypeVar
 
 import attrs
@@ -66,6 +68,8 @@ class ProcessQueue(Generic[D]):
         self.limits = limits
         self.committed = -1
         """The last offset that was committed to the current broker, or -1."""
+        self.stale_to = 0
+        """The highest offset that a seek has replaced. A broker that dies may come back with it, and so may its slave."""
         self.trail = Trail()
         self.pending: deque[D] = deque()
         self.listed = False
@@ -139,15 +143,24 @@ class ProcessQueue(Generic[D]):
         return bool(self.pending) and not (self.busy or self.paused or self.closing or self.suspended)
 
     def put_back(self, message: D) -> None:
-        """Make a delivered, unfinished message the next one again."""
+        """Make a delivered, unfinished message pending again. The pending messages stay in offset order."""
         if not self.dropped:
-            self.pending.appendleft(message)
+            self.pending.insert(self._place(message), message)
         self.free()
 
     def take_again(self, message: D) -> D | None:
-        """Take `message` again if it was put back and is still next. An orderly queue gives None, because it keeps the order itself."""
-        next_one = self.pending[0] if self.pending and not self.orderly else None
-        return self.pending.popleft() if next_one is not None and next_one.offset == message.offset else None
+        """Take `message` again if it was put back and is still pending. An orderly queue gives None, because it keeps the order itself."""
+        at = self._place(message)
+        if self.orderly or at == len(self.pending) or (again := self.pending[at]).offset != message.offset:
+            return None
+        del self.pending[at]
+        return again
+
+    def _place(self, message: D) -> int:
+        """The number of pending messages before this one."""
+        if not self.pending or message.offset <= self.pending[0].offset:
+            return 0
+        return bisect_left(self.pending, message.offset, key=attrgetter("offset"))
 
     def free(self) -> None:
         """The application no longer handles a message of this orderly queue."""

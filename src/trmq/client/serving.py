@@ -115,7 +115,7 @@ async def _work_by_key(consumer: Consumer, handler: Handler, waiting: dict[str, 
                     message = line.popleft()
                     message.state = OPEN
                     await _handle(consumer, handler, message)
-                    if (again := message.cache.take_again(message)) is not None:
+                    if (again := consumer.take_again(message)) is not None:
                         line.appendleft(again)
                     await consumer.ready.yield_sometimes()
                     _drop_lost(line)
