@@ -10,7 +10,7 @@ import re
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, MutableMapping, MutableSequence, MutableSet, Sequence, Set
 from contextlib import suppress
-from dataclasses import fields, is_dataclass
+from dataclasses import fields, is_dataclass, replace
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -107,7 +107,7 @@ def make_converter(*, camel_case: bool = False, forbid_extra_keys: bool = False)
     converter.register_structure_hook_func(lambda kind: _origin(kind) is Literal, _read_literal)
     converter.register_structure_hook_factory(_is_list, _list_reader)
     converter.register_unstructure_hook_factory(_is_list, _list_writer)
-    converter.register_structure_hook_factory(lambda kind: _origin(kind) in (dict, Mapping, MutableMapping), _dict_reader)
+    converter.register_structure_hook_factory(_is_dict, _dict_reader)
     classes = _Classes(camel_case)
     converter.register_structure_hook_factory(_is_class, classes.reader)
     converter.register_unstructure_hook_factory(_is_class, classes.writer)
@@ -122,6 +122,10 @@ def _origin(kind: Any) -> Any:
 
 def _is_list(kind: Any) -> bool:
     return _origin(kind) in LISTS or is_namedtuple(kind)
+
+
+def _is_dict(kind: Any) -> bool:
+    return _origin(kind) in (dict, Mapping, MutableMapping)
 
 
 def _is_class(kind: Any) -> bool:
@@ -280,8 +284,7 @@ class _Classes:
     camel_case: bool
 
     def _renamed(self, kind: Any) -> dict[str, str]:
-        origin = _origin(kind)
-        names = [field.name for field in (attrs.fields(origin) if attrs.has(origin) else fields(origin))] if self.camel_case else []
+        names = [field.name for field in _fields(_origin(kind))] if self.camel_case else []
         return {name: re.sub(r"(?<=[^_])_(\w)", lambda found: found[1].upper(), name) for name in names}
 
     def _overrides(self, kind: Any) -> dict[str, Any]:
@@ -300,10 +303,13 @@ class _Classes:
 
     def writer(self, kind: Any, converter: cattrs.Converter) -> Callable[[Any], Any]:
         write_fields, origin = make_dict_unstructure_fn(kind, converter, **self._overrides(kind)), _origin(kind)
+        unsent = [field.name for field in _fields(origin) if not field.init and (field.eq if attrs.has(origin) else field.compare)]
 
         def write(value: Any) -> Any:
-            if not isinstance(value, origin):
-                raise Misfit(origin.__name__, value)
+            if type(value) is not origin:
+                _check_subclass(value, [origin], origin)
+            if unsent:
+                _check_unsent(value, unsent)
             return write_fields(value)
 
         return write
@@ -332,6 +338,7 @@ class _Classes:
         members = get_args(kind)
         if len(texts := [name_of(each) for each in members if each is str or each in AS_TEXT]) > 1:
             raise TypeError(f"{' and '.join(texts)} are both written as a string, so one union cannot hold both")
+        _check_collections(members)
         classes = [each for each in members if _is_class(each)]
         read_class = None if not classes else _hook(classes[0], converter) if len(classes) == 1 else self._chooser(classes, converter)
         rank = {int: -2, float: -1, str: 1}
@@ -346,6 +353,39 @@ class _Classes:
             raise Misfit(name_of(kind), value)
 
         return read
+
+
+def _fields(origin: Any) -> Sequence[Any]:
+    return attrs.fields(origin) if attrs.has(origin) else fields(origin)
+
+
+def _check_subclass(value: Any, classes: Sequence[Any], kind: Any) -> None:
+    """A value of a subclass arrives as its base class. So it must have no more fields."""
+    if not (bases := [each for each in classes if isinstance(value, each)]):
+        raise Misfit(name_of(kind), value)
+    known = {field.name for base in bases for field in _fields(base)}
+    if lost := [field.name for field in _fields(type(value)) if field.name not in known]:
+        raise ValueError(f"{name_of(kind)} lacks the field {lost[0]} of {type(value).__name__}: use a union with that class as the type")
+
+
+def _check_unsent(value: Any, names: Sequence[str]) -> None:
+    """A field with `init=False` is not sent. So the class must compute the same value again."""
+    again = attrs.evolve(value) if attrs.has(type(value)) else replace(value)
+    for name in names:
+        if getattr(again, name, None) != getattr(value, name, None):
+            raise ValueError(f"the field {name} has init=False, so its value would be lost: make it an argument of {type(value).__name__}")
+
+
+def _holds_class(kind: Any) -> bool:
+    return _is_class(kind) or any(map(_holds_class, get_args(kind)))
+
+
+def _check_collections(members: Sequence[Any]) -> None:
+    """A class ignores unknown fields. So it could read the items of another list or dict in its union, and drop their data."""
+    one_class = [each for each in members if _is_class(each)][:1]
+    for alike in (list(filter(_is_list, members)), [*one_class, *filter(_is_dict, members)]):
+        if len(alike) > 1 and any(map(_holds_class, alike)):
+            raise TypeError(f"nothing tells {' and '.join(map(name_of, alike))} apart: use a union of classes, as in `list[A | B]`")
 
 
 def _by_literal(classes: Sequence[Any]) -> Callable[[Any], Any] | None:
@@ -365,8 +405,8 @@ def _union_writer(kind: Any, converter: cattrs.Converter) -> Callable[[Any], Any
     classes = tuple(_origin(each) for each in get_args(kind) if _is_class(each))
 
     def write(value: Any) -> Any:
-        if _is_class(type(value)) and not isinstance(value, classes):
-            raise Misfit(name_of(kind), value)  # with the same fields, it would arrive as another class
+        if _is_class(type(value)) and type(value) not in classes:
+            _check_subclass(value, classes, kind)  # with the same fields, a stranger would arrive as another class
         return converter.unstructure(value)
 
     return write

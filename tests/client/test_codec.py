@@ -188,6 +188,44 @@ def test_a_type_that_cannot_work_is_refused_at_once() -> None:
         Codec(Item, "xml", None)
 
 
+@dataclass
+class Plain:
+    id: str
+
+
+@dataclass
+class Express(Plain):
+    by: str
+
+
+@dataclass
+class Stamped:
+    id: str
+    at: int = field(init=False, default=0)
+
+
+@pytest.mark.parametrize("kind", [Plain, Plain | Paid])
+def test_a_subclass_with_more_fields_is_not_sent_as_its_base(kind: Any) -> None:
+    codec = Codec(kind, "json", None)
+    assert codec.decode(codec.encode(type("Same", (Plain,), {})("1"))) == Plain("1")
+    with pytest.raises(trmq.MessageIllegal, match="lacks the field by"):
+        codec.encode(Express("1", "noon"))
+
+
+def test_a_field_without_init_is_refused_only_if_its_value_would_be_lost() -> None:
+    codec, value = Codec(Stamped, "json", None), Stamped("1")
+    assert codec.decode(codec.encode(value)) == value
+    value.at = 5
+    with pytest.raises(trmq.MessageIllegal, match="at has init=False"):
+        codec.encode(value)
+
+
+@pytest.mark.parametrize("kind", [list[Plain] | list[Express], dict[str, Plain] | dict[str, Express], Plain | dict[str, str]], ids=str)
+def test_a_union_in_which_a_class_could_read_another_member_is_refused(kind: Any) -> None:
+    with pytest.raises(trmq.ConfigError, match="nothing tells"):
+        Codec(kind, "json", None)
+
+
 def test_a_converter_of_ones_own() -> None:
     converter = trmq.make_converter(forbid_extra_keys=True)
     converter.register_unstructure_hook(Fraction, str)

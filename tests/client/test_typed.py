@@ -70,6 +70,7 @@ async def test_a_misfit_stays_until_its_dead_letter_is_stored(
     async with running() as lab, lab.connect() as mq:
         orders = await fill(mq, BAD)
         monkeypatch.setattr(Redelivery, "republish", refused)
+        monkeypatch.setattr(Redelivery, "send_back", refused)
         async with orders.consumer(group="g", from_where="first", orderly=orderly) as consumer:
             await take(consumer, 1 if orderly else 2)
             assert await consumer.receive(40) is None
@@ -83,6 +84,17 @@ async def test_a_misfit_stays_until_its_dead_letter_is_stored(
                 await message.ack()
         assert [dead.properties["DEAD_LETTER_REASON"] for dead in await dead_letters(mq)] == [REASON]
         assert await lag(mq) == 0
+
+
+async def test_a_misfit_whose_copy_is_refused_is_copied_by_the_broker(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def refused(*_: object, **__: object) -> bool:
+        return False
+
+    monkeypatch.setattr(Redelivery, "republish", refused)
+    async with running() as lab, lab.connect() as mq:
+        async with (await fill(mq, BAD)).consumer(group="g", from_where="first", orderly=True) as consumer:
+            await take(consumer, 2)
+        assert ([dead.body for dead in await dead_letters(mq)], await lag(mq)) == ([BAD], 0)
 
 
 async def test_a_body_that_cannot_be_unpacked_is_copied_by_the_broker(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -90,9 +90,9 @@ class Redelivery:
 
     async def refuse(self, message: Delivery, reason: str) -> None:
         """Make a dead letter with the reason. Only a copy that the consumer publishes can carry it, so the broker's own copy is made only
-        for a body that cannot be sent again."""
-        way = partial(self.republish, reason=reason) if _can_be_sent(message) else self.send_back
-        if not await self._copy(message, -1, way):
+        if that one fails, or if the body cannot be sent again."""
+        with_reason = [partial(self.republish, reason=reason)] if _can_be_sent(message) else []
+        if not await self._copy(message, -1, *with_reason, self.send_back):
             logger.warning("%r stays in its queue until a broker takes it as a dead letter: %s", message, reason)
             self.offer_later(message, LOCAL_RETRY)
             return
