@@ -54,7 +54,11 @@ async def lag(namesrv: str, group: str) -> int:
 
 @in_asyncio
 async def test_the_readme_passes_its_own_test(tmp_path: Path) -> None:
-    (tmp_path / "shop.py").write_text(readme_code("faststream-trmq"))
+    code = readme_code("faststream-trmq")
+    for line in "from shop import Order, broker, invoices\n", "@pytest.mark.asyncio\n":  # here it is one file, without pytest-asyncio
+        assert line in code
+        code = code.replace(line, "")
+    (tmp_path / "shop.py").write_text(code)
     await runpy.run_path(str(tmp_path / "shop.py"))["test_an_order_is_billed"]()
 
 
@@ -172,6 +176,37 @@ async def test_the_ack_policy_decides_about_a_failed_message(options: Any, error
             assert await mq.admin.dead_letters("g") == dead
             assert sum(one.max_offset for one in await mq.admin.topic_stats("%RETRY%g")) == len(tries) - 1
         assert await lag(server.namesrv, "g") == 0
+
+
+@in_asyncio
+async def test_under_manual_a_body_that_does_not_fit_is_nacked(trmq_broker: trmq.testing.RunningBroker) -> None:
+    broker, done = TrmqBroker(trmq_broker.namesrv, logger=None), asyncio.Event()
+
+    @broker.subscriber("t", group="g", from_where="first", ack_policy=AckPolicy.MANUAL, max_workers=1)
+    async def handle(number: int, message: TrmqMessage) -> None:
+        await message.ack()
+        done.set()
+
+    trmq_broker.create_topics({"t": 1})
+    async with broker:
+        await broker.publish_batch("oops", 1, topic="t")
+        await broker.start()
+        await done.wait()
+    assert await lag(trmq_broker.namesrv, "g") == 0
+
+
+@in_asyncio
+async def test_publish_does_not_wait_behind_a_failed_message_of_an_orderly_queue(broker: TrmqBroker) -> None:
+    seen = []
+
+    @broker.subscriber("t", group="g", orderly=True)
+    async def handle(number: int) -> None:
+        seen.append(number)
+
+    async with TestTrmqBroker(broker):
+        for body, key in (1, "a"), ("oops", "a"), (2, "a"), (3, "b"):
+            await broker.publish(body, "t", sharding_key=key)
+        assert seen == [1, 3]
 
 
 @in_asyncio

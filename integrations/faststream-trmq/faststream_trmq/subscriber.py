@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any, TypedDict, cast
@@ -14,8 +14,9 @@ from faststream._internal.constants import EMPTY
 from faststream._internal.endpoint.subscriber import SubscriberUsecase
 from faststream._internal.endpoint.utils import process_msg
 from faststream._internal.parser import DefaultCodec
-from faststream.exceptions import IncorrectState, SetupError
+from faststream.exceptions import IgnoredException, IncorrectState, SetupError
 from faststream.message import StreamMessage
+from faststream.response import Response
 
 import trmq
 
@@ -71,6 +72,8 @@ class Subscriber(SubscriberUsecase[trmq.Received]):
         self._held: Held[trmq.Consumer] | None = None
         self._busy: set[asyncio.Task[Any] | None] = set()
         """The workers that are in a handler."""
+        self.after_message: Callable[[Subscriber, trmq.Delivery], None] | None = None
+        """`TestTrmqBroker` watches the decisions."""
 
     @property
     def topics(self) -> list[str]:
@@ -148,8 +151,19 @@ class Subscriber(SubscriberUsecase[trmq.Received]):
                     await delivery.nack()  # no effect after a decision; FastStream makes none if it cannot parse the message
             finally:
                 self._busy.discard(task)
+            if self.after_message is not None:
+                self.after_message(self, delivery)
             if not self.running:
                 return
+
+    async def process_message(self, msg: trmq.Received) -> Response:
+        """Under MANUAL, an error nacks an undecided message. The handler may never have seen it, and it would stop its queue."""
+        try:
+            return await super().process_message(msg)
+        except Exception as error:
+            if self.ack_policy is AckPolicy.MANUAL and isinstance(msg, trmq.Delivery) and not isinstance(error, IgnoredException):
+                await msg.nack()
+            raise
 
     async def _end(self, workers: list[asyncio.Task[None]]) -> None:
         self.running = False

@@ -25,7 +25,7 @@ class TestTrmqBroker(TestBroker[TrmqBroker, TrmqBroker], broker=TrmqBroker):
     """`async with TestTrmqBroker(broker):` starts an empty trmq broker, and connects `broker` to it. `with_real=True` keeps its address.
 
     `publish` returns when the handlers have seen the message, and all messages that they published. It does not wait for a delayed message
-    or a redelivery, nor with `with_real=True`.
+    or a redelivery, nor for a message behind a failed one in an orderly queue, nor with `with_real=True`.
     """
 
     def __init__(self, broker: TrmqBroker, *, with_real: bool = False, connect_only: bool | None = None) -> None:
@@ -52,7 +52,11 @@ class TestTrmqBroker(TestBroker[TrmqBroker, TrmqBroker], broker=TrmqBroker):
         topics |= {publisher.topic for publisher in broker.publishers if isinstance(publisher, Publisher)}
         replace(connection, "namesrv", stack.enter_context(trmq.testing.broker(topics=sorted(topics))).namesrv)
         replace(connection, "client_options", connection.client_options | {"offsets_folder": stack.enter_context(TemporaryDirectory())})
-        replace(config, "broker_middlewares", (partial(_Waiting, _Work(broker)), *config.broker_middlewares))
+        work = _Work(broker)
+        replace(config, "broker_middlewares", (partial(_Waiting, work), *config.broker_middlewares))
+        for subscriber in broker.subscribers:
+            if isinstance(subscriber, Subscriber):
+                replace(subscriber, "after_message", work.decided)
 
     def create_publisher_fake_subscriber(self, broker: TrmqBroker, publisher: Publisher) -> tuple[Subscriber, bool]:
         """A subscriber with a group of its own, which feeds `publisher.mock`."""
@@ -68,25 +72,31 @@ class _Work:
 
     def __init__(self, broker: TrmqBroker) -> None:
         self._broker = broker
-        self._due: set[tuple[Subscriber, str]] = set()
+        self._due: dict[tuple[Subscriber, str], trmq.MessageQueue] = {}
         self._seen: set[tuple[Subscriber, str]] = set()
-        self._changed = asyncio.Condition()
+        self._blocked: set[tuple[Subscriber, trmq.MessageQueue]] = set()
+        """The orderly queues whose first message has failed, and waits for its next try."""
+        self._changed = asyncio.Event()
 
     def sent(self, cmd: TrmqPublishCommand, result: trmq.SendResult) -> None:
         for subscriber in self._broker.subscribers:
             if isinstance(subscriber, Subscriber) and subscriber.calls and cmd.destination in subscriber.topics:
                 tags = {tag.strip() for tag in subscriber.config.tags.split("||")}
                 if tags == {"*"} or cmd.options.get("tag") in tags:
-                    self._due.update((subscriber, key) for key in result.message_id.split(","))
+                    self._due.update(((subscriber, key), result.queue) for key in result.message_id.split(","))
 
-    async def seen(self, subscriber: Subscriber, key: str) -> None:
-        async with self._changed:
-            self._seen.add((subscriber, key))
-            self._changed.notify_all()
+    def seen(self, subscriber: Subscriber, key: str) -> None:
+        self._seen.add((subscriber, key))
+        self._changed.set()
+
+    def decided(self, subscriber: Subscriber, message: trmq.Delivery) -> None:
+        (self._blocked.add if message.cache.paused else self._blocked.discard)((subscriber, message.queue))
+        self._changed.set()
 
     async def finished(self) -> None:
-        async with self._changed:
-            await self._changed.wait_for(lambda: not any(subscriber.running for subscriber, _ in self._due - self._seen))
+        while any(due[0].running and (due[0], self._due[due]) not in self._blocked for due in self._due.keys() - self._seen):
+            self._changed.clear()
+            await self._changed.wait()
 
 
 class _Waiting(BaseMiddleware[TrmqPublishCommand]):
@@ -106,5 +116,5 @@ class _Waiting(BaseMiddleware[TrmqPublishCommand]):
         self, exc_type: type[BaseException] | None = None, exc_val: BaseException | None = None, exc_tb: TracebackType | None = None
     ) -> bool:
         if isinstance(self.msg, trmq.Delivery):
-            await self._work.seen(self.context.get_local("handler_"), self.msg.message_id)
+            self._work.seen(self.context.get_local("handler_"), self.msg.message_id)
         return False
