@@ -12,14 +12,14 @@ import trmq.sync
 
 
 class Command(BaseCommand):
-    help = "Ship each order that arrives. Ctrl-C stops it."
+    help = "Ship each order that arrives. SIGTERM or Ctrl-C stops it."
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         parser.add_argument("--count", type=int, help="stop after this many orders")
 
     def handle(self, *args: object, count: int | None, **options: object) -> None:
         with (
-            trmq.sync.connect(settings.NAMESRV_ADDR) as mq,
+            trmq.sync.connect(settings.NAMESRV_ADDR, stop_on_sigterm=True) as mq,
             mq.producer(group="shipping") as producer,
             mq.consumer("orders", group="shipping", from_where="first") as consumer,
         ):
