@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 
 DEFAULT_HOST: ContextVar[Host | None] = ContextVar("trmq.default_host", default=None)
 """A simulated cluster of `trmq.testing` sets this, so that the code under test needs no `host` argument."""
+OFFSETS_FOLDERS: dict[str, str] = {}
+"""The address of a running cluster of `trmq.testing` -> its default `offsets_folder`. So no test starts at another's offsets."""
 
 
 def connect(
@@ -49,7 +51,7 @@ def connect(
     if host is None:
         from .real_host import RealHost
 
-        host = RealHost(offsets_folder or _default_offsets_folder())
+        host = RealHost(offsets_folder or _default_offsets_folder(namesrv))
     opening = open_client(namesrv, host=host, default_topic_queues=default_topic_queues, drain_timeout=drain_timeout, tracing=tracing)
     if not stop_on_sigterm:
         return opening
@@ -58,9 +60,12 @@ def connect(
     return Sigterm().around(opening)  # now, because `trmq.sync` enters the block in another thread
 
 
-def _default_offsets_folder() -> str:
+def _default_offsets_folder(namesrv: str | Sequence[str]) -> str:
     from pathlib import Path
 
+    for address in [namesrv] if isinstance(namesrv, str) else namesrv:
+        if folder := OFFSETS_FOLDERS.get(address):
+            return folder
     try:
         return str(Path.home() / ".rocketmq_offsets")
     except RuntimeError:  # a user without a home, as in some containers: only broadcasting consumers need the folder

@@ -62,14 +62,31 @@ def _running(config: pytest.Config, options: dict[str, Any]) -> Iterator[Running
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
-    """A crash of its broker fails the test itself. It is probably the cause of any other failure."""
+    """A crash of its broker fails the test itself. It is probably the cause of any other failure. So does a swallowed `assert`."""
+    _check_marker(item)
+    _take_swallowed()
     try:
-        return (yield)
+        yield
+        if (error := _take_swallowed()) is not None:
+            error.add_note("this failed in a handler or in `with message:`, which only logs an error and nacks the message")
+            raise error
     finally:
         if (kind := getattr(sys.modules.get("trmq.testing"), "RunningBroker", None)) is not None:
             for value in (getattr(item, "funcargs", None) or {}).values():
                 if issubclass(type(value), kind):  # `isinstance` would wake another fixture's lazy object
                     _check(item.config, value)
+
+
+def _check_marker(item: pytest.Item) -> None:
+    names = getattr(item, "fixturenames", ())
+    if "trmq_session_broker" in names and "trmq_broker" not in names and item.get_closest_marker("trmq_broker"):
+        remedy = "use the fixture trmq_broker, or call trmq_session_broker.create_topics"
+        pytest.fail(f"the marker trmq_broker cannot change the shared trmq_session_broker: {remedy}", pytrace=False)
+
+
+def _take_swallowed() -> Exception | None:
+    swallowed = getattr(sys.modules.get("trmq.client.delivery"), "SWALLOWED", None)
+    return swallowed.pop() if swallowed else None
 
 
 def _check(config: pytest.Config, running: Any) -> None:

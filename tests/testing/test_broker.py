@@ -91,3 +91,13 @@ def test_a_client_that_stays_connected_does_not_delay_the_end() -> None:
         assert client.recv(1) == b""
     with pytest.raises(RuntimeError, match="inside its `with` block"):
         running.create_topics(["late"])
+
+
+def test_a_broadcasting_consumer_leaves_no_offsets_to_the_next_broker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    with trmq.testing.broker(topics={"a": 1}) as running, trmq.sync.connect(running.namesrv) as mq:
+        with mq.consumer("a", group="cache", broadcasting=True):
+            pass
+        assert list(tmp_path.rglob("offsets.json"))
+    assert not list(tmp_path.iterdir())

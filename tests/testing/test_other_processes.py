@@ -42,6 +42,16 @@ def test_a_broker_changes_no_signal_and_no_logging_and_is_not_rewritten(request)
 LAST = """
 import contextlib, threading, pytest, trmq
 
+def test_a_wrong_assert(trmq_broker):
+    with trmq.sync.connect(trmq_broker.namesrv) as mq, mq.producer() as producer:
+        producer.send("orders", b"tea")
+        with mq.consumer("orders", group="g", from_where="first") as consumer, next(consumer) as message:
+            assert message.body == b"coffee"
+
+@pytest.mark.trmq_broker(topics=["orders"])
+def test_a_marker_without_effect(trmq_session_broker):
+    pass
+
 def test_a_crash(trmq_broker, monkeypatch):
     def bug(*_):
         raise AssertionError("a bug in the broker")
@@ -93,7 +103,9 @@ def test_pytest_finds_the_plugin_and_runs_the_examples(tmp_path: Path, environme
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "pytest.ini").write_text("[pytest]\nasyncio_default_fixture_loop_scope = function\nfilterwarnings = error\n")
     out = run(tmp_path, environment, "-m", "pytest", "--strict-markers", "-p", "no:hypothesispytest", "-p", "no:anyio", "-p", "no:xdist")
-    assert re.search(r"= 1 failed, 9 passed in ", out), out
+    assert re.search(r"= 3 failed, 9 passed in ", out), out
+    assert re.search(r"FAILED test_\d.py::test_a_wrong_assert - Assert", out), out
+    assert "cannot change the shared trmq_session_broker" in out
     assert re.search(r"FAILED test_\d.py::test_a_crash - trmq\S+BrokerCrashed", out), out
     assert "AssertionError: a bug in the broker" in out
     assert "threads left: []" in out

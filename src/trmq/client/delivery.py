@@ -10,6 +10,7 @@ A local redelivery is a new `Delivery`. The first handler may still be in its `a
 from __future__ import annotations
 
 import logging
+from collections import deque
 from copy import copy
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self
@@ -32,6 +33,9 @@ logger = logging.getLogger("trmq.client")
 
 OPEN, DECIDED, LINED_UP = 0, 1, 2
 """The states of a delivery. One that is lined up waits in `serve` for an earlier message with its key."""
+
+SWALLOWED: deque[Exception] = deque(maxlen=1)
+"""The last failed `assert` that a delivery has only logged. The pytest plugin fails its test."""
 
 
 class DeliveryOwner(Protocol):
@@ -94,6 +98,7 @@ class Delivery(Received, Generic[V]):
             if not isinstance(error, Exception) or self.owner.raise_errors:
                 return False
             logger.warning("the handler of %r failed after its ack, nack or put_back; that decision stands", self, exc_info=error)
+            _swallow(error)
             return True
         if error is None:
             self.state = DECIDED
@@ -105,7 +110,13 @@ class Delivery(Received, Generic[V]):
                 self.owner.nacked(self, 0)
                 return False
             logger.warning("handling %r failed; %s", self, self.owner.after_failure(self), exc_info=error)
+            _swallow(error)
             self.owner.nacked(self, 0)
             return True
         self.owner.abandoned(self)
         return False
+
+
+def _swallow(error: Exception) -> None:
+    if isinstance(error, AssertionError) or (isinstance(error, ExceptionGroup) and error.subgroup(AssertionError)):
+        SWALLOWED.append(error)

@@ -14,7 +14,7 @@ from trmq.config.shape import ClusterShape, Mode, usual_slaves
 from trmq.errors import ConfigError
 
 from .blocking import BlockingCluster, RunningBroker, in_thread
-from .loopback import Loopback
+from .loopback import Loopback, own_offsets
 from .nodes import Cluster, Topics, open_cluster
 
 OUTSIDE = "TRMQ_TEST_NAMESRV"
@@ -51,7 +51,8 @@ def broker(*, topics: Topics = (), **settings: object) -> Iterator[RunningBroker
 
 
 def single(settings: dict[str, Any]) -> ClusterShape:
-    return ClusterShape(slaves=0, role="async_master", settings=settings)
+    """A broker's name is no name for a topic, and tests like the topic "a"."""
+    return ClusterShape(slaves=0, role="async_master", settings={"brokerName": "broker-a", **settings})
 
 
 def cluster(
@@ -122,4 +123,5 @@ class ClusterStarter:
 async def on_loopback(shape: ClusterShape, topics: Topics) -> AsyncIterator[Cluster]:
     with closing(Loopback()) as network:
         async with open_cluster(shape, network, topics) as running:
-            yield running
+            with own_offsets(running.namesrv):
+                yield running

@@ -15,7 +15,7 @@ from trmq.config.shape import ClusterShape
 from trmq.host import T
 from trmq.nursery import first_cause
 
-from .loopback import Loopback
+from .loopback import Loopback, own_offsets
 from .nodes import WAIT_S, Cluster, Topics, create_topics, open_cluster, settle
 
 
@@ -154,8 +154,9 @@ def in_thread(shape: ClusterShape, topics: Topics) -> Iterator[BlockingCluster]:
     async def main() -> None:
         with closing(Loopback()) as network:
             async with open_cluster(shape, network, topics) as cluster:
-                ready.set_result(cluster)
-                await trio.sleep_forever()
+                with own_offsets(cluster.namesrv):
+                    ready.set_result(cluster)
+                    await trio.sleep_forever()
 
     def tell(ended: Future[None]) -> None:
         if not ready.done():

@@ -7,16 +7,18 @@ from __future__ import annotations
 
 import socket
 import sys
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from weakref import WeakSet
 
 import trio
 
+from trmq.entry import OFFSETS_FOLDERS
 from trmq.errors import ConfigError
 from trmq.host import Address, Buffer, T
 from trmq.real_host import RealHost, RealStream
 from trmq.real_host.listener import RealListener
+from trmq.real_host.temporary import unmade_folder
 from trmq.sim.disk import Dead, SimDisk
 
 LOOPBACK = "127.0.0.1"
@@ -133,3 +135,13 @@ class LoopbackHost(RealHost):
 
     def local_ip(self) -> str:
         return LOOPBACK
+
+
+@contextmanager
+def own_offsets(namesrv: str) -> Iterator[None]:
+    """The broadcasting consumers of this cluster keep their offsets in a temporary folder. The first of them creates it."""
+    with unmade_folder("trmq-offsets-") as OFFSETS_FOLDERS[namesrv]:
+        try:
+            yield
+        finally:
+            del OFFSETS_FOLDERS[namesrv]
