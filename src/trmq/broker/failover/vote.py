@@ -105,13 +105,17 @@ class GroupVote:
         self._voter.on_lost(member, trio.current_time())
 
     async def _settle_file(self) -> None:
+        unsaved = None
         while True:
             try:
-                return await self._file.settle()
+                await self._file.settle()
+                break
             except DiskFull as error:
                 self._failover.problem = f"this voter cannot save its vote: {error}"
                 await trio.sleep(FULL_DISK_S)
-                self._election.ready()  # drops the answers so far
+                unsaved = self._election.ready().vote or unsaved  # drops the answers so far
+        if unsaved is not None:
+            await self._save(unsaved)
 
     async def _save(self, vote: Vote) -> None:
         """While the disk is full, the answers to new messages are dropped. Raft repeats what is lost."""
