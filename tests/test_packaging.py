@@ -72,9 +72,9 @@ def test_the_wheel_has_only_names_of_trmq(site: Path) -> None:
     assert (site / "trmq" / "sim" / "world.py").exists()
 
 
-def test_the_wheel_requires_four_packages_without_upper_limits(site: Path) -> None:
+def test_the_wheel_requires_few_packages_without_upper_limits(site: Path) -> None:
     required = [line for line in metadata(site).requires if "extra ==" not in line]
-    assert {re.sub(r">=[0-9.]+$", "", line) for line in required} == {"attrs", "cattrs", "msgspec", "trio"}
+    assert {re.sub(r">=[0-9.]+$", "", line) for line in required} == {"attrs", "cattrs", "msgspec", "outcome", "sniffio", "trio"}
 
 
 def test_the_lab_is_a_wheel_of_its_own(site: Path, tmp_path: Path) -> None:

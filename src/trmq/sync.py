@@ -12,7 +12,7 @@ from . import client, entry
 from .client.admin import Admin as _Admin
 from .faces.blocking import class_for, opened
 from .faces.proxies import arguments_of, is_live
-from .faces.trio_thread import TrioThread
+from .faces.trio_thread import InUse, TrioThread
 
 
 @arguments_of(entry.connect)
@@ -20,7 +20,8 @@ def connect(*args: Any, **options: Any) -> Any:
     """Open a client whose calls block. The arguments are those of `trmq.connect`.
 
     Clients, producers, consumers and readers are like files: use them in a `with` block, or call `close()`. Closing a client closes what
-    was opened without `with`. A client that is still open when the program ends is closed then. A forked child opens its own client.
+    was opened without `with`. A client that is still open when the program ends is closed then. One that is dropped is closed with a
+    `ResourceWarning`. A forked child opens its own client.
 
     >>> import trmq.sync
     >>> with trmq.sync.connect(namesrv) as mq, mq.producer() as producer:
@@ -30,7 +31,8 @@ def connect(*args: Any, **options: Any) -> Any:
     SEND_OK
     b'hello'
     """
-    thread = TrioThread(entry.connect(*args, **options))
+    in_use = InUse()
+    thread = TrioThread(entry.connect(*args, **options), in_use)
     return opened(thread, thread.open(thread.root))
 
 

@@ -33,7 +33,8 @@ def connect(
     """Open a client whose calls block. The arguments are those of `trmq.connect`.
 
     Clients, producers, consumers and readers are like files: use them in a `with` block, or call `close()`. Closing a client closes what
-    was opened without `with`. A client that is still open when the program ends is closed then. A forked child opens its own client.
+    was opened without `with`. A client that is still open when the program ends is closed then. One that is dropped is closed with a
+    `ResourceWarning`. A forked child opens its own client.
 
     >>> import trmq.sync
     >>> with trmq.sync.connect(namesrv) as mq, mq.producer() as producer:

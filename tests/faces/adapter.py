@@ -17,7 +17,7 @@ import trio
 from outcome import Error, Outcome
 
 import trmq.sync
-from trmq.faces.blocking import Decided
+from trmq.faces.blocking import BlockingDelivery
 from trmq.faces.proxies import Proxy, is_live
 
 
@@ -71,7 +71,7 @@ async def held(program: Program, opener: Callable[..., Any], *args: Any, **optio
 
 
 def adapt(program: Program, value: Any) -> Any:
-    if isinstance(value, Decided):
+    if isinstance(value, BlockingDelivery):
         return Message(program, value)
     return Adapter(program, value) if isinstance(value, Proxy) else value
 

@@ -14,6 +14,7 @@ import trio
 
 import trmq
 import trmq.aio
+from trmq.client.serving import check_serving
 from trmq.faces import guest, ticks
 
 
@@ -115,6 +116,29 @@ def test_a_cancellation_does_not_undo_a_decision(names: str, decision: str) -> N
             assert sum(each.lag for each in await mq.admin.progress(name, name)) == (decision == "none")
 
     asyncio.run(main())
+
+
+def test_a_plain_method_is_refused_in_another_thread_and_a_handle_outlives_its_client(names: str) -> None:
+    async def main() -> None:
+        async with trmq.aio.connect(names) as mq, mq.producer() as producer:
+            await producer.send("Plain", "x")
+            async with mq.consumer("Plain", group="Plain") as consumer:
+                consumer.pause()
+                with pytest.raises(trmq.ConfigError, match=r"resume\(\) was called outside the thread"):
+                    await asyncio.to_thread(consumer.resume)
+                assert consumer.paused() == set(consumer.queues) != set()
+            handle = await producer.enqueue("Plain", "x")
+        assert (await handle.result()).message_id == handle.unique_key
+
+    asyncio.run(main())
+
+
+def test_an_async_generator_is_no_handler() -> None:
+    async def handle(message: object) -> Any:
+        yield
+
+    with pytest.raises(trmq.ConfigError, match="remove its 'yield'"):
+        check_serving(handle, 1, None)
 
 
 def test_a_handler_that_awaits_something_cancelled_fails_alone(names: str) -> None:

@@ -44,7 +44,8 @@ with mq.consumer("Forked", group="Forked", from_where="first") as consumer, next
                 mq.close()
                 del mq, producer
                 gc.collect()
-                trmq.sync.connect(namesrv).producer().send("Forked", "child")
+                own = trmq.sync.connect(namesrv)
+                own.producer().send("Forked", "child")
             sys.exit(0)  # leaves the `with` blocks, and runs `atexit`
         print(os.wait()[1])
     print(next(consumer).body, producer.send("Forked", "again").status.name, addresses() == before != [])
@@ -74,6 +75,48 @@ def test_a_client_that_is_open_at_the_exit_commits_and_leaves(names: str) -> Non
     with trmq.sync.connect(names) as mq:
         for group in "Exit", "Daemon":
             assert sum(each.consumer_offset for each in mq.admin.progress(group, "Exit")) == 1
+
+
+CHILDREN = """
+import multiprocessing, os, socket, threading, trmq.sync
+
+def sockets(mq):
+    ends = [member["clientAddr"].rpartition(":") for member in mq.admin.members("Children")]
+    return {int(port) for _, _, port in ends}
+
+def ports():
+    for fd in range(3, 100):
+        try:
+            with socket.fromfd(fd, socket.AF_INET, socket.SOCK_STREAM) as copy:
+                yield from [copy.getsockname()[1]] if isinstance(copy.getsockname(), tuple) else []
+        except OSError:
+            pass
+
+def work(in_thread):
+    global producer
+    print("shares", bool(ours & set(ports())))
+    producer = trmq.sync.connect(namesrv).producer(linger=60)
+    def late():
+        threading.main_thread().join()
+        producer.enqueue("Children", "late")
+    threading.Thread(target=late).start() if in_thread else producer.enqueue("Children", "last")
+
+with trmq.sync.connect(namesrv) as mq:
+    mq.admin.create_topic("Children", queues=1)
+    consumer = mq.consumer("Children", group="Children", from_where="first")
+    ours = sockets(mq)
+    for in_thread in False, True:
+        child = multiprocessing.get_context("fork").Process(target=work, args=(in_thread,))
+        child.start()
+        child.join()
+        print(consumer.receive(timeout=10).body)
+    print(bool(ours & set(ports())), sockets(mq) == ours)
+"""
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")
+def test_a_child_of_multiprocessing_has_no_socket_of_its_parent_and_sends_its_buffer_at_its_end(names: str) -> None:
+    assert run(CHILDREN, names) == ["shares False", "b'last'", "shares False", "b'late'", "True True"]
 
 
 HANDLES = """

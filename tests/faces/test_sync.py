@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import signal
 import threading
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 import trio
+import trio.testing
 
 import sync_stub
 import trmq
 import trmq.sync
-from trmq.faces import proxies
+from trmq.client.producer import MANY
+from trmq.faces import feed, proxies
 
 
 @pytest.fixture
@@ -195,8 +198,91 @@ def test_an_async_handler_is_refused(mq: trmq.sync.Client) -> None:
         mq.serve("T", handle, group="g")
 
 
+def yields(message: object) -> Iterator[None]:
+    yield
+
+
+async def yields_async(message: object) -> AsyncIterator[None]:
+    yield
+
+
+@pytest.mark.parametrize("handler", [yields, yields_async, lambda message: yields(message), lambda message: yields_async(message)])
+def test_a_generator_is_no_handler_and_costs_no_try(mq: trmq.sync.Client, handler: Any) -> None:
+    mq.producer().send("Yields", "x")
+    with pytest.raises(trmq.ConfigError, match="remove its 'yield'"):
+        mq.serve("Yields", handler, group="Yields", from_where="first")
+    assert [each.consumer_offset for each in mq.admin.progress("Yields", "Yields") if each.consumer_offset > 0] == []
+
+
+def test_iterables_are_drawn_in_the_caller_s_thread(mq: trmq.sync.Client) -> None:
+    def drawn(*values: Any) -> Iterator[Any]:
+        for value in values:
+            assert threading.current_thread() is threading.main_thread()
+            yield value
+
+    def refilled() -> Iterator[bytearray]:
+        buffer = bytearray(1)
+        for buffer[0] in drawn(*b"ab"):
+            yield buffer
+
+    mq.admin.create_topic("Drawn", queues=1)
+    producer, reader = mq.producer(), mq.reader("Drawn")
+    producer.send("Drawn", "x", keys=drawn("k"))
+    producer.send_batch("Drawn", refilled())
+    results = producer.send_many("Drawn", bodies=refilled())
+    bodies = [message.body for message in reader.getmany(queues=drawn(*reader.queues()))]
+    assert bodies[:3] + [bodies[each.offset] for each in results] == [b"x", b"a", b"b", b"a", b"b"]
+
+
+def test_send_many_sends_while_its_generator_waits(mq: trmq.sync.Client) -> None:
+    def bodies() -> Iterator[str]:
+        yield "first"
+        assert consumer.receive(timeout=30).body == b"first"
+        yield "second"
+
+    mq.admin.create_topic("Waits", queues=1)
+    consumer = mq.consumer("Waits", group="Waits", from_where="first")
+    assert [each.offset for each in mq.producer().send_many("Waits", bodies())] == [0, 1]
+
+
+def test_send_many_draws_little_ahead_and_ctrl_c_ends_it(mq: trmq.sync.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def never(*args: Any, **options: Any) -> None:
+        await trio.sleep_forever()
+
+    async def when_stuck(self: feed.Feed) -> None:
+        await trio.testing.wait_all_tasks_blocked()
+        if self._bodies:
+            ctrl_c()
+        await taken(self)
+
+    producer, numbers, taken = mq.producer(), itertools.count(), feed.Feed._taken
+    producer._target._sender.send = never
+    monkeypatch.setattr(feed.Feed, "_taken", when_stuck)
+    with pytest.raises(KeyboardInterrupt):
+        producer.send_many("Endless", map(str, numbers))
+    assert next(numbers) == MANY + feed.AHEAD
+
+
+def test_a_handle_tells_its_result_after_the_client_has_closed(names: str) -> None:
+    with trmq.sync.connect(names) as mq, mq.producer() as producer:
+        handle = producer.enqueue("Handle", "x")
+    assert handle.result().message_id == handle.unique_key
+
+
+def test_a_dropped_client_warns_sends_its_buffer_and_ends(names: str, mq: trmq.sync.Client) -> None:
+    before = set(threading.enumerate())
+    producer = trmq.sync.connect(names).producer(linger=60)
+    (thread,) = [each for each in set(threading.enumerate()) - before if each.name == "trmq"]
+    producer.enqueue("Dropped", "x")
+    with pytest.warns(ResourceWarning, match="dropped while it was open"):
+        del producer
+    thread.join(30)
+    assert not thread.is_alive()
+    assert [message.body for message in mq.reader("Dropped").getmany()] == [b"x"]
+
+
 def test_a_callback_in_the_client_s_thread_cannot_wait_for_it(mq: trmq.sync.Client) -> None:
     with mq.producer() as producer:
-        assert len(producer.send_many("Callback", (producer.prepare("Callback", body) for body in "ab"))) == 2
+        assert producer.send("Callback", "x", selector=lambda queues, message: producer.group and queues[0]).queue.queue_id == 0
         with pytest.raises(trmq.ConfigError, match="must not wait for the client"):
             producer.send("Callback", "x", selector=lambda queues, message: producer.queues("Callback")[0])

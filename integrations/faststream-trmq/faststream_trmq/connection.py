@@ -16,7 +16,7 @@ from faststream.exceptions import IncorrectState
 import trmq
 import trmq.aio
 
-from .held import Held
+from .holder import Holder
 from .message import TrmqPublishCommand, parse
 
 
@@ -31,7 +31,7 @@ class Connection(ProducerProto[TrmqPublishCommand]):
         self._parser = ParserComposition(config.broker_parser, parse)
         self._decoder = ParserComposition(config.broker_decoder, self.codec.decode)
         self._config = config
-        self._held: Held[tuple[trmq.Client, trmq.Producer]] | None = None
+        self._held: Holder[tuple[trmq.Client, trmq.Producer]] | None = None
 
     @asynccontextmanager
     async def _connect(self) -> AsyncIterator[tuple[trmq.Client, trmq.Producer]]:
@@ -40,7 +40,7 @@ class Connection(ProducerProto[TrmqPublishCommand]):
 
     async def open(self) -> trmq.Client:
         if self._held is None or self._held.failed:
-            self._held = Held(self._connect())
+            self._held = Holder(self._connect())
         return await self.client()
 
     async def close(self) -> None:

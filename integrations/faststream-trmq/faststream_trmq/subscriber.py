@@ -21,7 +21,7 @@ from faststream.response import Response
 import trmq
 
 from .connection import Config
-from .held import Held
+from .holder import Holder
 from .message import Message, parse
 from .publisher import Replier
 from .schema import SubscriberSchema
@@ -69,7 +69,7 @@ class Subscriber(SubscriberUsecase[trmq.Received]):
     def __init__(self, config: SubscriberConfig, schema: SubscriberSchema) -> None:
         super().__init__(config, schema, schema.calls)
         self.config = config
-        self._held: Held[trmq.Consumer] | None = None
+        self._held: Holder[trmq.Consumer] | None = None
         self._busy: set[asyncio.Task[Any] | None] = set()
         """The workers that are in a handler."""
         self.after_message: Callable[[Subscriber, trmq.Delivery], None] | None = None
@@ -96,7 +96,7 @@ class Subscriber(SubscriberUsecase[trmq.Received]):
             await self.stop()
         await super().start()
         self._post_start()
-        self._held = Held(self._consuming())
+        self._held = Holder(self._consuming())
         try:
             await self._held.value()
         except BaseException:

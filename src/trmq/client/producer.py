@@ -7,7 +7,7 @@ certainly not stored. With `unknown=True` it may be stored, and `unique_key` fin
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Unpack
 
@@ -26,6 +26,13 @@ from .sender import Selector, Sender
 
 MANY = 256
 """The most sends that one `send_many` has in flight."""
+
+
+class NotYet:
+    """Stands among the bodies of `send_many` while another thread draws the next one. After `wait()` there may be more."""
+
+    def __init__(self, wait: Callable[[], Awaitable[object]]) -> None:
+        self.wait = wait
 
 
 class Producer:
@@ -140,18 +147,22 @@ class Producer:
         failures: dict[Exception, list[int]] = {}  # error -> message numbers; sends that wait for one route share its error
         order = KeyOrder()
 
-        def following() -> Iterator[tuple[int, Body | Message]]:
-            number = -1
+        def following() -> Iterator[tuple[int, Body | Message | NotYet]]:
+            number = 0
             try:
-                for number, body in enumerate(bodies):
+                for body in bodies:
                     yield number, body
+                    number += not isinstance(body, NotYet)
             except Exception as error:
-                failures[error] = [number + 1]
+                failures[error] = [number]
 
         numbered = following()
 
         async def work() -> None:
             for number, body in numbered:
+                if isinstance(body, NotYet):
+                    await body.wait()
+                    continue
                 try:
                     message = body if isinstance(body, Message) else self.prepare(topic, body)
                     async with order.turn(message.sharding_key):

@@ -34,11 +34,28 @@ def check_serving(handler: Handler, concurrency: int, ordered_by: str | None) ->
         raise ConfigError(f"concurrency={concurrency}: must be at least 1")
     if ordered_by not in (None, "sharding_key"):
         raise ConfigError(f"ordered_by={ordered_by!r}: only 'sharding_key' is known")
+    refuse_generator(handler)
     function = handler
     while isinstance(function, partial):
         function = function.func
     if not callable(function) or _is_plain(inspect.unwrap(function)):
         raise _not_async(handler)
+
+
+def refuse_generator(handler: object) -> None:
+    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+        raise has_yield(handler)
+
+
+def has_yield(handler: object) -> ConfigError:
+    return ConfigError(f"handler {getattr(handler, '__name__', handler)} is a generator, so a call does not run it: remove its 'yield'")
+
+
+class NotRun:
+    """The result of a face's wrapper whose handler has done nothing. `serve` ends with `error`."""
+
+    def __init__(self, error: ConfigError) -> None:
+        self.error = error
 
 
 def _is_plain(function: object) -> bool:
@@ -79,16 +96,14 @@ async def _handle(consumer: Consumer, handler: Handler, message: Delivery) -> No
 
 
 async def _call(handler: Handler, message: Delivery) -> None:
-    is_async = True
+    result: object = None
     async with message:
         answer = handler(message)
-        is_async = inspect.isawaitable(answer)
-        if is_async:
-            await answer
-        else:
+        result = await answer if inspect.isawaitable(answer) else NotRun(_not_async(handler))
+        if type(result) is NotRun:
             message.state = DECIDED  # neither acked nor nacked: the consumer ends, and the queue's next owner gets it
-    if not is_async:
-        raise _not_async(handler)
+    if type(result) is NotRun:
+        raise result.error
 
 
 async def _work(consumer: Consumer, handler: Handler) -> None:

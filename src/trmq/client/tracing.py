@@ -142,7 +142,7 @@ class TracedProducer(Producer):
             try:
                 return _carrying(part if isinstance(part, Message) else self.prepare(topic, part))
             except (MessageIllegal, TypeError):
-                return part  # `send_many` reports it, and sends the others
+                return part  # `send_many` reports it and sends the others, or waits if it is `NotYet`
 
         check_several(bodies)
         with self._span(topic, {}) as span:

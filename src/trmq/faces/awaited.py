@@ -20,9 +20,12 @@ from trmq.client import Consumer, Delivery
 from trmq.client.ready_queues import YIELD_EVERY, YIELD_S
 from trmq.client.serving import RUN_WORKER
 
-from .calls import Closed, until_closed
+from .calls import Closed, at_once, is_settled, until_closed
 from .guest import Guest
 from .proxies import Decisions, Method, Proxy, is_live, is_manager, proxy_class
+
+STATELESS = ("encode", "decode")
+"""The plain methods that any thread may call."""
 
 
 class Awaited(Proxy):
@@ -43,7 +46,7 @@ class Iterated(Awaited):
         kind = type(target)
         self._take_nowait: Callable[[], Any] = target.take_nowait if kind is Consumer or hasattr(kind, "take_nowait") else lambda: None
         self._asking = asyncio.Lock()
-        """Held while Trio is asked. No other task may overtake the message that is on its way."""
+        """Block while Trio is asked. No other task may overtake the message that is on its way."""
         self._turn = asyncio.Lock()
         self._left, self._yield_at = 0, 0.0
         self._decisions: Decisions | None = None
@@ -163,6 +166,8 @@ def _method(name: str, method: Method) -> Method:
     takes_handler = "handler" in signature(method).parameters
 
     def plain(self: Awaited, *args: Any, **options: Any) -> Any:
+        if name not in STATELESS:
+            self._guest.check_thread(name)
         return wrap(self._guest, getattr(self._target, name)(*args, **options))
 
     async def call(self: Awaited, *args: Any, **options: Any) -> Any:
@@ -171,7 +176,12 @@ def _method(name: str, method: Method) -> Method:
             with until_closed():
                 return await guest.run(partial(_Serving(guest).around, begin))
             return None
-        return wrap(guest, await guest.run(begin, self._target))
+        try:
+            return wrap(guest, await guest.run(begin, self._target))
+        except Closed:
+            if not is_settled(self._target):
+                raise
+        return at_once(begin())
 
     return call if iscoroutinefunction(method) else plain
 

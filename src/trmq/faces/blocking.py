@@ -9,16 +9,19 @@ from typing import Any, Self
 
 from trmq.client import Delivery, Received
 from trmq.client.delivery import OPEN
+from trmq.client.serving import NotRun, has_yield, refuse_generator
 from trmq.errors import ConfigError
 
-from .calls import Closed, Held, at_once, until_closed
+from .calls import Block, Closed, at_once, is_settled, until_closed
+from .feed import SEVERAL, Feed, drawn, is_lazy
 from .proxies import Decisions, Method, Proxy, is_live, is_manager, proxy_class
 from .trio_thread import FORKED, TrioThread
 
 
 class Blocking(Proxy):
-    def __init__(self, thread: TrioThread, target: Any, held: Held | None = None) -> None:
-        self._thread, self._target, self._held = thread, target, held
+    def __init__(self, thread: TrioThread, target: Any, block: Block | None = None) -> None:
+        self._thread, self._target, self._block = thread, target, block
+        self._in_use = thread.in_use()
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_") or not (hasattr(type(self._target), name) or hasattr(self._target, name)):
@@ -36,19 +39,19 @@ class Opened(Blocking):
     """What a context manager gave. It is open already, like a file: `with` only closes it."""
 
     def __enter__(self) -> Self:
-        if self._held is not None:
-            self._thread.loose.pop(self._held, None)
+        if self._block is not None:
+            self._thread.loose.pop(self._block, None)
         return self
 
     def __exit__(self, *error: object) -> None:
-        if self._held is not None:
-            self._held.body_failed = any(each is not None for each in error)
+        if self._block is not None:
+            self._block.body_failed = any(each is not None for each in error)
         self.close()
 
     def close(self) -> None:
         """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
-        if self._held is not None:
-            self._thread.release(self._held)
+        if self._block is not None:
+            self._thread.release(self._block)
 
 
 class Iterated(Opened):
@@ -63,11 +66,11 @@ class Iterated(Opened):
             raise StopIteration from None
 
 
-class Decided(Proxy, Received):
+class BlockingDelivery(Proxy, Received):
     """A delivery. Its methods run in the caller's thread and do not wait for Trio's."""
 
     def __init__(self, thread: TrioThread, target: Delivery) -> None:
-        self._thread, self._target = thread, target
+        self._thread, self._target, self._in_use = thread, target, thread.in_use()
         Decisions.take_over(target, thread.soon)
 
     def __getattr__(self, name: str) -> Any:
@@ -103,7 +106,7 @@ def _decide_again(message: Delivery, decision: Method) -> None:
 
 
 def _decision(name: str, method: Method) -> Method:
-    def decide(self: Decided, *args: Any, **options: Any) -> Any:
+    def decide(self: BlockingDelivery, *args: Any, **options: Any) -> Any:
         call = partial(getattr(self._target, name), *args, **options)
         return self._decide(call) if inspect.iscoroutinefunction(method) else call()
 
@@ -113,11 +116,18 @@ def _decision(name: str, method: Method) -> Method:
 def _method(name: str, method: Method) -> Method:
     waits, signature = inspect.iscoroutinefunction(method), inspect.signature(method)
     takes_handler = "handler" in signature.parameters
+    positional = [each for each, it in signature.parameters.items() if it.kind is it.POSITIONAL_OR_KEYWORD and each != "self"]
+    several_at = {at for at, each in enumerate(positional) if each in SEVERAL}
 
     def call(self: Blocking, *args: Any, **options: Any) -> Any:
         thread, target = self._thread, self._target
         function = getattr(target, name)
-        args = tuple(map(_unwrap, args))
+        if name == "send_many" and is_lazy((bound := inspect.signature(function).bind(*args, **options)).arguments["bodies"]):
+            bodies = bound.arguments["bodies"]
+            return Feed(thread).send(partial(_with_bodies, function, bound), bodies)
+        args = tuple(drawn(arg) if at in several_at else _unwrap(arg) for at, arg in enumerate(args))
+        for each in SEVERAL.intersection(options):
+            options[each] = drawn(options[each])
         if takes_handler:
             bound = inspect.signature(function).bind(*args, **options)
             bound.arguments["handler"] = _in_threads(thread, bound.arguments["handler"])
@@ -125,9 +135,19 @@ def _method(name: str, method: Method) -> Method:
                 return thread.run(partial(function, *bound.args, **bound.kwargs))
             return None
         begin = partial(function, *args, **options)
-        return wrap(thread, thread.run(begin, target) if waits else thread.plain(begin))
+        try:
+            return wrap(thread, thread.run(begin, target) if waits else thread.plain(begin))
+        except Closed:
+            if not is_settled(target):
+                raise
+        return at_once(begin())
 
     return call
+
+
+def _with_bodies(function: Method, bound: inspect.BoundArguments, bodies: object) -> Any:
+    bound.arguments["bodies"] = bodies
+    return function(*bound.args, **bound.kwargs)
 
 
 def _unwrap(value: object) -> object:
@@ -139,13 +159,14 @@ def _in_threads(thread: TrioThread, handler: Callable[..., object]) -> Callable[
     problem = f"handler {name} must be a plain function: write 'def', or serve an 'async def' with trmq.aio"
     if not callable(handler) or inspect.iscoroutinefunction(handler):
         raise ConfigError(problem)
+    refuse_generator(handler)
 
     async def handle(*args: object) -> object:
         result = await thread.in_thread(partial(handler, *[wrap(thread, arg) for arg in args]))
         if inspect.iscoroutine(result):  # it has done nothing, so the message must not be acked
             result.close()
-            raise ConfigError(problem)
-        return result
+            return NotRun(ConfigError(problem))
+        return NotRun(has_yield(handler)) if inspect.isgenerator(result) or inspect.isasyncgen(result) else None
 
     return handle
 
@@ -154,7 +175,7 @@ def _in_threads(thread: TrioThread, handler: Callable[..., object]) -> Callable[
 def class_for(kind: type) -> type:
     """The class of `trmq.sync` that stands for this class of the Trio client."""
     if issubclass(kind, Delivery):
-        base = Decided if kind is Delivery else class_for(Delivery)
+        base = BlockingDelivery if kind is Delivery else class_for(Delivery)
         return proxy_class(kind, base, "trmq.sync", _decision)
     if is_live(parent := kind.__mro__[1]) and not hasattr(kind, "__anext__"):  # a traced producer is a producer
         return proxy_class(kind, class_for(parent), "trmq.sync", _method)
@@ -170,6 +191,6 @@ def wrap(thread: TrioThread, value: Any) -> Any:
     return class_for(kind)(thread, value) if is_live(kind) else value
 
 
-def opened(thread: TrioThread, held: Held) -> Any:
-    kind: type = type(held.value)
-    return class_for(kind)(thread, held.value, held)
+def opened(thread: TrioThread, block: Block) -> Any:
+    kind: type = type(block.value)
+    return class_for(kind)(thread, block.value, block)

@@ -14,7 +14,7 @@ from typing import Any
 import trio
 from outcome import Value
 
-from trmq.client import Delivery, Received, SendResult
+from trmq.client import Delivery, PendingSend, Received, SendResult
 from trmq.errors import CLIENT_CLOSED, ConnectionLost
 
 logger = logging.getLogger("trmq.client")
@@ -136,7 +136,7 @@ def _for_caller(error: BaseException) -> BaseException:
     return closed
 
 
-class Held:
+class Block:
     """A context manager that one task enters and leaves, as Trio requires. Call `close` also if `open` fails or is cancelled."""
 
     def __init__(self, manager: AbstractAsyncContextManager[Any], workers: Workers) -> None:
@@ -200,6 +200,11 @@ def at_once(coroutine: Coroutine[Any, Any, Any]) -> Any:
         return end.value
     coroutine.close()
     raise RuntimeError(f"{coroutine!r} waits, but the methods of a message may only record a decision")
+
+
+def is_settled(target: object) -> bool:
+    """Whether the calls of `target` need no running client. The handle of a send keeps its outcome."""
+    return isinstance(target, PendingSend) and target.done
 
 
 def give_back(source: Any, result: object) -> None:

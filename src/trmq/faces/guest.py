@@ -19,7 +19,7 @@ from outcome import Outcome
 from trmq.client.scopes import open_scope
 from trmq.errors import ConfigError
 
-from .calls import Call, Closed, Held, Workers, give_back
+from .calls import Block, Call, Closed, Workers, give_back
 from .ticks import Ticks
 
 TAKEN = (
@@ -69,6 +69,14 @@ class Guest:
                 "this client was opened in another event loop: open one in each, or hand the call over by asyncio.run_coroutine_threadsafe"
             )
 
+    def check_thread(self, method: str) -> None:
+        """Raises `ConfigError` in another thread, where a plain method would change the client's state and then fail to wake its tasks."""
+        if get_ident() != self._ident and not self.ended.done():
+            raise ConfigError(
+                f"{method}() was called outside the thread of the client's event loop: call it in an 'async def', or hand it over by "
+                "loop.call_soon_threadsafe"
+            )
+
     def soon(self, function: Callable[..., object], *args: object) -> None:
         """Call `function` in the loop's thread: at once, if this is that thread or the guest has ended."""
         if get_ident() == self._ident or self.ended.done():
@@ -102,30 +110,30 @@ class Guest:
     async def hold(self, manager: AbstractAsyncContextManager[Any]) -> AsyncIterator[Any]:
         """If the manager fails while the body runs, the body is cancelled and the error is raised, as in `asyncio.TaskGroup`."""
         self.check_loop()
-        held, body = Held(manager, self._workers), asyncio.current_task()
+        block, body = Block(manager, self._workers), asyncio.current_task()
         assert body is not None
         cancelled_before, failed = body.cancelling(), False
 
         def interrupt() -> None:
             nonlocal failed
-            if not held.leave.is_set():
+            if not block.leave.is_set():
                 failed = body.cancel()
 
         try:
-            value = await self.run(held.open)
-            if held.ended.is_set():
+            value = await self.run(block.open)
+            if block.ended.is_set():
                 raise Closed
-            held.on_end = interrupt
+            block.on_end = interrupt
             yield value
         except BaseException as error:
-            held.body_failed = held.value is not None
+            block.body_failed = block.value is not None
             if not isinstance(error, asyncio.CancelledError) or not failed or body.uncancel() > cancelled_before:
                 raise
         finally:
-            held.leave.set()
+            block.leave.set()
             with suppress(Closed):
-                await self.run(held.close)
-            held.raise_error()
+                await self.run(block.close)
+            block.raise_error()
         if failed:
             raise Closed
 

@@ -3,7 +3,8 @@
 * An object is *live* if its class is trmq's and has a public coroutine method, or if it is an async iterator. A live object gets a proxy,
   wherever it comes from: a result, an attribute, an iteration. Other values pass unchanged.
 * A coroutine method runs in a Trio task. If its caller is interrupted, it is cancelled, and the messages that it returns are given back.
-* Other methods, and properties, run in Trio's thread.
+* Other methods, and properties, run in Trio's thread. `trmq.aio` refuses such a method in any other thread.
+* `trmq.sync` draws an iterable argument in the caller's thread, if `feed.SEVERAL` names its parameter.
 * An async context manager that a method returns is held by a Trio task.
 * A `Delivery` (or a subclass) is decided where its user is, because its methods never wait. `Decisions` takes that to Trio's thread.
 """

@@ -5,10 +5,11 @@ Ctrl-C can hit a caller at any line. So a caller only posts requests and waits; 
 
 from __future__ import annotations
 
-import atexit
 import logging
 import os
 import threading
+import warnings
+import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from contextvars import ContextVar, copy_context
@@ -20,11 +21,13 @@ from outcome import Outcome, capture
 from trmq.client import Client
 from trmq.errors import ConfigError
 
-from .calls import Call, Closed, Held, Workers, give_back
+from .calls import Block, Call, Closed, Workers, give_back
+from .exits import at_exit
 
 logger = logging.getLogger("trmq.client")
 
 FORKED = "this client was opened before the process forked, and its connections are the parent's: call trmq.sync.connect in the child"
+DROPPED = "a client of trmq.sync was dropped while it was open, and is closed now: keep one client for the process, or use `with`"
 _handling: ContextVar[TrioThread | None] = ContextVar("handling", default=None)
 """In a handler's thread: whose handler it is."""
 
@@ -57,22 +60,27 @@ def start_trio(main: Callable[[Gate], Awaitable[None]]) -> Callable[[], object]:
     return thread.join
 
 
+class InUse:
+    """Each proxy refers to its client's one instance, and Trio's thread does not. When it is collected, nobody can use the client."""
+
+
 class TrioThread:
     """Any thread may call the public methods. The thread ends with its client."""
 
-    def __init__(self, opening: AbstractAsyncContextManager[Client]) -> None:
-        self.loose: dict[Held, None] = {}
+    def __init__(self, opening: AbstractAsyncContextManager[Client], in_use: InUse) -> None:
+        self.loose: dict[Block, None] = {}
         """What is open but not in a `with` block. The client closes it."""
         self._pid = os.getpid()
         self._opening = opening
         self._join = start_trio(self._main)
-        atexit.register(self.close)
+        self._not_at_exit = at_exit(self.close)
+        self.in_use = weakref.ref(in_use, self._dropped)
 
     async def _main(self, ready: Gate) -> None:
         self._token, self._ident = trio.lowlevel.current_trio_token(), threading.get_ident()
         async with trio.open_nursery() as nursery:
             self._workers = Workers(nursery)
-            self.root = Held(self._client(), self._workers)
+            self.root = Block(self._client(), self._workers)
             self.root.on_end = nursery.cancel_scope.cancel
             ready.open()
             await trio.sleep_forever()
@@ -82,19 +90,19 @@ class TrioThread:
         """Consumers close first and producers last, because handlers send."""
         async with self._opening as client:
             yield client
-            await self._close_loose([held for held in list(self.loose) if hasattr(held.value, "__anext__")])
+            await self._close_loose([block for block in list(self.loose) if hasattr(block.value, "__anext__")])
             if self.loose:
                 await client.end_consumers()
             await self._close_loose(list(self.loose))
 
-    async def _close_loose(self, some: list[Held]) -> None:
-        for held in some:
-            held.leave.set()
-        for held in some:
-            await held.close()
-            self.loose.pop(held, None)
-            if held.error is not None:
-                logger.error("%r failed before its client closed", held.value, exc_info=held.error)
+    async def _close_loose(self, some: list[Block]) -> None:
+        for block in some:
+            block.leave.set()
+        for block in some:
+            await block.close()
+            self.loose.pop(block, None)
+            if block.error is not None:
+                logger.error("%r failed before its client closed", block.value, exc_info=block.error)
 
     # --- calls
 
@@ -122,14 +130,19 @@ class TrioThread:
     def _is_here(self) -> bool:
         return threading.get_ident() == self._ident and trio.lowlevel.in_trio_run() and not self.inherited
 
-    def run(self, begin: Callable[[], Awaitable[Any]], source: object = None) -> Any:
-        """Wait for a Trio function. Ctrl-C cancels it, and is raised when it has ended. A second Ctrl-C does not wait."""
+    def run(self, begin: Callable[[], Awaitable[Any]], source: object = None, *, meanwhile: Callable[[], None] | None = None) -> Any:
+        """Wait for a Trio function. Ctrl-C cancels it, and is raised when it has ended. A second Ctrl-C does not wait.
+
+        `meanwhile()` is called in this thread before the wait.
+        """
         if self._is_here():
-            raise ConfigError("a selector, generator or log handler runs in the client's own thread: it must not wait for the client")
+            raise ConfigError("a selector, decoder or log handler runs in the client's own thread: it must not wait for the client")
         gate = Gate()
         call = Call(begin, gate.open)
         try:
             self._post(self._workers.start, call)
+            if meanwhile is not None:
+                meanwhile()
             gate.wait()
         except (Closed, ConfigError):
             raise
@@ -168,38 +181,53 @@ class TrioThread:
 
     # --- context managers
 
-    def hold(self, manager: AbstractAsyncContextManager[Any]) -> Held:
-        held = Held(manager, self._workers)
-        self.loose[held] = None
-        return self.open(held)
+    def hold(self, manager: AbstractAsyncContextManager[Any]) -> Block:
+        block = Block(manager, self._workers)
+        self.loose[block] = None
+        return self.open(block)
 
-    def open(self, held: Held) -> Held:
+    def open(self, block: Block) -> Block:
         try:
-            self.run(held.open)
+            self.run(block.open)
         except BaseException:
-            self.release(held)
+            self.release(block)
             raise
-        return held
+        return block
 
-    def release(self, held: Held) -> None:
-        """Close `held`, and raise its error once. A forked child leaves it to the parent."""
+    def release(self, block: Block) -> None:
+        """Close `block`, and raise its error once. A forked child leaves it to the parent."""
         if self.inherited:
             return
-        if held is self.root and _handling.get() is self:
-            self.soon(held.leave.set)  # closing waits for this handler
+        if block is self.root and _handling.get() is self:
+            self.soon(block.leave.set)  # closing waits for this handler
             return
         try:
             with suppress(Closed):
-                self.run(held.close)
+                self.run(block.close)
         finally:
-            self.loose.pop(held, None)
-        if held is self.root:
+            self.loose.pop(block, None)
+        if block is self.root:
             self._join()
-            atexit.unregister(self.close)
-        held.raise_error()
+            self._not_at_exit()
+        block.raise_error()
 
     def close(self) -> None:
         self.release(self.root)
+
+    def _dropped(self, _: object) -> None:
+        """The garbage collector calls this at any line of any thread, so it must not wait."""
+        if not self.root.leave.is_set():
+            with suppress(Closed, ConfigError):
+                self._post(self._close_alone)
+                warnings.warn(DROPPED, ResourceWarning, stacklevel=2)
+
+    def _close_alone(self) -> None:
+        def end() -> None:
+            self._workers.nursery.cancel_scope.cancel()
+            self._not_at_exit()
+
+        self.root.body_failed, self.root.on_end = True, end  # nobody could catch an error, so it is logged
+        self.root.leave.set()
 
     # --- handlers
 

@@ -16,6 +16,7 @@ from trmq.errors import ConfigError
 from trmq.host import Address, Buffer, T
 
 from .disk import RealDisk
+from .forks import keep_from_children
 from .limits import open_files_max
 from .listener import RealListener
 from .os_errors import listen_error_message
@@ -44,7 +45,7 @@ class RealHost:
         ip, port = address
         try:
             with unless_no_thread():
-                return fast_stream(await trio.open_tcp_stream(ip, port))
+                return fast_stream(keep_from_children(await trio.open_tcp_stream(ip, port)))
         except UnicodeError as error:
             raise OSError(f"{ip!r} is not a valid host name: {error}") from error
         raise OSError(f"{ip} cannot be looked up: no more threads can be started; raise the limit of processes (ulimit -u)")

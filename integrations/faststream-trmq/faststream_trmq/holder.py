@@ -1,4 +1,4 @@
-"""`Held`: turns an `async with` block of trmq into FastStream's `start` and `stop`, which different tasks may call."""
+"""`Holder`: turns an `async with` block of trmq into FastStream's `start` and `stop`, which different tasks may call."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ logger = logging.getLogger("trmq.faststream")
 T = TypeVar("T")
 
 
-class Held(Generic[T]):
+class Holder(Generic[T]):
     """A task that stays inside `manager` until `release`."""
 
     def __init__(self, manager: AbstractAsyncContextManager[T]) -> None:
