@@ -6,6 +6,7 @@ Each figure is the least of several rounds, in microseconds. The faces take turn
 from __future__ import annotations
 
 import asyncio
+import itertools
 import sys
 import tempfile
 import time
@@ -81,10 +82,20 @@ def measure_sync(namesrv, group):
         costs = {"send, one at a time": (time.process_time() - began) / SINGLE}
         with mq.consumer("Backlog", group=group, from_where="first") as consumer:
             began = time.process_time()
-            for _ in range(MANY):
+            for _ in range(BACKLOG):
                 with next(consumer):
                     pass
-            return costs | {"consume, iterator": (time.process_time() - began) / MANY}
+            costs["consume, iterator"] = (time.process_time() - began) / BACKLOG
+        times, numbers = [], itertools.count(1)
+
+        def handle(message):
+            if (number := next(numbers)) in (1, BACKLOG):
+                times.append(time.process_time())
+            if number == BACKLOG:
+                mq.stop()
+
+        mq.serve("Backlog", handle, group=f"{group}-s", from_where="first")
+        return costs | {"consume, serve": (times[1] - times[0]) / BACKLOG}
 
 
 def main(rounds):

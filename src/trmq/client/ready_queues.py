@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from itertools import chain, islice
 
 import trio
 
@@ -67,6 +68,12 @@ class ReadyQueues:
                 cache.last_taken = trio.current_time()
                 return pending.popleft()
         return None
+
+    def peek(self, most: int) -> list[Delivery]:
+        """Some of the messages that `take_nowait` would give next, in that order. Not for orderly queues."""
+        pending = [cache.pending for cache in islice(self.caches, most) if cache.pending]
+        rounds = most if len(self.caches) <= most else 1
+        return [] if self.stopped else list(islice(chain.from_iterable(islice(zip(*pending, strict=False), rounds)), most))
 
     def offer(self, cache: ProcessQueue[Delivery], count: int = 1) -> None:
         """Wake up to `count` readers, if this queue can hand out a message now."""

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Callable
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from typing import Any, Self
 
 from trmq.client import Delivery, Received
 from trmq.client.delivery import OPEN
-from trmq.client.serving import NotRun, has_yield, refuse_generator
 from trmq.errors import ConfigError
 
-from .calls import Block, Closed, at_once, is_settled, until_closed
+from .calls import Block, Closed, at_once, give_back, is_settled, until_closed
 from .feed import SEVERAL, Feed, drawn, is_lazy
+from .handlers import InThreads
+from .loans import Loan
 from .proxies import Decisions, Method, Proxy, is_live, is_manager, proxy_class
 from .trio_thread import FORKED, TrioThread
 
@@ -55,13 +55,32 @@ class Opened(Blocking):
 
 
 class Iterated(Opened):
+    @cached_property
+    def _loan(self) -> Loan | None:
+        return self._thread.loans.of(self._target)
+
+    def _borrow(self) -> Any:
+        """The next message, if it is lent. Otherwise None."""
+        message = None
+        try:
+            if self._loan is not None and self._thread.may_borrow:
+                for message in self._loan.messages:  # unlike a call, this lets no signal in before the message has its name
+                    return wrap(self._thread, message)
+        except IndexError:
+            pass
+        except BaseException:
+            if message is not None:
+                self._thread.soon(give_back, self._target, message)
+            raise
+        return None
+
     def __iter__(self) -> Self:
         self._target.__aiter__()  # raises if it is closed
         return self
 
     def __next__(self) -> Any:
         try:
-            return wrap(self._thread, self._thread.run(self._target.__anext__, self._target))
+            return self._borrow() or wrap(self._thread, self._thread.run(self._target.__anext__, self._target))
         except (StopAsyncIteration, Closed):
             raise StopIteration from None
 
@@ -71,6 +90,8 @@ class BlockingDelivery(Proxy, Received):
 
     def __init__(self, thread: TrioThread, target: Delivery) -> None:
         self._thread, self._target, self._in_use = thread, target, thread.in_use()
+        if (loan := thread.loans.by_consumer.get(target.owner)) is not None:
+            target.owner = loan.decisions
         Decisions.take_over(target, thread.soon)
 
     def __getattr__(self, name: str) -> Any:
@@ -121,6 +142,8 @@ def _method(name: str, method: Method) -> Method:
 
     def call(self: Blocking, *args: Any, **options: Any) -> Any:
         thread, target = self._thread, self._target
+        if name == "receive" and isinstance(self, Iterated) and (message := self._borrow()) is not None:
+            return message
         function = getattr(target, name)
         if name == "send_many" and is_lazy((bound := inspect.signature(function).bind(*args, **options)).arguments["bodies"]):
             bodies = bound.arguments["bodies"]
@@ -130,9 +153,10 @@ def _method(name: str, method: Method) -> Method:
             options[each] = drawn(options[each])
         if takes_handler:
             bound = inspect.signature(function).bind(*args, **options)
-            bound.arguments["handler"] = _in_threads(thread, bound.arguments["handler"])
+            serving = InThreads(thread, bound.arguments["handler"], partial(wrap, thread))
+            bound.arguments["handler"] = serving.handle
             with until_closed():
-                return thread.run(partial(function, *bound.args, **bound.kwargs))
+                return thread.run(partial(serving.around, partial(function, *bound.args, **bound.kwargs)))
             return None
         begin = partial(function, *args, **options)
         try:
@@ -152,23 +176,6 @@ def _with_bodies(function: Method, bound: inspect.BoundArguments, bodies: object
 
 def _unwrap(value: object) -> object:
     return value._target if isinstance(value, Proxy) else value
-
-
-def _in_threads(thread: TrioThread, handler: Callable[..., object]) -> Callable[..., Awaitable[object]]:
-    name = getattr(handler, "__name__", repr(handler))
-    problem = f"handler {name} must be a plain function: write 'def', or serve an 'async def' with trmq.aio"
-    if not callable(handler) or inspect.iscoroutinefunction(handler):
-        raise ConfigError(problem)
-    refuse_generator(handler)
-
-    async def handle(*args: object) -> object:
-        result = await thread.in_thread(partial(handler, *[wrap(thread, arg) for arg in args]))
-        if inspect.iscoroutine(result):  # it has done nothing, so the message must not be acked
-            result.close()
-            return NotRun(ConfigError(problem))
-        return NotRun(has_yield(handler)) if inspect.isgenerator(result) or inspect.isasyncgen(result) else None
-
-    return handle
 
 
 @cache

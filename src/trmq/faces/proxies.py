@@ -73,12 +73,15 @@ def arguments_of(model: Callable[P, object]) -> Callable[[Callable[..., R]], Cal
 
 
 class Decisions:
-    """The owner of a delivery that has left Trio, until its decision arrives. `soon(function, *args)` calls in Trio's thread."""
+    """The owner of a delivery that has left Trio, until its decision arrives. `soon(function, *args)` calls in Trio's thread.
 
-    __slots__ = ("_owner", "_soon")
+    `for_acks` may take its place for acks.
+    """
 
-    def __init__(self, owner: DeliveryOwner, soon: Callable[..., object]) -> None:
-        self._owner, self._soon = owner, soon
+    __slots__ = ("_for_acks", "_owner", "_soon")
+
+    def __init__(self, owner: DeliveryOwner, soon: Callable[..., object], for_acks: Callable[..., object] | None = None) -> None:
+        self._owner, self._soon, self._for_acks = owner, soon, for_acks or soon
 
     @classmethod
     def take_over(cls, message: Delivery, soon: Callable[..., object]) -> Decisions:
@@ -94,7 +97,7 @@ class Decisions:
         decision(message, *args)
 
     def acked(self, message: Delivery) -> None:
-        self._soon(self._arrive, self._owner.acked, message)
+        self._for_acks(self._arrive, self._owner.acked, message)
 
     def nacked(self, message: Delivery, *args: object) -> None:
         self._soon(self._arrive, self._owner.nacked, message, *args)

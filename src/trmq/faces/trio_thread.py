@@ -23,6 +23,7 @@ from trmq.errors import ConfigError
 
 from .calls import Block, Call, Closed, Workers, give_back
 from .exits import at_exit
+from .loans import Loans
 
 logger = logging.getLogger("trmq.client")
 
@@ -70,6 +71,9 @@ class TrioThread:
     def __init__(self, opening: AbstractAsyncContextManager[Client], in_use: InUse) -> None:
         self.loose: dict[Block, None] = {}
         """What is open but not in a `with` block. The client closes it."""
+        self.loans = Loans(self.soon, self._tell_or_call)
+        self._posted: set[object] = set()
+        """A ticket for each function that Trio's thread has not called yet."""
         self._pid = os.getpid()
         self._opening = opening
         self._join = start_trio(self._main)
@@ -82,6 +86,7 @@ class TrioThread:
             self._workers = Workers(nursery)
             self.root = Block(self._client(), self._workers)
             self.root.on_end = nursery.cancel_scope.cancel
+            trio.lowlevel.add_instrument(self.loans)
             ready.open()
             await trio.sleep_forever()
 
@@ -114,10 +119,37 @@ class TrioThread:
     def _post(self, function: Callable[..., object], *args: object) -> None:
         if self.inherited:
             raise ConfigError(FORKED)
+        ticket = object()
         try:
-            self._token.run_sync_soon(function, *args)
+            self._posted.add(ticket)
+            self._token.run_sync_soon(self._arrive, ticket, function, args)
         except trio.RunFinishedError:
+            self._posted.discard(ticket)
             raise Closed from None
+        except BaseException:
+            self._posted.discard(ticket)
+            raise
+
+    def _tell(self, function: Callable[[], object]) -> bool:
+        """Post what leaves the lent messages valid. Returns False after the thread's end, and in a forked child."""
+        if not self.inherited:
+            with suppress(trio.RunFinishedError):
+                self._token.run_sync_soon(function)
+                return True
+        return False
+
+    def _tell_or_call(self, function: Callable[[], object]) -> None:
+        if self._is_here() or not self._tell(function):
+            function()
+
+    def _arrive(self, ticket: object, function: Callable[..., object], args: tuple[object, ...]) -> None:
+        self._posted.discard(ticket)
+        function(*args)
+
+    @property
+    def may_borrow(self) -> bool:
+        """Whether the lent messages are still the next ones. A `put_back` that is on its way would change that."""
+        return not self._posted and not self.inherited
 
     def soon(self, function: Callable[..., object], *args: object) -> None:
         """Have Trio's thread call `function` before all later calls, and do not wait. After that thread's end, call it here."""
@@ -231,7 +263,7 @@ class TrioThread:
 
     # --- handlers
 
-    async def in_thread(self, function: Callable[[], object]) -> object:
+    async def in_thread(self, function: Callable[[], object], on_cancel: Callable[[], object] = lambda: None) -> object:
         """Run a handler in a thread. Nothing can stop a thread, so after a cancellation it has `drain_timeout` seconds to finish."""
         outcomes: list[Outcome[object]] = []
         ended, context = trio.Event(), copy_context()
@@ -241,13 +273,13 @@ class TrioThread:
             outcomes.append(capture(context.run, function))
 
         def then() -> None:
-            with suppress(Closed, ConfigError):  # the handler was left behind, or has forked
-                self._post(ended.set)
+            self._tell(ended.set)
 
         start_thread(work, then)
         try:
             await ended.wait()
         except trio.Cancelled:
+            on_cancel()
             with trio.move_on_after(self.root.value._drain_timeout, shield=True):
                 await ended.wait()
             if not ended.is_set():

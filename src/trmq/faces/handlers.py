@@ -1,0 +1,105 @@
+"""The handlers of `serve` in `trmq.sync`: plain functions that run in threads."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import copy_context
+from functools import partial
+from typing import Any, Self
+
+import trio
+
+from trmq.client import Consumer, Delivery
+from trmq.client.delivery import DECIDED
+from trmq.client.serving import RUN_WORKER, NotRun, has_yield, refuse_generator
+from trmq.errors import ConfigError
+
+from .calls import at_once
+from .loans import Loan
+from .trio_thread import TrioThread
+
+
+class InThreads:
+    """One `serve`. `wrap(message)` makes the proxy that the handler gets."""
+
+    def __init__(self, thread: TrioThread, handler: Callable[..., object], wrap: Callable[[Delivery], object]) -> None:
+        self._thread, self._handler, self._wrap = thread, handler, wrap
+        if not callable(handler) or inspect.iscoroutinefunction(handler):
+            raise self._not_plain()
+        refuse_generator(handler)
+
+    def _not_plain(self) -> ConfigError:
+        name = getattr(self._handler, "__name__", repr(self._handler))
+        return ConfigError(f"handler {name} must be a plain function: write 'def', or serve an 'async def' with trmq.aio")
+
+    def _call(self, proxy: object) -> NotRun | None:
+        result = self._handler(proxy)
+        if inspect.iscoroutine(result):
+            result.close()
+            return NotRun(self._not_plain())
+        return NotRun(has_yield(self._handler)) if inspect.isgenerator(result) or inspect.isasyncgen(result) else None
+
+    async def handle(self, message: Delivery) -> object:
+        """The handler for a worker that is a Trio task. Its last handler may have outlasted a cancellation."""
+        try:
+            await trio.lowlevel.checkpoint_if_cancelled()
+        except trio.Cancelled:
+            await message.put_back()
+            raise
+        return await self._thread.in_thread(partial(self._call, self._wrap(message)))
+
+    async def _handle_here(self, message: Delivery) -> object:
+        return copy_context().run(self._call, self._wrap(message))
+
+    async def around(self, begin: Callable[[], Awaitable[object]]) -> object:
+        RUN_WORKER.set(self._run_worker)
+        return await begin()
+
+    async def _run_worker(
+        self, work: Callable[..., Coroutine[Any, Any, None]], consumer: Consumer, handler: object, *lines: object
+    ) -> None:
+        """With a loan, the worker itself moves into the thread, and stays while it finds messages. The lines of keys cannot move."""
+        loan = None if lines else self._thread.loans.of(consumer)
+        if loan is None:
+            return await work(consumer, handler, *lines)
+        async for message in consumer:
+            run = _Run(self._thread, consumer, loan, message)
+            try:
+                await self._thread.in_thread(partial(run.work, work, self._handle_here), run.end)
+            finally:
+                run.current.state = DECIDED  # if the handler is left behind, its message goes back to the group
+            await trio.lowlevel.checkpoint_if_cancelled()
+        return None
+
+
+class _Run:
+    """A consumer as a worker sees it in a thread: one message, and then the lent ones. It never waits."""
+
+    def __init__(self, thread: TrioThread, consumer: Consumer, loan: Loan, first: Delivery) -> None:
+        self.current = first
+        self._thread, self._consumer, self._loan = thread, consumer, loan
+        self._begun = self._ended = False
+
+    def work(self, work: Callable[..., Coroutine[Any, Any, None]], handler: object) -> None:
+        at_once(work(self, handler))
+
+    def end(self) -> None:
+        self._ended = True
+
+    def stop(self) -> None:
+        self._thread.soon(self._consumer.stop)
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Delivery:
+        if self._begun:
+            if self._ended or not self._thread.may_borrow:
+                raise StopAsyncIteration
+            try:
+                self.current = next(self._loan.messages)
+            except IndexError:
+                raise StopAsyncIteration from None
+        self._begun, self.current.owner = True, self._loan.decisions
+        return self.current
