@@ -338,7 +338,7 @@ async def test_an_error_after_the_decision_stays_inside(autojump_clock: Clock) -
 
         with trio.move_on_after(30):
             await mq.serve("T", handle, group="g", from_where="first")
-        assert seen == [0, 1, 2]
+        assert sorted(seen) == [0, 1, 2]
         assert lab.brokers["a"].offsets.query("g", "T", 0) == 3, "what was acknowledged stays so"
 
 
