@@ -305,3 +305,15 @@ async def test_options_that_cannot_work_are_refused(autojump_clock: MockClock, o
         with pytest.raises(ConfigError, match=next(iter(options))):
             async with mq.producer(**options):
                 pass
+
+
+async def test_a_status_that_is_not_ok_is_logged_once_a_minute(autojump_clock: MockClock, caplog: pytest.LogCaptureFixture) -> None:
+    async with running() as lab:
+        lab.crash()
+        await lab.start_master(broker_role="SYNC_MASTER")
+        async with lab.connect() as mq, mq.producer() as producer:
+            for pause, warnings in (0, 1), (1, 1), (60, 2):
+                await trio.sleep(pause)
+                await producer.enqueue("T", b"x")
+                await producer.flush()
+                assert caplog.text.count("with the status SLAVE_NOT_AVAILABLE") == warnings

@@ -18,6 +18,7 @@ import sync_stub
 import trmq
 import trmq.sync
 from trmq.client.producer import MANY
+from trmq.client.serving import RUN_WORKER
 from trmq.faces import feed, proxies
 
 
@@ -286,3 +287,25 @@ def test_a_callback_in_the_client_s_thread_cannot_wait_for_it(mq: trmq.sync.Clie
         assert producer.send("Callback", "x", selector=lambda queues, message: producer.group and queues[0]).queue.queue_id == 0
         with pytest.raises(trmq.ConfigError, match="must not wait for the client"):
             producer.send("Callback", "x", selector=lambda queues, message: producer.queues("Callback")[0])
+
+
+def test_ctrl_c_at_the_end_of_enqueue_names_the_message(mq: trmq.sync.Client) -> None:
+    producer = mq.producer()
+    producer._target.enqueue = interrupted(producer._target.enqueue)
+    with pytest.raises(KeyboardInterrupt, match="is enqueued; its unique key"):
+        producer.enqueue("Noted", "x")
+
+
+def test_an_ack_after_the_client_s_end_only_warns(mq: trmq.sync.Client, caplog: pytest.LogCaptureFixture) -> None:
+    mq.producer().send("TooLate", "x")
+    message = next(mq.consumer("TooLate", group="TooLate", from_where="first", duplicate_window=10))
+    mq.close()
+    message.ack()
+    assert caplog.text.count("after its consumer had closed") == 1
+
+
+def test_a_handler_could_serve_with_a_trio_client_of_its_own(mq: trmq.sync.Client) -> None:
+    seen = []
+    mq.producer().send("Nested", "x")
+    mq.serve("Nested", lambda message: (seen.append(RUN_WORKER.get()), mq.stop()), group="Nested", from_where="first")
+    assert seen == [RUN_WORKER.get()]

@@ -168,3 +168,14 @@ async def test_the_kept_thread_ends_with_its_disk(tmp_path: Path) -> None:
     gc.collect()
     threads[0].join(10)
     assert not threads[0].is_alive()
+
+
+async def test_a_name_is_looked_up_while_python_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def refused(*work: object, **options: object) -> None:
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    host = RealHost(tmp_path)
+    (listener,) = await host.listen(("127.0.0.1", 0))
+    monkeypatch.setattr(trio.to_thread, "run_sync", refused)
+    async with listener, await host.connect(("localhost", host.bound(listener)[1])) as stream:
+        assert host.ends(stream)[1] == host.bound(listener)

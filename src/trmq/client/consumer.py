@@ -262,7 +262,7 @@ class Consumer(Controls, Generic[V]):
         if self.closed:
             self.stall_warnings.acked_late()
         self._finish(message)
-        if self.handled is not None:
+        if self.handled is not None and not self.closed:  # the window needs Trio's clock, and a face's Trio may have ended
             self.handled.acked(message)
 
     def _finish(self, message: Delivery) -> None:

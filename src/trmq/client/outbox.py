@@ -14,6 +14,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Sequence
+from math import inf
 
 import trio
 
@@ -22,7 +23,7 @@ from trmq.message import MessageQueue
 from trmq.signals import Broadcast, Signal
 
 from .batch_send import send_together
-from .messages import Message, SendResult
+from .messages import Message, SendResult, SendStatus
 from .retry import Verdict, judge_send
 from .send_buffer import BufferLimits, Entry, Request, SendBuffer
 from .sender import CLOSED, Selector, Sender, note_unknown
@@ -31,6 +32,8 @@ logger = logging.getLogger("trmq.client")
 
 YIELD_S = 0.002
 """While the buffer has room, `enqueue` lets other tasks run after this many seconds."""
+WARN_S = 60.0
+"""The least time between two warnings about the status of enqueued messages."""
 FAILED_NOTE = "an enqueued message has failed, so each later flush() of this producer raises"
 """The faces copy the notes of an error to a cancellation that takes its place."""
 
@@ -113,6 +116,7 @@ class Outbox:
         self._scope: trio.CancelScope | None = None
         self._closed = False
         self._yield_at = 0.0
+        self._warn_at = -inf
 
     def _queues(self, topic: str) -> Sequence[MessageQueue]:
         route = self._sender.instance.known_route(topic)
@@ -265,7 +269,16 @@ class Outbox:
             self._unseen[entry] = outcome
             self._failures.append(outcome)
             self._failed_count += 1
+        elif not entry.watched and isinstance(outcome, SendResult) and outcome.status is not SendStatus.SEND_OK:
+            self._warn_of_status(outcome)
         entry.wake()
+
+    def _warn_of_status(self, result: SendResult) -> None:
+        """The message is stored, so nothing raises. But it may lack its flush or its second copy."""
+        if (now := trio.current_time()) >= self._warn_at:
+            self._warn_at = now + WARN_S
+            text = "an enqueued message is stored in %s, but with the status %s; result() tells the status of each message"
+            logger.warning(text, result.queue, result.status.name)
 
     def _give_up(self) -> None:
         """Fail all unfinished messages, and end the tasks."""

@@ -74,13 +74,16 @@ def _not_async(handler: object) -> ConfigError:
 async def serve(consumer: Consumer, handler: Handler, concurrency: int, ordered_by: str | None) -> None:
     """Run until cancelled, or until the consumer ends."""
     waiting: dict[str, deque[Delivery]] = {}
+    run_worker = RUN_WORKER.get()
     try:
         async with trio.open_nursery() as nursery:
+            token = RUN_WORKER.set(_run_here)  # the handlers inherit this context, and may serve with another client
             for _ in range(concurrency):
                 if ordered_by is None:
-                    nursery.start_soon(RUN_WORKER.get(), _work, consumer, handler)
+                    nursery.start_soon(run_worker, _work, consumer, handler)
                 else:
-                    nursery.start_soon(RUN_WORKER.get(), _work_by_key, consumer, handler, waiting)
+                    nursery.start_soon(run_worker, _work_by_key, consumer, handler, waiting)
+            RUN_WORKER.reset(token)
     except BaseExceptionGroup as group:
         if (error := find_error(group, ConfigError, KeyboardInterrupt, SystemExit)) is not None:
             raise error from None

@@ -38,6 +38,7 @@ class StallWarnings:
     def __init__(self, group: str) -> None:
         self._group = group
         self._told: dict[str, float] = {}
+        self._told_late = False
         self._current: dict[str, tuple[str, float]] = {}
         """Each reason, and until when it counts unless it is seen again."""
         self._taken = self._taken_by = 0.0
@@ -64,9 +65,11 @@ class StallWarnings:
         self._tell(topic, f"group {self._group} gets no messages of topic {topic}: {reason}", LASTS_A_ROUND)
 
     def acked_late(self) -> None:
-        """The application has acked a message of a closed consumer."""
-        remedy = "finish each message inside the consumer's `with` block"
-        self._tell("late", f"a message was acknowledged after its consumer had closed, so group {self._group} gets it again; {remedy}")
+        """The application has acked a message of a closed consumer. This warns once, and reads no clock: a face's Trio may have ended."""
+        if not self._told_late:
+            self._told_late = True
+            remedy = "finish each message inside the consumer's `with` block"
+            logger.warning("a message was acknowledged after its consumer had closed, so group %s gets it again; %s", self._group, remedy)
 
     def conflict(self, topics: str) -> None:
         """A broker has seen members with different subscriptions."""

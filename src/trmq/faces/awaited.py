@@ -49,7 +49,7 @@ class Iterated(Awaited):
         """Block while Trio is asked. No other task may overtake the message that is on its way."""
         self._turn = asyncio.Lock()
         self._left, self._yield_at = 0, 0.0
-        self._decisions: Decisions | None = None
+        self._decisions = Decisions(target, guest.soon)
 
     def __aiter__(self) -> Self:
         self._target.__aiter__()  # raises if it is closed
@@ -62,10 +62,8 @@ class Iterated(Awaited):
         if self._left < 0 or guest.now() >= self._yield_at:
             await self._pass_turn()
         message = (None if self._asking.locked() else self._take_nowait()) or await self._ask()
-        if type(message) is not Delivery:
+        if type(message) is not Delivery or message.owner is not self._target:  # a message from an admin tool has its own owner
             return wrap(guest, message)
-        if self._decisions is None:
-            self._decisions = Decisions.take_over(message, guest.soon)
         message.owner = self._decisions
         return message
 

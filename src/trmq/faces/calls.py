@@ -77,6 +77,8 @@ class Call:
             interruption.add_note(note)
         if isinstance(self.result, SendResult):
             interruption.add_note(f"the message is stored; its unique key is {self.result.message_id}")
+        elif isinstance(self.result, PendingSend):
+            interruption.add_note(f"the message is enqueued; its unique key is {self.result.unique_key}")
 
 
 class Workers:

@@ -3,26 +3,38 @@
 from __future__ import annotations
 
 import atexit
+import os
 import sys
 import threading
 from collections.abc import Callable
 
 
 def at_exit(function: Callable[[], object]) -> Callable[[], None]:
-    """Call `function` when the process ends, after its threads. Returns a function that takes this back."""
-    atexit.register(function)
-    finalizer = None
-    if "multiprocessing" in sys.modules and sys.modules["multiprocessing"].parent_process() is not None:
+    """Call `function` when the process ends, after its threads. Keep the result: a call of it takes this back."""
+    return _AtExit(function).cancel
+
+
+class _AtExit:
+    def __init__(self, function: Callable[[], object]) -> None:
+        self._function, self._pid = function, os.getpid()
+        self._cancel_finalizer: Callable[[], None] = lambda: None
+        atexit.register(function)
+        if "multiprocessing.util" in sys.modules:  # each child has imported it
+            from multiprocessing import parent_process, util
+
+            util.register_after_fork(self, _AtExit._add_finalizer)  # a forkserver's child imports the program before it knows its parent
+            if parent_process() is not None:
+                self._add_finalizer()
+
+    def _add_finalizer(self) -> None:
         from multiprocessing.util import Finalize
 
-        finalizer = Finalize(None, _after_threads, (function,), exitpriority=0)
+        if os.getpid() == self._pid:
+            self._cancel_finalizer = Finalize(None, _after_threads, (self._function,), exitpriority=0).cancel
 
-    def cancel() -> None:
-        atexit.unregister(function)
-        if finalizer is not None:
-            finalizer.cancel()
-
-    return cancel
+    def cancel(self) -> None:
+        atexit.unregister(self._function)
+        self._cancel_finalizer()
 
 
 class _Last(threading.Thread):

@@ -6,6 +6,7 @@ The first client of a loop starts the guest, and the last one to close ends it.
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
@@ -26,6 +27,10 @@ TAKEN = (
     "Trio already runs in this thread, so trmq.aio cannot start it. If trio_asyncio is imported, use trmq.connect with "
     "trmq.trio_asyncio; otherwise close the clients of this thread's other event loop"
 )
+FORKED = (
+    "this process was forked while a client of trmq.aio was open, so this thread cannot open another: use trmq.sync here, "
+    "or the start method 'spawn' or 'forkserver'"
+)
 
 
 class Guest:
@@ -33,7 +38,8 @@ class Guest:
 
     def __init__(self) -> None:
         if trio.lowlevel.in_trio_run():
-            raise ConfigError(TAKEN)
+            raise ConfigError(FORKED if any(each.pid != os.getpid() for each in _guests.values()) else TAKEN)
+        self.pid: int = os.getpid()
         self.users = 0
         self.loop = asyncio.get_running_loop()
         self.ended: asyncio.Future[Outcome[None]] = self.loop.create_future()

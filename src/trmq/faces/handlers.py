@@ -17,6 +17,7 @@ from trmq.errors import ConfigError
 
 from .calls import at_once
 from .loans import Loan
+from .proxies import Decisions
 from .trio_thread import TrioThread
 
 
@@ -101,5 +102,9 @@ class _Run:
                 self.current = next(self._loan.messages)
             except IndexError:
                 raise StopAsyncIteration from None
-        self._begun, self.current.owner = True, self._loan.decisions
+        self._begun = True
+        if self.current.owner is self._consumer:
+            self.current.owner = self._loan.decisions
+        else:  # a message from an admin tool
+            Decisions.take_over(self.current, self._thread.soon)
         return self.current

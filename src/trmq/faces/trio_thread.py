@@ -5,6 +5,7 @@ Ctrl-C can hit a caller at any line. So a caller only posts requests and waits; 
 
 from __future__ import annotations
 
+import inspect
 import logging
 import os
 import threading
@@ -44,21 +45,34 @@ class Gate:
 
 def start_trio(main: Callable[[Gate], Awaitable[None]]) -> Callable[[], object]:
     """Run `main` in a new thread, and wait until it opens its gate. Returns a function that waits for the thread's end."""
-    ready, failures = Gate(), []
+    ready, started, failures = Gate(), False, []
 
     def run() -> None:
         try:
             trio.run(main, ready)
-        except OSError as error:  # Trio cannot start without free descriptors
+        except BaseException as error:
+            if started:
+                raise
             failures.append(error)
             ready.open()
 
     thread = threading.Thread(target=run, name="trmq", daemon=True)  # Python would wait for another kind of thread before `atexit`
     thread.start()
     ready.wait()
-    if failures:
-        raise failures[0]
+    started = True
+    for error in failures:
+        if isinstance(error, OSError):  # Trio cannot start without free descriptors
+            raise error
+        raise ConfigError(f"Trio cannot start ({error!r}): use trmq in a process that gevent or eventlet has not patched") from error
     return thread.join
+
+
+def _interrupts_a_post() -> bool:
+    """Whether this is a signal handler that runs inside `run_sync_soon`. That holds a lock, without which Trio's thread cannot end."""
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code is not trio.lowlevel.TrioToken.run_sync_soon.__code__:
+        frame = frame.f_back
+    return frame is not None
 
 
 class InUse:
@@ -77,7 +91,7 @@ class TrioThread:
         self._pid = os.getpid()
         self._opening = opening
         self._join = start_trio(self._main)
-        self._not_at_exit = at_exit(self.close)
+        self._not_at_exit = at_exit(self._close_at_exit)
         self.in_use = weakref.ref(in_use, self._dropped)
 
     async def _main(self, ready: Gate) -> None:
@@ -92,22 +106,32 @@ class TrioThread:
 
     @asynccontextmanager
     async def _client(self) -> AsyncIterator[Client]:
-        """Consumers close first and producers last, because handlers send."""
-        async with self._opening as client:
-            yield client
-            await self._close_loose([block for block in list(self.loose) if hasattr(block.value, "__anext__")])
-            if self.loose:
-                await client.end_consumers()
-            await self._close_loose(list(self.loose))
+        """Consumers close first and producers last, because handlers send. The failures of the producers are raised at the very end."""
+        failures: list[BaseException] = []
+        try:
+            async with self._opening as client:
+                yield client
+                for error in await self._close_loose([block for block in list(self.loose) if hasattr(block.value, "__anext__")]):
+                    logger.error("a consumer failed before its client closed", exc_info=error)
+                if self.loose:
+                    await client.end_consumers()
+                failures = await self._close_loose(list(self.loose))
+        finally:
+            if failures:
+                raise failures[0] if len(failures) == 1 else BaseExceptionGroup(f"{len(failures)} producers failed", failures)
 
-    async def _close_loose(self, some: list[Block]) -> None:
+    async def _close_loose(self, some: list[Block]) -> list[BaseException]:
+        """Returns their errors. A later `close` of one of them does not raise its error again."""
+        errors = []
         for block in some:
             block.leave.set()
         for block in some:
             await block.close()
             self.loose.pop(block, None)
-            if block.error is not None:
-                logger.error("%r failed before its client closed", block.value, exc_info=block.error)
+            error, block.error = block.error, None
+            if error is not None:
+                errors.append(error)
+        return errors
 
     # --- calls
 
@@ -119,6 +143,8 @@ class TrioThread:
     def _post(self, function: Callable[..., object], *args: object) -> None:
         if self.inherited:
             raise ConfigError(FORKED)
+        if self.root.ended.is_set() and _interrupts_a_post():
+            raise Closed
         ticket = object()
         try:
             self._posted.add(ticket)
@@ -239,12 +265,19 @@ class TrioThread:
         finally:
             self.loose.pop(block, None)
         if block is self.root:
-            self._join()
+            if not _interrupts_a_post():
+                self._join()
             self._not_at_exit()
         block.raise_error()
 
     def close(self) -> None:
         self.release(self.root)
+
+    def _close_at_exit(self) -> None:
+        try:
+            self.close()
+        except Exception as error:  # nobody could catch it
+            logger.error("closing a client at the program's end failed: %s", error, exc_info=error)
 
     def _dropped(self, _: object) -> None:
         """The garbage collector calls this at any line of any thread, so it must not wait."""

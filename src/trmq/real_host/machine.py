@@ -8,6 +8,7 @@ import socket
 import struct
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any
 
 import trio
@@ -21,7 +22,7 @@ from .limits import open_files_max
 from .listener import RealListener
 from .os_errors import listen_error_message
 from .stream import RealStream, fast_stream
-from .threads import unless_no_thread
+from .threads import NO_THREAD_AT_EXIT, unless_no_thread
 
 BACKLOG = 4096
 
@@ -45,7 +46,7 @@ class RealHost:
         ip, port = address
         try:
             with unless_no_thread():
-                return fast_stream(keep_from_children(await trio.open_tcp_stream(ip, port)))
+                return fast_stream(keep_from_children(await _open_stream(ip, port)))
         except UnicodeError as error:
             raise OSError(f"{ip!r} is not a valid host name: {error}") from error
         raise OSError(f"{ip} cannot be looked up: no more threads can be started; raise the limit of processes (ulimit -u)")
@@ -120,6 +121,20 @@ class SteadyClock(trio.abc.Clock):
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
         return deadline - time.perf_counter()
+
+
+async def _open_stream(host: str, port: int) -> trio.SocketStream:
+    """Trio looks a name up in a thread. If Python starts none because it is ending, the loop itself waits for the answer."""
+    try:
+        return await trio.open_tcp_stream(host, port)
+    except RuntimeError as error:
+        if str(error) != NO_THREAD_AT_EXIT:
+            raise
+    *others, last = [str(found[4][0]) for found in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
+    for ip in others:
+        with suppress(OSError):
+            return await trio.open_tcp_stream(ip, port)
+    return await trio.open_tcp_stream(last, port)
 
 
 def _boot_id() -> str:

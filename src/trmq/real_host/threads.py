@@ -19,6 +19,8 @@ LOADS_MAX = 8
 THREAD_WAIT_S = 0.1
 NO_THREAD = "can't start new thread"
 """Python's message when the user or the container has reached its limit of threads."""
+NO_THREAD_AT_EXIT = "can't create new thread at interpreter shutdown"
+"""Python 3.12's message in `atexit`, where `trmq.sync` closes its clients."""
 RARE = 0.02
 """Syncs are rare if they take less than this share of the time."""
 _ONE = (1).to_bytes(8, sys.byteorder)

@@ -1,0 +1,109 @@
+"""Starts, ends and interruptions at awkward moments."""
+
+from __future__ import annotations
+
+import asyncio
+import multiprocessing
+import os
+import subprocess
+import sys
+import threading
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+import trmq
+import trmq.aio
+import trmq.sync
+from source_tree import ROOT
+
+NOWHERE = "127.0.0.1:1"
+AT_MODULE_LEVEL = """
+import multiprocessing
+from trmq.faces.exits import at_exit
+
+if __name__ == "__main__":
+    context = multiprocessing.get_context("forkserver")
+    context.set_forkserver_preload([])
+    child = context.Process(target=int)
+    child.start()
+    child.join()
+else:
+    kept = at_exit(lambda: print("closed", flush=True))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif("forkserver" not in multiprocessing.get_all_start_methods(), reason="this system has no forkserver")
+def test_a_child_of_a_forkserver_closes_what_its_import_has_opened(tmp_path: Path) -> None:
+    (program := tmp_path / "program.py").write_text(AT_MODULE_LEVEL)
+    env = os.environ | {"PYTHONPATH": str(ROOT / "src")}
+    done = subprocess.run([sys.executable, program], capture_output=True, text=True, timeout=60, env=env)
+    assert done.stdout == "closed\n", done.stderr
+
+
+def test_a_signal_handler_may_close_the_client_while_a_call_is_posted(monkeypatch: pytest.MonkeyPatch) -> None:
+    def signal_comes(self: Any) -> None:
+        if threading.current_thread() is caller:
+            monkeypatch.undo()
+            client.close()
+            producer.close()
+        wake(self)
+
+    def call() -> None:
+        with suppress(trmq.ConnectionLost):
+            producer.flush()
+        ended.set()
+
+    client = trmq.sync.connect(NOWHERE)
+    producer, caller, ended = client.producer(), threading.Thread(target=call, daemon=True), threading.Event()
+    wakeup = type(client._thread._token._reentry_queue.wakeup)
+    wake = wakeup.wakeup_thread_and_signal_safe
+    monkeypatch.setattr(wakeup, "wakeup_thread_and_signal_safe", signal_comes)
+    caller.start()
+    assert ended.wait(30)
+    client.close()
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_closing_the_client_raises_the_failures_of_its_producers_once(count: int) -> None:
+    client = trmq.sync.connect(NOWHERE, drain_timeout=0.01)
+    producers = [client.producer() for _ in range(count)]
+    for producer in producers:
+        producer.enqueue("T", b"x")
+    with pytest.raises(ExceptionGroup) as caught:
+        client.close()
+    assert len(caught.value.exceptions) == count
+    assert caught.group_contains(trmq.TrmqError, depth=count)
+    for again in client, *producers:
+        again.close()
+
+
+def test_those_failures_are_logged_after_another_error_and_at_the_exit(caplog: pytest.LogCaptureFixture) -> None:
+    first, second = (trmq.sync.connect(NOWHERE, drain_timeout=0.01) for _ in range(2))
+    for client in first, second:
+        client.producer().enqueue("T", b"x")
+    with pytest.raises(KeyError), first:
+        raise KeyError
+    second._thread._close_at_exit()
+    assert ["1 of the enqueued messages failed" in each.message for each in caplog.records if each.levelname == "ERROR"] == [True, True]
+
+
+def test_connect_says_why_trio_cannot_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(trio, "run", lambda *args: object().epoll)
+    with pytest.raises(trmq.ConfigError, match=r"Trio cannot start .*epoll"):
+        trmq.sync.connect(NOWHERE)
+
+
+def test_a_child_that_is_forked_under_aio_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
+    opening = trmq.aio.connect(NOWHERE)
+    with asyncio.Runner() as parent:
+        parent.run(opening.__aenter__())
+        with monkeypatch.context() as child:
+            child.setattr(os, "getpid", lambda: -1)
+            with pytest.raises(trmq.ConfigError, match="was forked"):
+                asyncio.run(trmq.aio.connect(NOWHERE).__aenter__())
+        parent.run(opening.__aexit__(None, None, None))
