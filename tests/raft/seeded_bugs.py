@@ -51,7 +51,7 @@ BUGS = {
     "a_follower_commits_its_own_tail": Bug(Raft, "_on_append", "after + len(entries)))", "self.log.last))"),
     "a_truncation_is_not_saved": Bug(Raft, "_changed_after", "min(self._taken, index)", "min(self._taken, self.log.last)"),
     "an_old_snapshot_is_installed": Bug(Raft, "_on_install", "snapshot.index > self.commit", "True"),
-    "two_changes_of_the_members_at_once": Bug(Raft, "change_members", "self.log.members_at(self.log.last)[0] > self.commit", "False"),
+    "two_changes_of_the_members_at_once": Bug(Raft, "change_members", "self.change_is_open", "False"),
     "lost_entries_are_not_sent_again": Bug(Raft, "step", "now >= progress.again", "False"),
 }
 SEEDS = {
