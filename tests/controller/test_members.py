@@ -157,3 +157,24 @@ async def test_a_removal_that_was_not_committed_is_undone_by_the_node_that_it_wo
         rig.world.net.heal()
         await until(lambda: nodes[old].raft.election.leader == removed and len(nodes[old].raft.election.members) == 3, 10)
         assert "have changed" not in caplog.text, "the operator must not write down a list that may be undone"
+
+
+async def test_a_new_node_is_added_although_a_member_has_restarted_while_it_waited(autojump_clock, seed):
+    async with group("none", 0, seed) as made, made.lab.connect() as mq:
+        running, change = {}, mq.admin.elections.change_controllers
+
+        async def start(name: str, names: str) -> None:
+            await start_controller(made.world, made.lab.nursery, name, tuple(f"n{one}" for one in names), running)
+            await trio.sleep(0.3)
+
+        await start("n0", "0")
+        await start("n1", "01")
+        await change(listed("01"))
+        await trio.sleep(1)
+        await start("n2", "012")
+        made.world.host("n0").crash()
+        await start("n0", "01")
+        await until(lambda: any(one.node.raft.settled for one in running.values()), 10)
+        await trio.sleep(5)
+        assert sorted(running["n2"].node.raft.election.awaited) == ["n0", "n1"]
+        await change(listed("012"))

@@ -25,7 +25,7 @@ from trmq.wire.command import Command
 from trmq.wire.headers.controller import RaftMessage
 
 from .group import Group
-from .messages import ElectionMessage, Message
+from .messages import ElectionMessage, Message, Survey
 
 log = logging.getLogger("trmq.raft")
 
@@ -146,6 +146,9 @@ class Peers:
         if (message.sender, message.to) != (header.sender, self.group.me):
             self._complain(conn, f"its message is for {message.to[:100]}: correct the addresses in {self.group.keys}Peers")
             return
+        if isinstance(message, Survey) and header.sender not in self.group.addresses and not header.changed:
+            self._applicant, self._applied_at = (header.sender, header.peers), trio.current_time()
+            return  # a new node must get no answer before it is a member: its floor would lie below the entry that adds it
         if header.sender in self.group.addresses:
             self._incoming[header.sender] = conn
         if trio.current_time() - self._unanswered_since.get(header.sender, -math.inf) <= SILENCE_SECONDS:
