@@ -29,7 +29,7 @@ from pairs import JVM_APACHE, SETTINGS, listens  # noqa: E402
 
 import trmq  # noqa: E402
 from interop import jvm  # noqa: E402
-from interop.cluster import APACHE_AT_REST, Cluster, free_ports  # noqa: E402
+from interop.cluster import Cluster, free_ports  # noqa: E402
 
 TITLES = {"trio": "trmq", "aio": "trmq.aio", "sync": "trmq.sync", "grpc": "gRPC client", "cpp": "C++ binding"}
 PACKAGES = {"grpc": "rocketmq-python-client==5.1.2", "cpp": "rocketmq==0.4.4"}
@@ -88,8 +88,11 @@ async def fill(name_server: str) -> None:
 
 
 async def create_group(name_server: str, group: str) -> None:
+    """The gRPC client cannot ask to begin at the first message, so the group gets its offsets here."""
     async with trmq.connect(name_server) as mq:
         await mq.admin.create_group(group)
+        async with mq.reader("backlog", group=group) as reader:
+            await reader.commit()
 
 
 def measure(client: str, load: str, address: str, group: str, home: Path) -> dict[str, float]:
@@ -98,7 +101,7 @@ def measure(client: str, load: str, address: str, group: str, home: Path) -> dic
     environment = dict(os.environ, PYTHONPATH=str(library_of(client)), HOME=str(home), BENCH_GROUP=group)
     environment.pop("PYTHONDONTWRITEBYTECODE", None)
     began = time.time()
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=300)
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=90)
     if done.returncode:
         raise RuntimeError(f"{TITLES[client]}, {load}: exit code {done.returncode}\n{done.stderr[-2000:]}")
     figures: dict[str, float] = json.loads(done.stdout.splitlines()[-1])
@@ -126,8 +129,7 @@ def main() -> None:
     pairs = [(load, client) for load in options.loads.split(",") for client in clients if load != "consume" or client not in PACKAGES]
     found: dict[tuple[str, str], list[dict[str, float]]] = defaultdict(list)
     with tempfile.TemporaryDirectory(prefix="bench-") as folder:
-        settings = SETTINGS | (APACHE_AT_REST if options.broker == "apache" else {})
-        cluster = Cluster(options.broker, Path(folder), jvm_options=JVM_APACHE, **settings)
+        cluster = Cluster(options.broker, Path(folder), jvm_options=JVM_APACHE, **SETTINGS)
         try:
             proxy = start_with_proxy(cluster) if "grpc" in clients else cluster.start().name_server
             trio.run(fill, cluster.name_server)

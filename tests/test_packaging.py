@@ -132,3 +132,9 @@ def test_other_commands_say_what_to_install(site: Path, command: str) -> None:
 def test_the_command_line_works_without_the_lab(site: Path, line: str) -> None:
     done = run(python(site, MAIN, *line.split(), missing=("trmq_lab",)))
     assert (done.code, done.err) == (0, "")
+
+
+def test_a_client_imports_neither_the_servers_nor_their_configuration() -> None:
+    program = "import sys, trmq.aio, trmq.sync, trmq.real_host; print(*sys.modules)"
+    done = subprocess.run([sys.executable, "-c", program], cwd=ROOT / "src", capture_output=True, text=True, check=True)
+    assert not {"trmq.route.service", "trmq.config", "trmq.broker", "cattrs"} & set(done.stdout.split())

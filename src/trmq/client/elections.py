@@ -11,7 +11,6 @@ from typing import TypeVar
 import attrs
 import trio
 
-from trmq.config.fields import peer_entries
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError
 from trmq.nursery import first_cause
 from trmq.route.controller_client import ASK_S, ControllerClient
@@ -74,6 +73,8 @@ class Elections:
 
     async def change_controllers(self, peers: str) -> None:
         """Give trmq's controller this list of nodes, which has one node more or less. After a timeout, call it again."""
+        from trmq.config.fields import peer_entries  # a client that never calls this starts without the configuration
+
         if not (addresses := [address for _, address in peer_entries(peers) if address]):
             raise ConfigError(f"{peers!r} is not a list of nodes: write it as n0-host:port;n1-host:port")
         fields = ChangeControllers(peers)
