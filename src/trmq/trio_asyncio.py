@@ -22,6 +22,10 @@ try:
     import trio_asyncio  # type: ignore[import-untyped]
 except ModuleNotFoundError as error:
     raise ConfigError("trmq.trio_asyncio needs the package trio-asyncio: pip install 'trmq[trio-asyncio]'") from error
+except AttributeError as error:  # trio-asyncio 0.16 uses classes that Python 3.14 has removed
+    raise ConfigError(
+        "this version of trio-asyncio does not work with this Python: upgrade it, use Python 3.13, or use trmq.aio"
+    ) from error
 
 __all__ = ["Loop", "open_loop"]
 

@@ -32,7 +32,7 @@ if __name__ == "__main__":
     child.start()
     child.join()
 else:
-    kept = at_exit(lambda: print("closed", flush=True))
+    cancel = at_exit(lambda: (cancel(), print("closed", flush=True)))  # as a client does: newer Pythons run `atexit` too
 """
 
 

@@ -164,6 +164,10 @@ for program in lambda: trio.run(main), lambda: asyncio.run(in_asyncio()):
 """
 
 
+needs_trio_asyncio = pytest.mark.skipif(sys.version_info >= (3, 14), reason="trio-asyncio 0.16 cannot be imported on Python 3.14")
+
+
+@needs_trio_asyncio
 def test_asyncio_handlers_run_in_a_trio_consumer_and_trmq_aio_says_why_it_cannot(names: str) -> None:
     assert run(HANDLES, names) == [
         "asyncio SEND_OK",
@@ -174,6 +178,7 @@ def test_asyncio_handlers_run_in_a_trio_consumer_and_trmq_aio_says_why_it_cannot
     ]
 
 
+@needs_trio_asyncio
 def test_the_example_in_the_docstring_of_trio_asyncio_runs(names: str) -> None:
     program = "import doctest, trio, trmq.trio_asyncio\nprint(*doctest.testmod(trmq.trio_asyncio, globs=globals(), verbose=False))"
     assert run(program, names) == ["0 3"]
@@ -190,4 +195,6 @@ def test_the_examples_of_the_page_run(names: str) -> None:
     examples = re.findall(r"```python\n(.*?)```\n\nIt prints `(.*?)`", page, re.DOTALL)
     assert len(examples) == page.count("```python")
     for code, printed in examples:
+        if "trio_asyncio" in code and sys.version_info >= (3, 14):
+            continue
         assert run(code.replace('"127.0.0.1:9876"', "namesrv"), names) == [printed]

@@ -90,4 +90,8 @@ def _exists(process_id: int) -> bool:
         return False
     except PermissionError:  # it belongs to another user
         pass
-    return True
+    try:
+        with open(f"/proc/{process_id}/stat", "rb") as file:
+            return file.read().rpartition(b")")[2].split()[:1] != [b"Z"]  # a zombie has ended
+    except OSError:
+        return True
