@@ -46,6 +46,10 @@ class Meter:
             if self._done == self._count:
                 self._report(now)
 
+    def received(self, message: Any) -> None:
+        assert len(message.body) == len(BODY)
+        self.tick()
+
     def _report(self, now: float) -> None:
         count, cpu, latencies = self._count - self._warm, time.process_time() - self._cpu, sorted(self._latencies)
         with open("/proc/self/status") as status:
@@ -72,8 +76,7 @@ async def with_await(connect: Any, spawn: Any, load: str, address: str, topic: s
                     meter.tick()
 
         async def handle(message: Any) -> None:
-            assert len(message.body) == len(BODY)
-            meter.tick()
+            meter.received(message)
 
         async def send() -> None:
             while True:
@@ -112,10 +115,6 @@ def on_asyncio(*arguments: Any) -> None:
 def blocking(load: str, address: str, topic: str, meter: Meter) -> None:
     import trmq.sync
 
-    def handle(message: Any) -> None:
-        assert len(message.body) == len(BODY)
-        meter.tick()
-
     def send() -> None:
         while True:
             producer.send(topic, BODY)
@@ -126,9 +125,9 @@ def blocking(load: str, address: str, topic: str, meter: Meter) -> None:
             with mq.consumer(topic, group=GROUP, from_where="first") as consumer:
                 for message in consumer:
                     with message:
-                        handle(message)
+                        meter.received(message)
         if load == "serve":
-            mq.serve(topic, handle, group=GROUP, from_where="first")
+            mq.serve(topic, meter.received, group=GROUP, from_where="first")
         in_threads(send, IN_FLIGHT if load == "many" else 1)
 
 
@@ -141,8 +140,7 @@ def over_grpc(load: str, address: str, topic: str, meter: Meter) -> None:
 
     class Listener(rocketmq.MessageListener):
         def consume(self, message: Any) -> Any:
-            assert len(message.body) == len(BODY)
-            meter.tick()
+            meter.received(message)
             return rocketmq.ConsumeResult.SUCCESS
 
     def message() -> Any:
@@ -171,10 +169,6 @@ def over_grpc(load: str, address: str, topic: str, meter: Meter) -> None:
 def over_cpp(load: str, address: str, topic: str, meter: Meter) -> None:
     from rocketmq.client import Message, Producer, PushConsumer
 
-    def handle(message: Any) -> None:
-        assert len(message.body) == len(BODY)
-        meter.tick()
-
     def send() -> None:
         while True:
             message = Message(topic)
@@ -185,7 +179,7 @@ def over_cpp(load: str, address: str, topic: str, meter: Meter) -> None:
     if load == "serve":
         consumer = PushConsumer(GROUP)
         consumer.set_namesrv_addr(address)
-        consumer.subscribe(topic, handle)
+        consumer.subscribe(topic, meter.received)
         consumer.start()
         threading.Event().wait()
     producer = Producer("bench")
