@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import json
+
 import trio
 
 from failover.group import OK, group
 from trmq.broker.failover.mandate import Failover
+from trmq.broker.failover.vote import PATH
 from trmq.broker.failover.voter import LONELY_S
+from trmq.errors import DiskFull
+from trmq.raft.vote_file import VoteFile
 
 
 async def test_voters_elect_although_each_vote_takes_longer_than_an_election_timeout(autojump_clock, seed):
@@ -42,3 +47,25 @@ async def test_a_group_whose_promotions_are_all_slow_gets_a_master(autojump_cloc
         monkeypatch.setattr(Failover, "open_epoch", slowly)
         made.crash(old)
         assert await made.send(await made.master(within=60), b"1") == [OK]
+
+
+async def test_a_voter_saves_the_term_that_it_learned_while_its_vote_file_had_no_room(autojump_clock, seed, monkeypatch):
+    settle = VoteFile.settle
+
+    async def full_at_first(self: VoteFile) -> None:
+        if trio.current_time() < room_at:
+            raise DiskFull("no room")
+        await settle(self)
+
+    def saved_term(name: str) -> int:
+        return json.loads(made[name].host.disk.peek(PATH, durable=True))["vote"]["term"]
+
+    async with group("vote", seed=seed) as made:
+        old = await made.master()
+        made.crash(old)
+        new = await made.master(within=60)
+        room_at = trio.current_time() + 3
+        monkeypatch.setattr(VoteFile, "settle", full_at_first)
+        await made.start(old)
+        await trio.sleep(10)
+        assert saved_term(old) == saved_term(new) > 1
