@@ -121,6 +121,12 @@ class DelayService(QueueWork[Level]):
             level.restart(trio.current_time())
         await self.worker.run()
 
+    def stop(self) -> None:
+        self.worker.stop()
+
+    async def stopped(self) -> None:
+        await self.worker.stopped()
+
     def wait_until(self, cursor: Level, unit: QueueUnit) -> float | None:
         wait_s, now = self._wait_s(cursor, unit.code), trio.current_time()
         if wait_s <= 0:

@@ -65,7 +65,8 @@ class MasterRole:
         """Raises `ConfigError` if the HA port cannot be opened."""
         broker, config = self._broker, self._broker.config
         self.master.sessions.allow({} if config.namesrv_addresses else None)  # until the name servers have been asked
-        nursery.start_soon(broker.delay.run)
+        for work in broker.master_work:
+            nursery.start_soon(work.run)
         _, broker.registration.ha_port = await nursery.start(self.master.run, (config.bind_address, config.ha_listen_port))
         nursery.start_soon(self._replication.tell_slaves)
 
@@ -85,7 +86,8 @@ class MasterRole:
         self._replication.newer = address
         broker.handlers = handlers(as_replaced)
         broker.registration.withdraw()
-        broker.delay.worker.stop()
+        for work in broker.master_work:
+            work.stop()
         logger.error(
             "this master of %s was replaced by the one at %s while it could not be reached: it takes no messages any more. "
             "Run `trmq ha demote`, or start it as a slave (brokerRole=SLAVE, brokerId above 0); unreplicated messages then go to a file",
@@ -102,7 +104,8 @@ class MasterRole:
         if self._replication.newer or (not self._replication.replicas.connected and not self._replication.joined):
             return
         broker.handlers = handlers(while_leaving)
-        await broker.delay.worker.stopped()
+        for work in broker.master_work:
+            await work.stopped()
         if broker.changes is not None:
             await broker.changes.write()
         deadline = trio.current_time() + HAND_OVER_S

@@ -56,6 +56,7 @@ from .holds import HoldDriver, Holds
 from .identity import Identity, save_identity
 from .locks import QueueLocks
 from .lost_tail import LostTail
+from .master_work import MasterWork
 from .metadata import Metadata
 from .no_room import NoRoom
 from .notices import Notices
@@ -185,6 +186,7 @@ class BrokerState:
         """In this order: a delay level wins over a timer."""
         self.system_queues: dict[str, Callable[[int, int], None]] = {SCHEDULE_TOPIC: self.delay.arrived}
         """System topic -> its worker's `arrived`."""
+        self.master_work: list[MasterWork] = [self.delay]
         service.cleaner.needs.append(self.delay.worker.needed_from)
 
     def begin_round(self) -> None:
