@@ -6,6 +6,7 @@ strict: true
 use_directory_urls: false
 exclude_docs: |
   site.py
+  fence_examples.py
   __pycache__/
 hooks: [docs/site.py]
 validation:
@@ -36,6 +37,7 @@ plugins:
         python:
           paths: [src]
           options:
+            extensions: [docs/fence_examples.py]
             heading_level: 2
             show_root_heading: true
             show_root_full_path: false

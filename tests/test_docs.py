@@ -9,13 +9,17 @@ import os
 import re
 import subprocess
 import sys
+from collections.abc import Callable
+from functools import cache, partial, wraps
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
 
 import trmq
 import trmq.testing
+from trmq.client.admin import Admin
 
 ROOT = Path(__file__).parent.parent
 SOURCE, DOCS = ROOT / "src", ROOT / "docs"
@@ -38,19 +42,6 @@ def modules_with_examples() -> list[str]:
     return [".".join(path.relative_to(SOURCE).with_suffix("").parts).removesuffix(".__init__") for path in paths]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("module", modules_with_examples())
-def test_the_examples_of_docstrings_print_what_they_say(module: str) -> None:
-    tests = [test for test in doctest.DocTestFinder().find(importlib.import_module(module), globs={}) if test.examples]
-    assert tests, "doctest does not find the example"
-    for test in tests:
-        with trmq.testing.broker() as broker:
-            test.globs |= {"trio": trio, "trmq": trmq, "namesrv": broker.namesrv, "__name__": "__main__"}
-            report: list[str] = []
-            doctest.DocTestRunner(verbose=False).run(test, out=report.append)
-            assert not report, "".join(report)
-
-
 def public_methods() -> list[tuple[str, str]]:
     """The stub of `trmq.sync` lists the methods that are meant for users. Only that face has `close`."""
     classes = [node for node in ast.parse((SOURCE / "trmq" / "sync.pyi").read_text()).body if isinstance(node, ast.ClassDef)]
@@ -58,9 +49,69 @@ def public_methods() -> list[tuple[str, str]]:
     return sorted((kind, name) for kind, name in found if not name.startswith("_") and name != "close")
 
 
-def test_every_public_method_has_a_docstring_and_is_in_the_reference() -> None:
-    from trmq.client.admin import Admin
+def public_calls() -> dict[str, list[tuple[object, str]]]:
+    """For each module, the public calls that it defines: each as its owner and its name. A property counts as a call."""
+    exported = [(name, getattr(trmq.testing, name)) for name in trmq.testing.__all__]
+    methods = [(getattr(trmq, kind, Admin), name) for kind, name in public_methods()]
+    for kind in [each for _, each in exported if isinstance(each, type)]:
+        methods += [(kind, name) for name, each in vars(kind).items() if name[0] != "_" and (callable(each) or isinstance(each, property))]
+    found: dict[str, list[tuple[object, str]]] = {}
+    for kind, name in methods:
+        owner = next(base for base in kind.__mro__ if name in vars(base))
+        found.setdefault(owner.__module__, []).append((owner, name))
+    for name, each in [*exported, ("connect", trmq.connect), ("make_converter", trmq.make_converter)]:
+        if not isinstance(each, type):
+            found.setdefault(each.__module__, []).append((trmq.testing if name in trmq.testing.__all__ else trmq, name))
+    return found
 
+
+def watched(call: Any, note: Callable[[], object]) -> Any:
+    """`call`, which also runs `note` when an example calls it directly. The calls that the product makes do not count."""
+    if isinstance(call, property):
+        return property(watched(call.fget, note))
+
+    @wraps(call)
+    def watching(*args: object, **options: object) -> object:
+        if sys._getframe(1).f_code.co_filename.startswith("<doctest "):
+            note()
+        return call(*args, **options)
+
+    return watching
+
+
+@cache
+def run_examples(module: str) -> tuple[str, list[str]]:
+    """Doctest's report of failures, and the module's public calls that its examples did not make. An override counts for its base."""
+    tests = [test for test in doctest.DocTestFinder().find(importlib.import_module(module), globs={}) if test.examples]
+    report = [] if tests else ["doctest finds no example"]
+    calls = public_calls().get(module, [])
+    uncalled = set(calls)
+    with pytest.MonkeyPatch.context() as patch:
+        for owner, name in calls:
+            same = [(base, name) for base in (owner.__mro__ if isinstance(owner, type) else [owner])]
+            patch.setattr(owner, name, watched(getattr(owner, name), partial(uncalled.difference_update, same)))
+        for test in tests:
+            with trmq.testing.broker() as broker:
+                test.globs |= {"trio": trio, "trmq": trmq, "namesrv": broker.namesrv, "__name__": "__main__"}
+                doctest.DocTestRunner(verbose=False).run(test, out=report.append)
+    return "".join(report), sorted(f"{owner.__name__}.{name}" for owner, name in uncalled)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("module", modules_with_examples())
+def test_the_examples_of_docstrings_print_what_they_say(module: str) -> None:
+    report, _ = run_examples(module)
+    assert not report, report
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("module", sorted(public_calls()))
+def test_every_public_method_is_called_in_an_example_of_its_module(module: str) -> None:
+    _, uncalled = run_examples(module)
+    assert uncalled == []
+
+
+def test_every_public_method_has_a_docstring_and_is_in_the_reference() -> None:
     pages = "".join(path.read_text() for path in sorted((DOCS / "api").glob("*.md")))
     listed = {kind: names.split(", ") for kind, names in re.findall(r"::: \S+\.(\w+)\n +options:\n +members: \[(.*)\]", pages)}
     methods = public_methods()
@@ -99,6 +150,8 @@ def test_the_site_builds_without_a_warning_and_without_the_network(tmp_path: Pat
     done = subprocess.run([sys.executable, "-c", OFFLINE, "build", "-d", str(tmp_path)], cwd=ROOT, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     assert "Send one message and wait" in (tmp_path / "api" / "send.html").read_text(encoding="utf-8")
+    quoted = [page.name for page in (tmp_path / "api").glob("*.html") if "<blockquote>" in page.read_text(encoding="utf-8")]
+    assert quoted == [], "an example is shown as a quotation, and not as code"
     home = (tmp_path / "index.html").read_text(encoding="utf-8")
     assert 'href="tutorial.html"' in home
     assert not re.search(r'<(?:script|link|img)[^>]* (?:src|href)="(?:https?:)?//', home)

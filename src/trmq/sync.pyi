@@ -357,8 +357,7 @@ class Producer:
 
         `bodies` may be a generator; only a few hundred messages are in memory at once. `timeout` is for each send. Messages with the same
         sharding key are sent one after the other. A failed send does not stop the others. If `bodies` raises, the started sends finish. At
-        the end, an `ExceptionGroup` of all failures is raised. Each `SendFailed` has the `unique_key` of its message.
-        """
+        the end, an `ExceptionGroup` of all failures is raised. Each `SendFailed` has the `unique_key` of its message."""
 
     def send_batch(
         self,
@@ -415,8 +414,7 @@ class Consumer(Generic[V]):
     def receive(self, timeout: float | None = None) -> Delivery[V] | None:
         """The next message, or None if none comes within `timeout` seconds. After `Client.stop` it is None, also without a timeout.
 
-        Raises `ConnectionLost` if the consumer is closed.
-        """
+        Raises `ConnectionLost` if the consumer is closed."""
 
     @property
     def queues(self) -> tuple[MessageQueue, ...]:
@@ -457,8 +455,7 @@ class Consumer(Generic[V]):
         committed offset waits for it. One at `offset` or later comes again, whatever its handler decides.
 
         Raises `ConfigError` if this member does not have the queue, or if `offset` is beyond its end. Raises `ConnectionLost` if the master
-        does not store the offset. After an error or a cancellation, the queue goes on at its first unfinished message.
-        """
+        does not store the offset. After an error or a cancellation, the queue goes on at its first unfinished message."""
 
     def seek_to_beginning(self, *queues: MessageQueue) -> None:
         """`seek` to the oldest message that each queue still has."""
@@ -557,8 +554,7 @@ class Reader:
     def commit(self, offsets: Mapping[MessageQueue, int] | None = None) -> None:
         """Store these offsets, or all positions, for the reader's group. A failure at one broker does not stop the others.
 
-        Raises `RemoteRefused` if a broker doesn't know the group, `ConnectionLost` or `RequestTimeout` if it doesn't answer.
-        """
+        Raises `RemoteRefused` if a broker doesn't know the group, `ConnectionLost` or `RequestTimeout` if it doesn't answer."""
 
     def getmany(self, max_records: int = 32, *, timeout: float = 0.0, queues: Iterable[MessageQueue] = ...) -> list[Received]:
         """Return up to `max_records` messages, and move the positions past them. Waits up to `timeout` seconds, then returns [].

@@ -106,7 +106,20 @@ class Admin:
     # --- cluster
 
     async def cluster(self) -> list[BrokerInfo]:
-        """All brokers, sorted by cluster, name and id."""
+        """All brokers, sorted by cluster, name and id.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq:
+        ...         (master,) = await mq.admin.masters()
+        ...         print(master.broker_name, await mq.admin.cluster() == [master], (await mq.admin.ha_status(master.address)).master)
+        ...         await mq.admin.update_broker_config(master.address, {"defaultQueryMaxNum": "50"})
+        ...         await mq.admin.change_role(master.address, "SYNC_MASTER")
+        ...         config, runtime = await mq.admin.broker_config(master.address), await mq.admin.broker_runtime(master.address)
+        ...         print(config["defaultQueryMaxNum"], config["brokerRole"], runtime["commitLogMaxOffset"])
+        >>> trio.run(main)
+        broker-a True True
+        50 SYNC_MASTER 0
+        """
         answer = await self._instance.name_servers.ask(RequestCode.GET_BROKER_CLUSTER_INFO)
         found = fastjson.loads(answer.body)
         return sorted(
@@ -212,11 +225,15 @@ class Admin:
         unless you give them. A new topic has 8, 6 and False.
 
         >>> async def main():
-        ...     async with trmq.connect(namesrv) as mq:
-        ...         await mq.admin.create_topic("orders", queues=8)
-        ...         print(len(await mq.admin.topic_stats("orders")))
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_topic("orders", queues=3)
+        ...         await producer.send("orders", b"o-17", queue=(await mq.admin.route("orders")).publish[2])
+        ...         print([stats.max_offset for stats in await mq.admin.topic_stats("orders")], await mq.admin.hidden("orders", 2))
+        ...         await mq.admin.delete_topic("orders")
+        ...         print("orders" in await mq.admin.topics())
         >>> trio.run(main)
-        8
+        [0, 0, 1] (3, 1)
+        False
         """
         _require(check_topic(topic))
         if (queues is not None and queues < 1) or perm not in (None, *range(8)):
@@ -317,7 +334,29 @@ class Admin:
         return dict(sorted(found.items()))
 
     async def create_group(self, group: str, *, cluster: str | None = None, **settings: Any) -> None:
-        """Create or change a group on every master. `settings` use the protocol's names (`retryMaxTimes=3`); other settings stay."""
+        """Create or change a group on every master. `settings` use the protocol's names (`retryMaxTimes=3`); other settings stay.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_group("billing", retryMaxTimes=3)
+        ...         print((await mq.admin.groups())["billing"]["retryMaxTimes"])
+        ...         for topic in ("orders", "%DLQ%billing"):
+        ...             await mq.admin.create_topic(topic, queues=1)
+        ...         await producer.send("orders", b"o-17")
+        ...         async with mq.consumer("orders", group="billing", from_where="first") as consumer:
+        ...             (member,) = await mq.admin.members("billing")
+        ...             print((await mq.admin.running_info("billing", member["clientId"]))["properties"]["PROP_CONSUME_TYPE"])
+        ...             await (await anext(consumer)).nack(delay_level=-1)
+        ...         await mq.admin.reset_offset("billing", "orders", to_ms=0)
+        ...         print(sum(queue.lag for queue in await mq.admin.progress("billing", "orders")), await mq.admin.dead_letters("billing"))
+        ...         await mq.admin.delete_group("billing")
+        ...         print("billing" in await mq.admin.groups())
+        >>> trio.run(main)
+        3
+        CONSUME_PASSIVELY
+        1 1
+        False
+        """
         _require(check_group(group))
         defaults = {**NEW_GROUP, "groupName": group}
         for address in await self._available_masters(cluster, f"group {group}"):
@@ -400,7 +439,18 @@ class Admin:
     # --- messages
 
     async def message_by_id(self, offset_message_id: str) -> Received:
-        """Fetch a message from the broker that its id names. Raises `MessageIllegal` for a bad id, `RemoteRefused` if it is deleted."""
+        """Fetch a message from the broker that its id names. Raises `MessageIllegal` for a bad id, `RemoteRefused` if it is deleted.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_topic("orders", queues=1)
+        ...         sent = await producer.send("orders", b"paid", keys=["o-17"])
+        ...         (by_key,) = await mq.admin.messages_by_key("orders", "o-17")
+        ...         (copy,) = await mq.admin.message_by_unique_key("orders", sent.message_id)
+        ...         print((await mq.admin.message_by_id(sent.offset_message_id)).body, by_key.body, copy.body)
+        >>> trio.run(main)
+        b'paid' b'paid' b'paid'
+        """
         (ip, port), phy_offset = decode_message_id(offset_message_id)
         answer = await self._instance.ask((ip, port), RequestCode.VIEW_MESSAGE_BY_ID, {"offset": str(phy_offset)}, timeout=QUERY_TIMEOUT)
         found = decode_received(answer.body, await self._broker_at(f"{ip}:{port}"), Received)

@@ -221,9 +221,9 @@ class Client:
         ...         await producer.send("orders", b"o-18", tag="paid", sharding_key="ann")
         ...         async with mq.consumer("orders", group="billing", filter="paid", from_where="first") as consumer:
         ...             async with await anext(consumer) as message:
-        ...                 print(message.body)
+        ...                 print(message.body, (await mq.admin.members("billing"))[0]["clientId"] == mq.client_id)
         >>> trio.run(main)
-        b'o-18'
+        b'o-18' True
         """
         instance = self._instance
         if strategy not in STRATEGIES:
@@ -304,12 +304,12 @@ class Client:
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
         ...         async def bill(message):
-        ...             print(message.body)
         ...             mq.stop()
+        ...             print(message.body, mq.stopping, message.queue in (await mq.consumer_of("billing")).queues)
         ...         await producer.send("orders", b"o-17")
         ...         await mq.serve("orders", bill, group="billing", from_where="first")
         >>> trio.run(main)
-        b'o-17'
+        b'o-17' True True
         """
         check_serving(handler, concurrency, ordered_by)
         async with self.consumer(topic, group=group, decode=decode, **options) as consumer:
@@ -424,6 +424,7 @@ class Client:
 
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_topic("orders", queues=1)
         ...         await producer.send_batch("orders", [b"a", b"b"])
         ...         async with mq.reader("orders") as reader:
         ...             print([(message.offset, message.body) for message in await reader.getmany(timeout=10)])

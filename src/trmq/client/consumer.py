@@ -173,6 +173,21 @@ class Consumer(Controls, Generic[V]):
         """The next message, or None if none comes within `timeout` seconds. After `Client.stop` it is None, also without a timeout.
 
         Raises `ConnectionLost` if the consumer is closed.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         sent = await producer.send("orders", b"o-17")
+        ...         async with mq.consumer("orders", group="billing", from_where="first") as consumer:
+        ...             await consumer.assigned()
+        ...             async with await consumer.receive(timeout=30) as message:
+        ...                 print(message.body, sent.queue in consumer.queues)
+        ...             print(await consumer.receive(timeout=0))
+        ...             consumer.stop()
+        ...             print([message async for message in consumer])
+        >>> trio.run(main)
+        b'o-17' True
+        None
+        []
         """
         with trio.move_on_after(inf if timeout is None else max(timeout, 0)):
             async for message in self:

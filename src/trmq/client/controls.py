@@ -58,15 +58,17 @@ class Controls:
 
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
-        ...         await producer.send("orders", b"one")
+        ...         await mq.admin.create_topic("orders", queues=1)
+        ...         sent = await producer.send("orders", b"one")
         ...         async with mq.consumer("orders", group="billing") as consumer:
-        ...             consumer.pause()
-        ...             print(sum((await consumer.lag()).values()))
+        ...             await consumer.assigned()
+        ...             consumer.pause(sent.queue)
+        ...             print(consumer.paused() == {sent.queue}, sum((await consumer.lag()).values()))
         ...             consumer.resume()
         ...             async with await anext(consumer) as message:
         ...                 print(message.body)
         >>> trio.run(main)
-        1
+        True 1
         b'one'
         """
         self._pauses.set(self._of_our_topics(queues), paused=True)
@@ -119,6 +121,26 @@ class Controls:
 
         Raises `ConfigError` if this member does not have the queue, or if `offset` is beyond its end. Raises `ConnectionLost` if the master
         does not store the offset. After an error or a cancellation, the queue goes on at its first unfinished message.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_topic("orders", queues=1)
+        ...         queue = (await producer.send_batch("orders", [b"a", b"b", b"c"])).queue
+        ...         async with mq.consumer("orders", group="billing") as consumer:
+        ...             await consumer.assigned()
+        ...             await consumer.seek(queue, 1)
+        ...             print(await consumer.committed(queue), (await anext(consumer)).body)
+        ...             await consumer.seek_to_beginning(queue)
+        ...             print(consumer.position(queue))
+        ...             await consumer.seek_to_end(queue)
+        ...             print(consumer.position(queue))
+        ...             await consumer.seek_to_time(0, queue)
+        ...             print(consumer.position(queue))
+        >>> trio.run(main)
+        1 b'b'
+        0
+        3
+        0
         """
         self._cache(queue)
         if not 0 <= offset <= (end := await self._end(queue)):

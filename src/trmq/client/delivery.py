@@ -51,7 +51,20 @@ class DeliveryOwner(Protocol):
 
 
 class Delivery(Received, Generic[V]):
-    """A message to be acked or nacked exactly once; later decisions change nothing."""
+    """A message to be acked or nacked exactly once; later decisions change nothing.
+
+    >>> async def main():
+    ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+    ...         await producer.send_batch("orders", [b"good", b"bad"])
+    ...         async with mq.consumer("orders", group="billing", from_where="first") as consumer:
+    ...             await (await anext(consumer)).put_back()
+    ...             good, bad = await anext(consumer), await anext(consumer)
+    ...             await good.ack()
+    ...             await bad.nack()
+    ...         print(good.body, good.reconsume_times, consumer.acked_count, consumer.nacked_count)
+    >>> trio.run(main)
+    b'good' 0 1 1
+    """
 
     __slots__ = ("cache", "owner", "served_by", "state", "value")
 

@@ -70,7 +70,18 @@ class _Buffered(Entry):
 
 
 class PendingSend:
-    """The handle of a message that `Producer.enqueue` has put into the buffer."""
+    """The handle of a message that `Producer.enqueue` has put into the buffer.
+
+    >>> async def main():
+    ...     async with trmq.connect(namesrv) as mq, mq.producer(linger=60) as producer:
+    ...         pending = await producer.enqueue("orders", b"o-17")
+    ...         print(pending.done)
+    ...         await producer.flush()
+    ...         print(pending.done, (await pending.result()).message_id == pending.unique_key)
+    >>> trio.run(main)
+    False
+    True True
+    """
 
     __slots__ = ("_entry", "_unseen")
 

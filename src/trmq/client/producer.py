@@ -36,7 +36,20 @@ class NotYet:
 
 
 class Producer:
-    """Made by `Client.producer`. Any number of tasks may use it; they share one connection per broker."""
+    """Made by `Client.producer`. Any number of tasks may use it; they share one connection per broker.
+
+    >>> async def main():
+    ...     async with trmq.connect(namesrv) as mq, mq.producer(group="shop") as producer:
+    ...         async def answer(request):
+    ...             await producer.reply(request, request.body.upper())
+    ...         await mq.admin.create_topic("echo", queues=1)
+    ...         async with trio.open_nursery() as nursery:
+    ...             nursery.start_soon(lambda: mq.serve("echo", answer, group="echo", from_where="first"))
+    ...             print(producer.group, (await producer.request("echo", b"hello", timeout=30)).body)
+    ...             mq.stop()
+    >>> trio.run(main)
+    shop b'HELLO'
+    """
 
     def __init__(self, sender: Sender, outbox: Outbox) -> None:
         self._sender = sender
@@ -132,7 +145,17 @@ class Producer:
         selector: Selector | None = None,
         **options: Unpack[MessageOptions],
     ) -> None:
-        """Send one message without waiting for an answer. It may be lost without an error."""
+        """Send one message without waiting for an answer. It may be lost without an error.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_topic("clicks", queues=2)
+        ...         await producer.send_oneway("clicks", b"/cart", queue=(await producer.queues("clicks"))[1])
+        ...         async with mq.reader("clicks") as reader:
+        ...             print([(message.queue.queue_id, message.body) for message in await reader.getmany(timeout=30)])
+        >>> trio.run(main)
+        [(1, b'/cart')]
+        """
         await self._sender.send_oneway(self._message(topic, body, options), queue, selector)
 
     async def send_many(self, topic: str, bodies: Iterable[Body | Message], *, timeout: float | None = None) -> list[SendResult]:
@@ -141,6 +164,14 @@ class Producer:
         `bodies` may be a generator; only a few hundred messages are in memory at once. `timeout` is for each send. Messages with the same
         sharding key are sent one after the other. A failed send does not stop the others. If `bodies` raises, the started sends finish. At
         the end, an `ExceptionGroup` of all failures is raised. Each `SendFailed` has the `unique_key` of its message.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         messages = [producer.prepare("orders", body, sharding_key="o-17") for body in (b"created", b"paid")]
+        ...         results = await producer.send_many("orders", messages)
+        ...         print([result.offset for result in results], results[1].message_id == messages[1].unique_key)
+        >>> trio.run(main)
+        [0, 1] True
         """
         check_several(bodies)
         results: dict[int, SendResult] = {}

@@ -56,7 +56,18 @@ class Reader:
         await self.refresh()
 
     async def refresh(self) -> None:
-        """Add the topic's new queues. The other queues keep their positions."""
+        """Add the topic's new queues. The other queues keep their positions.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq:
+        ...         await mq.admin.create_topic("orders", queues=1)
+        ...         async with mq.reader("orders") as reader:
+        ...             await mq.admin.create_topic("orders", queues=3)
+        ...             await reader.refresh()
+        ...             print(reader.topic, [queue.queue_id for queue in reader.queues()])
+        >>> trio.run(main)
+        orders [0, 1, 2]
+        """
         await self._instance.refresh(self.topic)
         await self._add_queues(self._positions.new())
 
@@ -96,7 +107,29 @@ class Reader:
 
     def seek(self, queue: MessageQueue, offset: int) -> None:
         """Go to `offset`. Below the queue's start, reading begins at the first message. Beyond the end, Apache's broker moves it to the
-        end. trmq's broker assumes a lost log and moves it back, as far as the first message, so that nothing is skipped."""
+        end. trmq's broker assumes a lost log and moves it back, as far as the first message, so that nothing is skipped.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_topic("orders", queues=1)
+        ...         queue = (await producer.send_batch("orders", [b"a", b"b", b"c"])).queue
+        ...         async with mq.reader("orders") as reader:
+        ...             reader.seek(queue, 1)
+        ...             first, second = await reader.getmany(timeout=30)
+        ...             reader.put_back([second])
+        ...             print(first.body, reader.position(queue))
+        ...             await reader.seek_to_beginning(queue)
+        ...             print(reader.position(queue), await reader.min_offset(queue))
+        ...             await reader.seek_to_end(queue)
+        ...             print(reader.position(queue), await reader.max_offset(queue))
+        ...             await reader.seek_to_time(0, queue)
+        ...             print(reader.position(queue), await reader.offset_at(queue, 0))
+        >>> trio.run(main)
+        b'b' 2
+        0 0
+        3 3
+        0 0
+        """
         if offset < 0:
             raise ConfigError(f"offset {offset} is negative; use seek_to_beginning or seek_to_end")
         self._positions.offsets[self._check(queue)] = offset
@@ -150,6 +183,19 @@ class Reader:
         """Store these offsets, or all positions, for the reader's group. A failure at one broker does not stop the others.
 
         Raises `RemoteRefused` if a broker doesn't know the group, `ConnectionLost` or `RequestTimeout` if it doesn't answer.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_topic("orders", queues=1)
+        ...         queue = (await producer.send_batch("orders", [b"a", b"b"])).queue
+        ...         async with mq.reader("orders", group="audit") as reader:
+        ...             await reader.getmany(1, timeout=30)
+        ...             await reader.commit()
+        ...         async with mq.reader("orders", group="audit") as reader:
+        ...             await reader.seek_to_committed()
+        ...             print(await reader.committed(queue), [message.body for message in await reader.getmany(timeout=30)])
+        >>> trio.run(main)
+        1 [b'b']
         """
         kept, told = (
             self._own_offsets(),

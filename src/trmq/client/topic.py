@@ -33,7 +33,25 @@ class TopicOwner(Protocol):
 
 
 class Topic(Generic[T]):
-    """Made by `Client.topic`. It needs no closing, and any number of tasks may use it."""
+    """Made by `Client.topic`. It needs no closing, and any number of tasks may use it.
+
+    >>> async def main():
+    ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+    ...         prices = mq.topic("prices", list[int])
+    ...         print(prices.name, prices.encode([990, 5]), prices.decode(b"[7]"))
+    ...         await prices.send([990], sharding_key="ann")
+    ...         await producer.send(prices.prepare([5], sharding_key="ann"))
+    ...         async with prices.consumer(group="billing", from_where="first") as consumer, await anext(consumer) as message:
+    ...             print("first:", message.value)
+    ...         async def bill(message):
+    ...             print("then:", message.value)
+    ...             mq.stop()
+    ...         await prices.serve(bill, group="billing")
+    >>> trio.run(main)
+    prices b'[990,5]' [7]
+    first: [990]
+    then: [5]
+    """
 
     def __init__(
         self, name: str, codec: Coding, client: TopicOwner, new_key: Callable[[], str], producer: Callable[[], Awaitable[Producer]]

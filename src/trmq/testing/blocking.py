@@ -20,7 +20,15 @@ from .nodes import WAIT_S, Cluster, Topics, create_topics, open_cluster, settle
 
 
 class RunningBroker:
-    """A broker with its name server, as `broker()` and the fixture `trmq_broker` give it."""
+    """A broker with its name server, as `broker()` and the fixture `trmq_broker` give it.
+
+    >>> with trmq.testing.broker() as broker, trmq.sync.connect(broker.namesrv) as mq:
+    ...     topic = broker.unique("orders")
+    ...     broker.create_topics({topic: 2})
+    ...     broker.check()
+    ...     print(topic.startswith("orders-"), topic == broker.unique("orders"), len(mq.admin.topic_stats(topic)))
+    True False 2
+    """
 
     def __init__(self, namesrv: str) -> None:
         self.namesrv = namesrv
@@ -43,7 +51,18 @@ class RunningBroker:
 
 
 class BlockingCluster(RunningBroker):
-    """A running cluster with the methods of `Cluster` as blocking calls. Any thread may call them."""
+    """A running cluster with the methods of `Cluster` as blocking calls. Any thread may call them.
+
+    >>> with trmq.testing.cluster() as cluster, trmq.sync.connect(cluster.namesrv) as mq:
+    ...     cluster.create_topics(["orders"])
+    ...     cluster.kill("a-0")
+    ...     cluster.promote("a-1")
+    ...     cluster.restart("a-0")
+    ...     cluster.in_sync()
+    ...     cluster.check()
+    ...     print(cluster.master(), mq.admin.broker_config(cluster.address("a-0"))["brokerRole"], "orders" in mq.admin.topics())
+    a-1 SLAVE True
+    """
 
     def __init__(self, cluster: Cluster, loop: Loop) -> None:
         super().__init__(cluster.namesrv)

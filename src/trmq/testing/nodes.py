@@ -65,7 +65,22 @@ class Node:
 
 
 class Cluster:
-    """A running cluster in a Trio program. Its nodes are "namesrv", "controller" in that mode, and the brokers "a-0", "a-1", "b-0" ..."""
+    """A running cluster in a Trio program. Its nodes are "namesrv", "controller" in that mode, and the brokers "a-0", "a-1", "b-0" ...
+
+    >>> async def main():
+    ...     async with trmq.testing.cluster(seed=1) as cluster, trmq.connect(cluster.namesrv) as mq:
+    ...         await cluster.create_topics({"orders": 2})
+    ...         await cluster.kill("a-0")
+    ...         await cluster.promote("a-1")
+    ...         await cluster.restart("a-0")
+    ...         await cluster.in_sync()
+    ...         cluster.check()
+    ...         ids = {broker.address: broker.broker_id for broker in await mq.admin.cluster()}
+    ...         print(await cluster.master(), ids[cluster.address("a-0")], "orders" in await mq.admin.topics())
+    >>> import trio.testing
+    >>> trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    a-1 1 True
+    """
 
     world: World
     """Only with a seed: the simulated hosts and their network, for more kinds of faults. The code under test runs on the host "client"."""
