@@ -13,7 +13,7 @@ import pytest
 
 from source_tree import ROOT, Source, circle, import_edges, import_graph, read
 
-VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles", "key_window", "structuring"}
+VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles", "key_window", "credentials", "structuring"}
 """Modules at the top that every room may use."""
 WAITING = {"watermark", "signals", "nursery", "durable_file"}
 """Modules at the top that only the shell may use."""
@@ -24,7 +24,8 @@ ARROWS: dict[str, set[str]] = {
     "record": {"errors", "message"},
     "broker_roles": set(),
     "key_window": set(),
-    "config": {"errors", "message", "broker_roles", "key_window"},
+    "credentials": set(),
+    "config": {"errors", "message", "broker_roles", "key_window", "credentials"},
     "watermark": {"errors"},
     "signals": set(),
     "structuring": set(),

@@ -14,6 +14,7 @@ import posixpath
 import attrs
 
 from trmq.broker_roles import ROLES
+from trmq.credentials import Credentials
 from trmq.errors import ConfigError
 from trmq.key_window import KEYS_MAX
 from trmq.message import DELAY_LEVELS_MS, READ, TRACE_TOPIC, WRITE
@@ -23,6 +24,7 @@ from .server import ServerConfig, buffer_bytes
 
 LOOPBACK = "127.0.0.1"
 COMMIT_NOTICE_S = 0.25
+INNER_USER = ("accessKey", "secretKey")
 
 
 def is_loopback(ip: str) -> bool:
@@ -104,6 +106,10 @@ class BrokerConfig(ServerConfig):
     # --- duplicates (trmq's own)
     duplicate_window_keys: int = f.whole(0, "a retry of one of this many latest messages is not stored again; 0: off", 0, KEYS_MAX)
     duplicate_window_ms: int = f.whole(120_000, "ms for which a message stays in that window", 1_000, 3_600_000)
+    # --- access control
+    inner_client_authentication_credentials: str = f.credentials(
+        INNER_USER, 'the user that signs requests between brokers: {"accessKey":"...","secretKey":"..."}'
+    )
     # --- retention
     file_reserved_time: int = f.whole(72, "hours a file is kept")
     delete_when: str = f.hours("04", "hours of the day at which old files are deleted, separated by ';'")
@@ -220,6 +226,10 @@ class BrokerConfig(ServerConfig):
         if is_loopback(self.broker_ip1) and not all(is_loopback(address.rpartition(":")[0].strip("[]")) for address in others):
             return f"brokerIP1 is {self.broker_ip1}, so brokers on other machines cannot follow this one: set it to this machine's address"
         return None
+
+    @property
+    def inner_credentials(self) -> Credentials | None:
+        return f.parse_credentials(self.inner_client_authentication_credentials, INNER_USER)
 
     @property
     def controller_addresses(self) -> tuple[str, ...]:

@@ -6,6 +6,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable
 from functools import cache
@@ -13,6 +14,8 @@ from typing import TYPE_CHECKING, Any, NewType
 
 import attrs
 from attrs.validators import ge, in_, le, matches_re, max_len
+
+from trmq.credentials import Credentials
 
 if TYPE_CHECKING:
     import cattrs
@@ -49,9 +52,12 @@ def read(attribute: attrs.Attribute[Any], text: str) -> Any:
     return value
 
 
-def _field(default: Any, doc: str, kind: Any, expects: str, *checks: Check, form: str = ".*", key: str | None = None) -> Any:
-    """`form` is a pattern for the text, and `checks` are for the value."""
-    return attrs.field(default=default, metadata={"type": kind, "form": form, "checks": checks, "expects": expects, "key": key, "doc": doc})
+def _field(
+    default: Any, doc: str, kind: Any, expects: str, *checks: Check, form: str = ".*", key: str | None = None, secret: bool = False
+) -> Any:
+    """`form` is a pattern for the text, and `checks` are for the value. No answer, output or error shows a `secret` value."""
+    metadata = {"type": kind, "form": form, "checks": checks, "expects": expects, "key": key, "doc": doc, "secret": secret}
+    return attrs.field(default=default, repr=not secret, metadata=metadata)
 
 
 def _gives(function: Callable[[Any], object]) -> Check:
@@ -150,6 +156,27 @@ def parse_hours(value: str) -> tuple[int, ...]:
 
 def hours(default: str, doc: str) -> Any:
     return _field(default, doc, str, "hours of the day from 00 to 23, several separated by ';'", _gives(parse_hours))
+
+
+def parse_credentials(value: str, names: tuple[str, str]) -> Credentials | None:
+    """The user in a JSON object with the two members `names`; None for an empty text. Raises `ValueError`."""
+    if not value:
+        return None
+    found = json.loads(value)
+    texts = [found.get(name) for name in names] if isinstance(found, dict) else [None]
+    if not all(isinstance(text, str) and text.strip() for text in texts):
+        raise ValueError
+    return Credentials(found[names[0]], found[names[1]])
+
+
+def credentials(names: tuple[str, str], doc: str) -> Any:
+    expects = f'JSON of the form {{"{names[0]}":"...","{names[1]}":"..."}}'
+    return _field("", doc, str, expects, lambda _, __, value: parse_credentials(value, names), secret=True)
+
+
+def shown(attribute: attrs.Attribute[Any], text: str) -> str:
+    """The text of a value, or stars for a secret."""
+    return "******" if text and attribute.metadata["secret"] else text
 
 
 def key_of(attribute: attrs.Attribute[Any]) -> str:

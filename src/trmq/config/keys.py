@@ -162,7 +162,7 @@ _STORE = """
 _AUTH = """
     aclCacheExpiredSecond aclCacheMaxNum aclCacheRefreshSecond authConfigPath authenticationMetadataProvider authenticationProvider
     authenticationStrategy authenticationWhitelist authorizationMetadataProvider authorizationProvider authorizationStrategy
-    authorizationWhitelist clusterName configName initAuthenticationUser innerClientAuthenticationCredentials
+    authorizationWhitelist clusterName configName initAuthenticationUser
     statefulAuthenticationCacheExpiredSecond statefulAuthenticationCacheMaxNum statefulAuthorizationCacheExpiredSecond
     statefulAuthorizationCacheMaxNum userCacheExpiredSecond userCacheMaxNum userCacheRefreshSecond
 """

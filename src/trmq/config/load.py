@@ -21,7 +21,7 @@ from trmq.errors import ConfigError
 from . import keys
 from .broker import BrokerConfig
 from .controller import ControllerConfig
-from .fields import in_java, key_of, read
+from .fields import in_java, key_of, read, shown
 from .namesrv import NamesrvConfig
 from .properties import format_properties, parse_properties
 from .server import ServerConfig
@@ -161,7 +161,8 @@ def read_value(attribute: attrs.Attribute[Any], setting: Setting) -> Any:
     try:
         return read(attribute, setting.value.strip())
     except ValueError:
-        raise ConfigError(f"{setting.origin}: {setting.key}={setting.value!r} must be {attribute.metadata['expects']}") from None
+        value = shown(attribute, setting.value)
+        raise ConfigError(f"{setting.origin}: {setting.key}={value!r} must be {attribute.metadata['expects']}") from None
 
 
 def refuse_unless_default(setting: Setting) -> None:
@@ -211,8 +212,8 @@ def changed(config: Running, text: str, origin: str) -> tuple[Running, dict[str,
 
 
 def pairs(config: BrokerConfig | ControllerConfig) -> Iterable[tuple[str, str]]:
-    """(key, value as Java prints it) of every supported key, in the order of the class."""
-    return [(key, in_java(getattr(config, a.name))) for key, a in attributes(type(config)).items()]
+    """(key, value as Java prints it) of every supported key, in the order of the class. Secrets are hidden."""
+    return [(key, shown(a, in_java(getattr(config, a.name)))) for key, a in attributes(type(config)).items()]
 
 
 def properties_text(config: BrokerConfig | ControllerConfig) -> str:
