@@ -11,6 +11,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from functools import cache, partial, wraps
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -133,6 +134,28 @@ def test_the_programs_of_the_tutorial_print_what_it_shows(tmp_path: Path) -> Non
             done = subprocess.run([sys.executable, *runner, name], cwd=tmp_path, env=environment, capture_output=True, text=True)
             assert done.returncode == 0, done.stdout + done.stderr
             assert runner or (done.stdout, done.stderr) == (later[0][1], "")
+
+
+def programs_of_how_to_pages() -> list[Any]:
+    """Each block of Python with a title, and the block of text that follows it at once."""
+    found = []
+    for page in sorted((DOCS / "how-to").glob("*.md")):
+        blocks = [*BLOCK.findall(page.read_text()), ("", "")]
+        for (kind, code), (next_kind, shown) in pairwise(blocks):
+            if title := re.fullmatch(r'python title="(\w+\.py)"', kind):
+                found.append(pytest.param(code, shown if next_kind == "text" else "", id=f"{page.stem}-{title[1]}"))
+    return found
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("code", "shown"), programs_of_how_to_pages())
+def test_a_program_of_a_how_to_page_prints_what_the_page_shows(code: str, shown: str, tmp_path: Path) -> None:
+    settings = dict(pair.split("=", 1) for line in re.findall(r"(?m)^# The broker needs: (.*)", code) for pair in line.split())
+    with trmq.testing.broker(**settings) as broker:
+        program = [sys.executable, "-c", code.replace("127.0.0.1:9876", broker.namesrv)]
+        environment = dict(os.environ, PYTHONPATH=str(SOURCE), HOME=str(tmp_path))
+        done = subprocess.run(program, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=120)
+    assert (done.returncode, done.stdout) == (0, shown), done.stderr
 
 
 @pytest.mark.parametrize(("english", "chinese"), [("README.md", "README.zh.md"), ("docs/tutorial.md", "docs/zh/tutorial.md")])

@@ -7,8 +7,11 @@ from typing import Any, Generic, Self, Unpack, overload
 from cattrs import BaseConverter
 from opentelemetry.trace import TracerProvider
 
-from trmq.client.admin import BrokerInfo, QueueProgress, QueueStats
-from trmq.client.client import Format, Topics
+from trmq.client.admin_cluster import BrokerInfo
+from trmq.client.admin_groups import QueueProgress
+from trmq.client.admin_topics import QueueStats
+from trmq.client.client import Format
+from trmq.client.consuming import Topics
 from trmq.client.delivery import V
 from trmq.client.health_check import Health
 from trmq.client.messages import Body, Message, MessageOptions, Received, SendResult
@@ -46,16 +49,9 @@ def connect(
     """
 
 class Client:
-    """Opens producers, consumers and readers, and holds `admin`. `connect` yields it.
-
-    This class is long because it lists and describes every option of the client.
-    """
+    """Opens producers, consumers and readers, and holds `admin`. `connect` yields it."""
 
     admin: Admin
-
-    @property
-    def client_id(self) -> str:
-        """The name under which brokers and `trmq group show` know this client."""
 
     def producer(
         self,
@@ -86,6 +82,22 @@ class Client:
         `linger`: seconds for which a message waits for others, so that they go in one batch of up to `max_batch_size` bytes. While
         `buffer_messages` or `buffer_bytes` are unanswered, further calls wait. Closing sends the buffer, and raises as `flush` does.
         """
+
+    @overload
+    def topic(self, name: str, kind: type[T], *, codec: Format = "json", converter: BaseConverter | None = None) -> Topic[T]: ...
+    @overload
+    def topic(self, name: str, kind: object, *, codec: Format = "json", converter: BaseConverter | None = None) -> Topic[Any]: ...
+    def health(self, *, timeout: float = 0.8) -> Health:
+        """Ask the name servers and the brokers in use, and look at the consumers. It takes at most `timeout` seconds.
+
+        A fault is reported, and not raised. Like every call, this one raises `ConnectionLost` after the client has closed."""
+
+    def reader(self, topic: str, *, group: str | None = None, filter: str = "*") -> Reader:
+        """Read a topic's queues by offset, without joining a consumer group. `committed` and `commit` need a `group`."""
+
+    @property
+    def client_id(self) -> str:
+        """The name under which brokers and `trmq group show` know this client."""
 
     def consumer(
         self,
@@ -136,10 +148,6 @@ class Client:
         `ordered_by="sharding_key"`: messages with the same sharding key are handled one after the other, in the order they arrive here.
         `options` as for `consumer`. `consumer_of(group)` gives the consumer, to pause it or to seek."""
 
-    @overload
-    def topic(self, name: str, kind: type[T], *, codec: Format = "json", converter: BaseConverter | None = None) -> Topic[T]: ...
-    @overload
-    def topic(self, name: str, kind: object, *, codec: Format = "json", converter: BaseConverter | None = None) -> Topic[Any]: ...
     def consumer_of(self, group: str, *, timeout: float = 5.0) -> Consumer:
         """The open consumer of `group` in this client, such as the one behind `serve`. Raises `ConfigError` if none opens in time."""
 
@@ -154,45 +162,57 @@ class Client:
     def stopping(self) -> bool:
         """Whether `stop` was called. A loop that only sends can end on this."""
 
-    def health(self, *, timeout: float = 0.8) -> Health:
-        """Ask the name servers and the brokers in use, and look at the consumers. It takes at most `timeout` seconds.
-
-        A fault is reported, and not raised. Like every call, this one raises `ConnectionLost` after the client has closed."""
-
-    def reader(self, topic: str, *, group: str | None = None, filter: str = "*") -> Reader:
-        """Read a topic's queues by offset, without joining a consumer group. `committed` and `commit` need a `group`."""
-
     def __enter__(self) -> Self: ...
     def __exit__(self, *error: object) -> None: ...
     def close(self) -> None:
         """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
 
 class Admin:
-    """`client.admin`.
+    """`client.admin`."""
 
-    This class is long because it is the flat public list of admin calls. The calls share no state, and each can be read alone.
-    """
+    def message_by_id(self, offset_message_id: str) -> Received:
+        """Fetch a message from the broker that its id names. Raises `MessageIllegal` for a bad id, `RemoteRefused` if it is deleted."""
 
-    def cluster(self) -> list[BrokerInfo]:
-        """All brokers, sorted by cluster, name and id."""
+    def messages_by_key(self, topic: str, key: str, *, max_count: int = 64, begin_ms: int = 0, end_ms: int = ...) -> list[Received]:
+        """The messages that have this key, oldest first. The store times `begin_ms` and `end_ms` are inclusive.
 
-    def masters(self, cluster: str | None = None) -> list[BrokerInfo]:
-        """Brokers with id 0. Raises `ConfigError` when there is none (of that cluster)."""
+        Raises `ConnectionLost` if no message was found while a master of the topic is down.
+        """
 
-    def broker_runtime(self, address: str) -> dict[str, str]:
-        """A broker's runtime statistics (rates, offsets, versions), as text by name."""
+    def message_by_unique_key(self, topic: str, unique_key: str) -> list[Received]:
+        """The stored copies of a message, oldest first. A retry can store several copies; [] means that no try arrived.
 
-    def ha_status(self, address: str) -> HARuntimeInfo:
-        """The replication status of a broker. A master reports its slaves; a slave reports its connection to the master."""
+        A delayed message is found even before it is due. The key of a batch finds its first message; a batch is stored whole or not at all.
+        Raises `ConnectionLost` if no copy was found while a master of the topic is down.
+        """
 
-    def broker_config(self, address: str) -> dict[str, str]:
-        """A broker's configuration, as text by key."""
+    def groups(self) -> dict[str, dict[str, Any]]:
+        """Settings of every consumer group, by name."""
 
-    def change_role(self, address: str, role: str, broker_id: int = 0) -> None:
-        """Make a running trmq broker a SYNC_MASTER, an ASYNC_MASTER, or a SLAVE with `broker_id`. Returns when it serves in that role."""
+    def create_group(self, group: str, *, cluster: str | None = None, **settings: Any) -> None:
+        """Create or change a group on every master. `settings` use the protocol's names (`retryMaxTimes=3`); other settings stay."""
 
-    def update_broker_config(self, address: str, values: Mapping[str, str]) -> None:
-        """Change keys of a running broker. Raises `RemoteRefused` if the broker does not allow that."""
+    def delete_group(self, group: str, *, clean_offsets: bool = True, cluster: str | None = None) -> None:
+        """Delete a group on every master, with its offsets, retry and dead-letter topics. Raises `ConnectionLost` if a master is down."""
+
+    def members(self, group: str) -> list[dict[str, Any]]:
+        """The connections of a group's consumers (clientId, clientAddr, language, version); [] when it is offline."""
+
+    def running_info(self, group: str, client_id: str) -> dict[str, Any]:
+        """The state that one consumer reports. A broker relays it."""
+
+    def progress(self, group: str, topic: str | None = None) -> list[QueueProgress]:
+        """Offsets and lag of every queue the group has consumed from; [] when no broker knows the group."""
+
+    def dead_letters(self, group: str) -> int:
+        """The number of messages in the group's dead-letter topic."""
+
+    def reset_offset(self, group: str, topic: str, *, to_ms: float, force: bool = True) -> dict[MessageQueue, int]:
+        """Move the group to a time in every queue: ms since the epoch, -1 for the end, 0 for the beginning. Returns the new offsets.
+
+        The broker notifies online consumers. The offsets of an offline group are stored directly. Without `force`, offsets only move back.
+        Raises `ConnectionLost`, and moves nothing, while a master of the topic is down.
+        """
 
     def topics(self) -> list[str]:
         """The names of all topics, sorted. System topics are included."""
@@ -231,49 +251,26 @@ class Admin:
         Raises `RouteNotFound` for an unknown topic, and `ConnectionLost` while one of its masters is down: that master would restore it.
         """
 
-    def groups(self) -> dict[str, dict[str, Any]]:
-        """Settings of every consumer group, by name."""
+    def cluster(self) -> list[BrokerInfo]:
+        """All brokers, sorted by cluster, name and id."""
 
-    def create_group(self, group: str, *, cluster: str | None = None, **settings: Any) -> None:
-        """Create or change a group on every master. `settings` use the protocol's names (`retryMaxTimes=3`); other settings stay."""
+    def masters(self, cluster: str | None = None) -> list[BrokerInfo]:
+        """Brokers with id 0. Raises `ConfigError` when there is none (of that cluster)."""
 
-    def delete_group(self, group: str, *, clean_offsets: bool = True, cluster: str | None = None) -> None:
-        """Delete a group on every master, with its offsets, retry and dead-letter topics. Raises `ConnectionLost` if a master is down."""
+    def broker_runtime(self, address: str) -> dict[str, str]:
+        """A broker's runtime statistics (rates, offsets, versions), as text by name."""
 
-    def members(self, group: str) -> list[dict[str, Any]]:
-        """The connections of a group's consumers (clientId, clientAddr, language, version); [] when it is offline."""
+    def ha_status(self, address: str) -> HARuntimeInfo:
+        """The replication status of a broker. A master reports its slaves; a slave reports its connection to the master."""
 
-    def running_info(self, group: str, client_id: str) -> dict[str, Any]:
-        """The state that one consumer reports. A broker relays it."""
+    def broker_config(self, address: str) -> dict[str, str]:
+        """A broker's configuration, as text by key."""
 
-    def progress(self, group: str, topic: str | None = None) -> list[QueueProgress]:
-        """Offsets and lag of every queue the group has consumed from; [] when no broker knows the group."""
+    def change_role(self, address: str, role: str, broker_id: int = 0) -> None:
+        """Make a running trmq broker a SYNC_MASTER, an ASYNC_MASTER, or a SLAVE with `broker_id`. Returns when it serves in that role."""
 
-    def dead_letters(self, group: str) -> int:
-        """The number of messages in the group's dead-letter topic."""
-
-    def reset_offset(self, group: str, topic: str, *, to_ms: float, force: bool = True) -> dict[MessageQueue, int]:
-        """Move the group to a time in every queue: ms since the epoch, -1 for the end, 0 for the beginning. Returns the new offsets.
-
-        The broker notifies online consumers. The offsets of an offline group are stored directly. Without `force`, offsets only move back.
-        Raises `ConnectionLost`, and moves nothing, while a master of the topic is down.
-        """
-
-    def message_by_id(self, offset_message_id: str) -> Received:
-        """Fetch a message from the broker that its id names. Raises `MessageIllegal` for a bad id, `RemoteRefused` if it is deleted."""
-
-    def messages_by_key(self, topic: str, key: str, *, max_count: int = 64, begin_ms: int = 0, end_ms: int = ...) -> list[Received]:
-        """The messages that have this key, oldest first. The store times `begin_ms` and `end_ms` are inclusive.
-
-        Raises `ConnectionLost` if no message was found while a master of the topic is down.
-        """
-
-    def message_by_unique_key(self, topic: str, unique_key: str) -> list[Received]:
-        """The stored copies of a message, oldest first. A retry can store several copies; [] means that no try arrived.
-
-        A delayed message is found even before it is due. The key of a batch finds its first message; a batch is stored whole or not at all.
-        Raises `ConnectionLost` if no copy was found while a master of the topic is down.
-        """
+    def update_broker_config(self, address: str, values: Mapping[str, str]) -> None:
+        """Change keys of a running broker. Raises `RemoteRefused` if the broker does not allow that."""
 
 class Delivery(Received, Generic[V]):
     """A message to be acked or nacked exactly once; later decisions change nothing."""
@@ -396,81 +393,6 @@ class Producer:
     def close(self) -> None:
         """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
 
-class Consumer(Generic[V]):
-    """Made by `Client.consumer`. Iterate it from one task or from several; each message goes to one of them.
-
-    This class is long because it joins a consumer's parts: the pullers, the assignment and the decisions all call it.
-    """
-
-    group: str
-    acked_count: int
-    nacked_count: int
-
-    def stop(self) -> None:
-        """Deliver no more messages: every `for` over this consumer ends."""
-
-    def __iter__(self) -> Self: ...
-    def __next__(self) -> Delivery[V]: ...
-    def receive(self, timeout: float | None = None) -> Delivery[V] | None:
-        """The next message, or None if none comes within `timeout` seconds. After `Client.stop` it is None, also without a timeout.
-
-        Raises `ConnectionLost` if the consumer is closed."""
-
-    @property
-    def queues(self) -> tuple[MessageQueue, ...]:
-        """The queues this member holds now (its retry queues included)."""
-
-    def assigned(self) -> None:
-        """Wait until the first allocation is done."""
-
-    def pause(self, *queues: MessageQueue) -> None:
-        """Hand out no more messages of these queues. Without queues: none at all, also no retries and none of queues that come later.
-
-        Messages in work go on. The member stays in its group, keeps its locks and commits. A pause belongs to this consumer: it holds again
-        when a queue comes back, and another member that gets the queue consumes it."""
-
-    def resume(self, *queues: MessageQueue) -> None:
-        """End the pause of these queues. Without queues: end every pause."""
-
-    def paused(self) -> frozenset[MessageQueue]:
-        """The paused ones of the queues that this member has now."""
-
-    def position(self, queue: MessageQueue) -> int:
-        """The offset at which the consumer goes on in this queue: that of the next message that it hands out, or a lower one if a filter
-        leaves messages out. Raises `ConfigError` if this member does not have the queue now."""
-
-    def committed(self, queue: MessageQueue) -> int | None:
-        """The group's stored offset in any queue of its topics, or None. It follows the finished messages within 5 s."""
-
-    def lag(self, *queues: MessageQueue) -> dict[MessageQueue, int]:
-        """For each queue, the number of messages from the first unfinished one to the end. The brokers are asked for the ends.
-
-        `mq.admin.progress` shows the whole group. Raises `ConnectionLost` or `RequestTimeout` if no broker of a queue answers.
-        """
-
-    def seek(self, queue: MessageQueue, offset: int) -> None:
-        """Go on at `offset`, and commit that for the group. A seek forward skips the messages from `position` up to `offset`.
-
-        Handlers that are at work go on, and a handler may seek. A message in work before `offset` still has to be finished, and the
-        committed offset waits for it. One at `offset` or later comes again, whatever its handler decides.
-
-        Raises `ConfigError` if this member does not have the queue, or if `offset` is beyond its end. Raises `ConnectionLost` if the master
-        does not store the offset. After an error or a cancellation, the queue goes on at its first unfinished message."""
-
-    def seek_to_beginning(self, *queues: MessageQueue) -> None:
-        """`seek` to the oldest message that each queue still has."""
-
-    def seek_to_end(self, *queues: MessageQueue) -> None:
-        """`seek` past the messages that are stored now. Retries of earlier failures still come."""
-
-    def seek_to_time(self, ms: float, *queues: MessageQueue) -> None:
-        """`seek` to the first message that was stored at `ms` (since the epoch) or later."""
-
-    def __enter__(self) -> Self: ...
-    def __exit__(self, *error: object) -> None: ...
-    def close(self) -> None:
-        """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
-
 class Topic(Generic[T]):
     """Made by `Client.topic`. It needs no closing, and any number of tasks may use it."""
 
@@ -566,6 +488,81 @@ class Reader:
 
     def put_back(self, messages: Sequence[Received]) -> None:
         """Move the positions back before these messages of the last `getmany`, so that they are read again."""
+
+    def __enter__(self) -> Self: ...
+    def __exit__(self, *error: object) -> None: ...
+    def close(self) -> None:
+        """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
+
+class Consumer(Generic[V]):
+    """Made by `Client.consumer`. Iterate it from one task or from several; each message goes to one of them.
+
+    This class is long because it joins a consumer's parts: the pullers, the assignment and the decisions all call it.
+    """
+
+    group: str
+    acked_count: int
+    nacked_count: int
+
+    def stop(self) -> None:
+        """Deliver no more messages: every `for` over this consumer ends."""
+
+    def __iter__(self) -> Self: ...
+    def __next__(self) -> Delivery[V]: ...
+    def receive(self, timeout: float | None = None) -> Delivery[V] | None:
+        """The next message, or None if none comes within `timeout` seconds. After `Client.stop` it is None, also without a timeout.
+
+        Raises `ConnectionLost` if the consumer is closed."""
+
+    @property
+    def queues(self) -> tuple[MessageQueue, ...]:
+        """The queues this member holds now (its retry queues included)."""
+
+    def assigned(self) -> None:
+        """Wait until the first allocation is done."""
+
+    def pause(self, *queues: MessageQueue) -> None:
+        """Hand out no more messages of these queues. Without queues: none at all, also no retries and none of queues that come later.
+
+        Messages in work go on. The member stays in its group, keeps its locks and commits. A pause belongs to this consumer: it holds again
+        when a queue comes back, and another member that gets the queue consumes it."""
+
+    def resume(self, *queues: MessageQueue) -> None:
+        """End the pause of these queues. Without queues: end every pause."""
+
+    def paused(self) -> frozenset[MessageQueue]:
+        """The paused ones of the queues that this member has now."""
+
+    def position(self, queue: MessageQueue) -> int:
+        """The offset at which the consumer goes on in this queue: that of the next message that it hands out, or a lower one if a filter
+        leaves messages out. Raises `ConfigError` if this member does not have the queue now."""
+
+    def committed(self, queue: MessageQueue) -> int | None:
+        """The group's stored offset in any queue of its topics, or None. It follows the finished messages within 5 s."""
+
+    def lag(self, *queues: MessageQueue) -> dict[MessageQueue, int]:
+        """For each queue, the number of messages from the first unfinished one to the end. The brokers are asked for the ends.
+
+        `mq.admin.progress` shows the whole group. Raises `ConnectionLost` or `RequestTimeout` if no broker of a queue answers.
+        """
+
+    def seek(self, queue: MessageQueue, offset: int) -> None:
+        """Go on at `offset`, and commit that for the group. A seek forward skips the messages from `position` up to `offset`.
+
+        Handlers that are at work go on, and a handler may seek. A message in work before `offset` still has to be finished, and the
+        committed offset waits for it. One at `offset` or later comes again, whatever its handler decides.
+
+        Raises `ConfigError` if this member does not have the queue, or if `offset` is beyond its end. Raises `ConnectionLost` if the master
+        does not store the offset. After an error or a cancellation, the queue goes on at its first unfinished message."""
+
+    def seek_to_beginning(self, *queues: MessageQueue) -> None:
+        """`seek` to the oldest message that each queue still has."""
+
+    def seek_to_end(self, *queues: MessageQueue) -> None:
+        """`seek` past the messages that are stored now. Retries of earlier failures still come."""
+
+    def seek_to_time(self, ms: float, *queues: MessageQueue) -> None:
+        """`seek` to the first message that was stored at `ms` (since the epoch) or later."""
 
     def __enter__(self) -> Self: ...
     def __exit__(self, *error: object) -> None: ...

@@ -14,8 +14,9 @@ import trio.testing
 
 import trmq
 from trmq.client import sender, window
-from trmq.client.client import Client, ConsumerSettings
+from trmq.client.client import Client
 from trmq.client.messages import BODY_BYTES_MAX, make_message
+from trmq.client.options import ConsumerSettings
 from trmq.client.packing import compress
 from trmq.client.producer import MessageOptions
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trmq.client import Client
-from trmq.client.admin import NEW_TOPIC_QUEUES
+from trmq.client.admin_topics import NEW_TOPIC_QUEUES
 from trmq.errors import ConfigError
 from trmq.message import DLQ_PREFIX, REPLY_TOPIC_SUFFIX, RETRY_PREFIX
 

@@ -1,0 +1,165 @@
+"""The calls of `Admin` about consumer groups and their offsets."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import attrs
+
+from trmq.errors import RouteNotFound
+from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue
+from trmq.wire import fastjson
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.names import check_group
+
+from .admin_cluster import require
+from .admin_topics import TopicAdmin
+from .offset_reset import OffsetReset
+from .options import whole_ms
+
+NEW_GROUP = {
+    "brokerId": 0,
+    "consumeBroadcastEnable": True,
+    "consumeEnable": True,
+    "consumeFromMinEnable": True,
+    "consumeMessageOrderly": False,
+    "consumeTimeoutMinute": 15,
+    "groupSysFlag": 0,
+    "notifyConsumerIdsChangedEnable": True,
+    "retryMaxTimes": 16,
+    "retryQueueNums": 1,
+    "whichBrokerWhenConsumeSlowly": 1,
+}
+
+
+@attrs.frozen
+class QueueProgress:
+    """A group's progress in one queue. `lag` messages are not consumed yet."""
+
+    queue: MessageQueue
+    broker_offset: int
+    consumer_offset: int
+    pull_offset: int
+    last_ms: int
+
+    @property
+    def lag(self) -> int:
+        return self.broker_offset - self.consumer_offset
+
+
+class GroupAdmin(TopicAdmin):
+    async def groups(self) -> dict[str, dict[str, Any]]:
+        """Settings of every consumer group, by name."""
+        found: dict[str, dict[str, Any]] = {}
+        for answer in (await self._groups.ask(await self._broker_groups(), RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)).values():
+            found |= fastjson.loads(answer.body).get("subscriptionGroupTable") or {}
+        return dict(sorted(found.items()))
+
+    async def create_group(self, group: str, *, cluster: str | None = None, **settings: Any) -> None:
+        """Create or change a group on every master. `settings` use the protocol's names (`retryMaxTimes=3`); other settings stay.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_group("billing", retryMaxTimes=3)
+        ...         print((await mq.admin.groups())["billing"]["retryMaxTimes"])
+        ...         for topic in ("orders", "%DLQ%billing"):
+        ...             await mq.admin.create_topic(topic, queues=1)
+        ...         await producer.send("orders", b"o-17")
+        ...         async with mq.consumer("orders", group="billing", from_where="first") as consumer:
+        ...             (member,) = await mq.admin.members("billing")
+        ...             print((await mq.admin.running_info("billing", member["clientId"]))["properties"]["PROP_CONSUME_TYPE"])
+        ...             await (await anext(consumer)).nack(delay_level=-1)
+        ...         await mq.admin.reset_offset("billing", "orders", to_ms=0)
+        ...         print(sum(queue.lag for queue in await mq.admin.progress("billing", "orders")), await mq.admin.dead_letters("billing"))
+        ...         await mq.admin.delete_group("billing")
+        ...         print("billing" in await mq.admin.groups())
+        >>> trio.run(main)
+        3
+        CONSUME_PASSIVELY
+        1 1
+        False
+        """
+        require(check_group(group))
+        defaults = {**NEW_GROUP, "groupName": group}
+        for address in await self._available_masters(cluster, f"group {group}"):
+            answer = await self._instance.ask(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
+            before = (fastjson.loads(answer.body).get("subscriptionGroupTable") or {}).get(group, defaults)
+            body = fastjson.dumps({**before, "attributes": {}, **settings}, quoted_keys=True)  # "attributes" lists only changes
+            await self._instance.ask(address, RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {}, body)
+
+    async def delete_group(self, group: str, *, clean_offsets: bool = True, cluster: str | None = None) -> None:
+        """Delete a group on every master, with its offsets, retry and dead-letter topics. Raises `ConnectionLost` if a master is down."""
+        require(check_group(group))
+        for address in self._groups.every_master(await self._broker_groups(cluster)):
+            fields = {"groupName": group, "cleanOffset": "true" if clean_offsets else "false"}
+            await self._instance.ask(address, RequestCode.DELETE_SUBSCRIPTIONGROUP, fields, timeout=5.0)
+        for topic in (RETRY_PREFIX + group, DLQ_PREFIX + group):
+            try:
+                await self.delete_topic(topic, cluster=cluster)
+            except RouteNotFound:
+                pass
+
+    async def members(self, group: str) -> list[dict[str, Any]]:
+        """The connections of a group's consumers (clientId, clientAddr, language, version); [] when it is offline."""
+        found: dict[str, dict[str, Any]] = {}
+        answers = await self._groups.ask(
+            await self._broker_groups(),
+            RequestCode.GET_CONSUMER_CONNECTION_LIST,
+            {"consumerGroup": group},
+            nothing=(ResponseCode.CONSUMER_NOT_ONLINE,),
+        )
+        for answer in answers.values():
+            for connection in fastjson.loads(answer.body).get("connectionSet") or ():
+                found[str(connection["clientId"])] = connection
+        return [found[name] for name in sorted(found)]
+
+    async def running_info(self, group: str, client_id: str) -> dict[str, Any]:
+        """The state that one consumer reports. A broker relays it."""
+        fields = {"consumerGroup": group, "clientId": client_id, "jstackEnable": "false"}
+        told = await self._groups.collect(await self._broker_groups(), RequestCode.GET_CONSUMER_RUNNING_INFO, fields, timeout=10.0)
+        for answer in told.answers.values():
+            found: dict[str, Any] = fastjson.loads(answer.body)
+            return found
+        raise next(iter(told.failures.values()))
+
+    async def progress(self, group: str, topic: str | None = None) -> list[QueueProgress]:
+        """Offsets and lag of every queue the group has consumed from; [] when no broker knows the group."""
+        fields = {"consumerGroup": group}
+        if topic is not None:
+            fields["topic"] = topic
+        found = []
+        answers = await self._groups.ask(
+            await self._broker_groups(),
+            RequestCode.GET_CONSUME_STATS,
+            fields,
+            timeout=5.0,
+            nothing=(ResponseCode.SYSTEM_ERROR, ResponseCode.TOPIC_NOT_EXIST, ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST),
+        )
+        for answer in answers.values():
+            for queue, stats in (fastjson.loads(answer.body).get("offsetTable") or {}).items():
+                found.append(_progress(queue, stats))
+        return sorted(found, key=lambda progress: progress.queue)
+
+    async def dead_letters(self, group: str) -> int:
+        """The number of messages in the group's dead-letter topic."""
+        try:
+            return sum(stats.max_offset - stats.min_offset for stats in await self.topic_stats(DLQ_PREFIX + group))
+        except RouteNotFound:
+            return 0
+
+    async def reset_offset(self, group: str, topic: str, *, to_ms: float, force: bool = True) -> dict[MessageQueue, int]:
+        """Move the group to a time in every queue: ms since the epoch, -1 for the end, 0 for the beginning. Returns the new offsets.
+
+        The broker notifies online consumers. The offsets of an offline group are stored directly. Without `force`, offsets only move back.
+        Raises `ConnectionLost`, and moves nothing, while a master of the topic is down.
+        """
+        ms = whole_ms("to_ms", to_ms)
+        route = await self.route(topic)
+        masters = self._groups.every_master(route.brokers, self._groups.gone(route))
+        return await OffsetReset(self._instance, group, route, ms, force).run(masters)
+
+
+def _progress(queue: MessageQueue, stats: Mapping[str, Any]) -> QueueProgress:
+    pulled, last_ms = int(stats.get("pullOffset") or 0), int(stats.get("lastTimestamp") or 0)
+    return QueueProgress(queue, int(stats["brokerOffset"]), int(stats["consumerOffset"]), pulled, last_ms)
