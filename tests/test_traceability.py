@@ -1,7 +1,7 @@
 """Clauses, tests and seeded bugs agree: nothing is promised that no test judges, and no clause passes because it cannot fail.
 
 The clauses and seeded bugs run in `property/test_scenarios.py`, `chaos/test_scenarios.py`, `failover/test_clauses.py`,
-`raft/test_storm.py` and `controller/test_clauses.py`.
+`raft/test_storm.py`, `controller/test_clauses.py` and `features/test_clauses.py`.
 """
 
 from __future__ import annotations
@@ -17,11 +17,12 @@ import pytest
 from chaos.every import MUTANTS as CLUSTER_MUTANTS
 from controller.random_requests import MUTANTS as CONTROLLER_MUTANTS
 from failover.mutants import MUTANTS as ELECTION_MUTANTS
+from features.every import MUTANTS as FEATURE_MUTANTS
 from property.upkeep_mutants import MUTANTS as STORE_MUTANTS
 from raft.seeded_bugs import MUTANTS as RAFT_MUTANTS
 from trmq_lab.atlas import FAULTS
 from trmq_lab.spec_manual import judged_by, manual, models
-from trmq_specs import PAGES
+from trmq_specs import FEATURE_PAGES, PAGES
 from trmq_specs.citations import CITATION
 from trmq_specs.clause import REGISTRY
 from trmq_specs.pages import name_of, prose
@@ -29,7 +30,7 @@ from trmq_specs.pages import name_of, prose
 TESTS = Path(__file__).parent
 SPECS = TESTS.parent / "specs"
 KEPT = TESTS / "chaos" / "kept"
-PARTS = (STORE_MUTANTS, CLUSTER_MUTANTS, ELECTION_MUTANTS, RAFT_MUTANTS, CONTROLLER_MUTANTS)
+PARTS = (STORE_MUTANTS, CLUSTER_MUTANTS, ELECTION_MUTANTS, RAFT_MUTANTS, CONTROLLER_MUTANTS, FEATURE_MUTANTS)
 MUTANTS = {name: mutant for part in PARTS for name, mutant in part.items()}
 MODEL_LINES = 40
 WITHOUT_ARTICLE = {"retention": "The articles do not cover retention"}
@@ -96,7 +97,8 @@ def test_every_page_begins_with_prose_that_cites_its_source_and_says_what_is_not
         assert WITHOUT_ARTICLE[name_of(page)] in said
         assert re.search(r'"[^"]{20,}"', said), "it quotes what it stands on"
         return
-    assert any(found[1] == "articles" for found in CITATION.finditer(said)), "it cites an article"
+    source = "features" if page in FEATURE_PAGES else "articles"  # the articles cover no feature
+    assert any(found[1] == source for found in CITATION.finditer(said)), f"it cites the reference page {source}"
 
 
 @pytest.mark.slow

@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 from types import ModuleType
 
-from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, PAGES, RAFT, STORE
+from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, PAGES, RAFT, STORE
 from trmq_specs.citations import ANCHOR, CITATION, TITLES, label
 from trmq_specs.clause import REGISTRY, Clause
 from trmq_specs.pages import clauses, facts, prose
@@ -28,7 +28,15 @@ against a history (the events of a run). There are three kinds:
 Each clause names the tests that check it and the seeded bugs (deliberate defects) that it catches. A clause that is *seen by clients* needs
 only requests and answers, so it can check any cluster. The other clauses also need to observe disks and links.
 """
-GROUPS = {"REGISTRY": tuple(REGISTRY), "STORE": STORE, "CLUSTER": CLUSTER, "ELECTIONS": ELECTIONS, "RAFT": RAFT, "CONTROLLER": CONTROLLER}
+GROUPS = {
+    "REGISTRY": tuple(REGISTRY),
+    "STORE": STORE,
+    "CLUSTER": CLUSTER,
+    "ELECTIONS": ELECTIONS,
+    "RAFT": RAFT,
+    "CONTROLLER": CONTROLLER,
+    "FEATURES": FEATURES,
+}
 """The clauses behind each starred name in `@checks`."""
 
 

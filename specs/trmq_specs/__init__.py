@@ -3,6 +3,8 @@
 `trmq spec list` and `trmq spec show` print it. `docs/spec.md` is generated from it.
 """
 
+from types import ModuleType
+
 from . import (
     ack,
     arrival,
@@ -53,10 +55,13 @@ CLUSTER_PAGES = (
     bad_input,
 )
 """The pages about brokers, name servers and clients together."""
-PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections, raft, controller)
+FEATURE_PAGES: tuple[ModuleType, ...] = ()
+"""Each of these pages has its own events and its own story."""
+PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections, raft, controller, *FEATURE_PAGES)
 STORE = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in STORE_PAGES})
 ELECTIONS = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == elections.__name__)
 """These clauses have their own events and their own search."""
 RAFT = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == raft.__name__)
 CONTROLLER = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == controller.__name__)
-CLUSTER = tuple(id for id in REGISTRY if id not in STORE + ELECTIONS + RAFT + CONTROLLER)
+FEATURES = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in FEATURE_PAGES})
+CLUSTER = tuple(id for id in REGISTRY if id not in STORE + ELECTIONS + RAFT + CONTROLLER + FEATURES)

@@ -30,7 +30,9 @@ F = TypeVar("F", bound=Callable[..., Any])
 MODES = ("single", "masters", "async-pair", "sync-pair")
 """Deployments: one master; several without slaves; a master with a slave, replicated asynchronously or synchronously."""
 ELECTED = ("controller", "vote")
-"""Deployments in which an election chooses the master. Only the pages `elections`, `raft` and `controller` are judged there."""
+"""Deployments in which an election chooses the master. The pages `elections`, `raft` and `controller` are judged there."""
+FEATURE_MODES = ("single", "sync-pair", "vote", "controller")
+"""The deployments in which the pages about features, such as transactions, are judged."""
 PAIRS = ("async-pair", "sync-pair")
 SYNC_PAIR = ("sync-pair",)
 KINDS = ("must", "eventually", "may")

@@ -26,13 +26,14 @@ from chaos import event_sim_mutants, every
 from controller import random_requests
 from failover import mutants as election_mutants
 from failover import stories
+from features import every as features
 from property import upkeep, upkeep_mutants
 from property.mutants import Mutant
 from raft import seeded_bugs
 from trmq.log import marks
 from trmq_lab import atlas, judging
 from trmq_lab.event_sim import play as event_sim
-from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, PAGES, RAFT, STORE, pages
+from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, PAGES, RAFT, STORE, pages
 from trmq_specs.clause import REGISTRY, Verdict
 
 DOCS = Path(__file__).parent.parent.parent / "docs"
@@ -66,7 +67,9 @@ Row = dict[str, Any]
 def registered() -> dict[Key, tuple[str, ...]]:
     """Every seeded bug, with the clauses (at L2: or rules) that must catch it."""
     found: dict[Key, tuple[str, ...]] = {}
-    for name in (*upkeep_mutants.MUTANTS, *every.MUTANTS, *election_mutants.MUTANTS, *seeded_bugs.MUTANTS, *random_requests.MUTANTS):
+    for name in (
+        name for part in (upkeep_mutants, every, election_mutants, seeded_bugs, random_requests, features) for name in part.MUTANTS
+    ):
         found[STORIES, name] = tuple(sorted(id for id, clause in REGISTRY.items() if name in clause.mutants))
     for name, mutant in event_sim_mutants.MUTANTS.items():
         found[CORES, name] = mutant.kills
@@ -161,6 +164,7 @@ def rows_of(wanted: Iterable[Key], commit: str) -> list[Row]:
             (election_mutants.MUTANTS, stories.SCENARIOS, ELECTIONS),
             (seeded_bugs.MUTANTS, seeded_bugs.SCENARIOS, RAFT),
             (random_requests.MUTANTS, random_requests.SCENARIOS, CONTROLLER),
+            (features.MUTANTS, features.SCENARIOS, FEATURES),
         )
         for mutants, scenarios, ids in parts:
             green: dict[str, bool] = {}

@@ -6,7 +6,7 @@ import gc
 import logging
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from typing import Any
 
@@ -44,8 +44,8 @@ class ElectionTally:
         self.violations += other.violations
 
 
-def judge(played: Played) -> ElectionTally:
-    verdict, first = Verdict().judge(played.history, CLAUSES), dict[str, object]()
+def judge(played: Played, clauses: Iterable[str] = CLAUSES) -> ElectionTally:
+    verdict, first = Verdict().judge(played.history, clauses), dict[str, object]()
     for clause, witness in [(FAILED, failure) for failure in played.failures] + [found[:2] for found in verdict.violations]:
         first.setdefault(clause, witness)
     violations = [{"clause": clause, "witness": str(witness)[:500], "plan": played.history.origin} for clause, witness in first.items()]
@@ -82,12 +82,12 @@ class _Lines(logging.Handler):
             self.lines.append((trio.current_time(), f"{getattr(host, 'name', 'client')}: {self.format(record)}"))
 
 
-def show(seed: int) -> None:
+def show(run: Callable[[], Played]) -> None:
     """Print the events of a run between the lines of its servers' log."""
     logger, log = logging.getLogger("trmq"), _Lines()
     logger.setLevel(logging.INFO)
     logger.addHandler(log)
-    events = [event for event in play(draw(seed)).history.events if not isinstance(event, RecordRead)]
+    events = [event for event in run().history.events if not isinstance(event, RecordRead)]
     for at, line in sorted([*log.lines, *((getattr(event, "at", 0.0), repr(event)) for event in events)], key=lambda line: line[0]):
         say(f"{at:9.4f} {line}")
 
@@ -97,7 +97,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--show", action="store_true", help="print the events of the first seed, and the log of its servers")
     given = parser.parse_args(arguments)
     if given.show:
-        show(given.first)
+        show(lambda: play(draw(given.first)))
     logging.disable(logging.CRITICAL)
     gc.freeze()  # the modules are most of the objects
     tally, began = ElectionTally(), time.monotonic()

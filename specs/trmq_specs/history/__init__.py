@@ -60,6 +60,7 @@ from .elections import (
     SyncStateSetChanged,
     TableEvent,
 )
+from .event import FeatureEvent
 from .nodes import (
     BadInputReceived,
     BrokerStarted,
@@ -184,6 +185,7 @@ __all__ = [
     "Event",
     "FaultBegan",
     "FaultsHealed",
+    "FeatureEvent",
     "FinalRead",
     "FlushReported",
     "GroupDecided",
@@ -268,7 +270,7 @@ __all__ = [
 ]
 
 ClusterEvent = NodeEvent | ReplicationEvent | SendEvent | RouteEvent | ConsumerEvent | WindowEvent
-Event = StoreEvent | ClusterEvent | ElectionEvent | TableEvent | ConsensusEvent
+Event = StoreEvent | ClusterEvent | ElectionEvent | TableEvent | ConsensusEvent | FeatureEvent
 E = TypeVar("E")
 
 

@@ -12,3 +12,7 @@ T = TypeVar("T")
 def event(cls: type[T]) -> type[T]:
     """A dataclass that is frozen for the type checker only. With `frozen=True`, the constructor takes several times as long."""
     return dataclass(unsafe_hash=True)(cls)
+
+
+class FeatureEvent:
+    """The base of the events that one feature's page defines for itself."""
