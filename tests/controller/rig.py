@@ -32,7 +32,7 @@ async def start_controller(
 ) -> str:
     """Start or restart the controller on the host `name`, and return its address. `names` are the hosts of all controllers."""
     peers = ";".join(f"{one}-{one}:{PORT}" for one in names or (name,))
-    config = ControllerConfig(controller_peers=peers, controller_self_id=name, controller_bind_address="0.0.0.0", **settings)
+    config = ControllerConfig(**{"controller_peers": peers, "controller_self_id": name, "controller_bind_address": "0.0.0.0"} | settings)
     started = trio.Event()
 
     async def main(host: SimHost) -> None:
@@ -40,7 +40,7 @@ async def start_controller(
         async with trio.open_nursery() as tasks:
             await tasks.start(controller.run)
             if running is not None:
-                running[name] = controller
+                running[config.controller_self_id] = controller
             started.set()
 
     nursery.start_soon(world.host(name).run, main)

@@ -6,10 +6,10 @@ import pytest
 import trio
 
 from controller.rig import PORT, controllers, start_controller
-from failover.group import OK, group, until
+from failover.group import OK, Group, group, until
 from trmq.config import ControllerConfig
 from trmq.controller.service import Controller
-from trmq.errors import RemoteRefused, StoreMismatch
+from trmq.errors import ConfigError, RemoteRefused, StoreMismatch
 from trmq.raft import node
 from trmq.raft.group import parse_group
 from trmq.raft.membership import objection
@@ -19,19 +19,26 @@ def listed(names: str) -> str:
     return ";".join(f"n{name}-n{name}:{PORT}" for name in names)
 
 
+async def start(made: Group, running: dict[str, Controller], host: str, names: str, **settings: str) -> None:
+    """Start a node with the list of `names`, and give it time to call the others."""
+    await start_controller(made.world, made.lab.nursery, host, tuple(f"n{one}" for one in names), running, **settings)
+    await trio.sleep(0.2)
+
+
+async def leader_of(running: dict[str, Controller]) -> str:
+    await until(lambda: any(one.node.raft.settled for one in running.values()), 10)
+    return next(name for name, one in running.items() if one.node.raft.settled)
+
+
 async def test_one_node_becomes_three_and_the_first_is_removed_while_brokers_serve(autojump_clock, seed):
     async with group("controller", 2, seed) as made, made.lab.connect() as mq:
         world, running, change = made.world, {}, mq.admin.elections.change_controllers
-
-        async def start(name: str, names: str) -> None:
-            await start_controller(world, made.lab.nursery, name, tuple(f"n{one}" for one in names), running)
-            await trio.sleep(0.2)
 
         master = await made.master()
         with pytest.raises(RemoteRefused, match="n1 has not called yet"):
             await change(listed("01"))
         for name, names in (("n1", "01"), ("n2", "012")):
-            await start(name, names)
+            await start(made, running, name, names)
             await change(listed(names))
             await trio.sleep(0.3)
         await change(listed("012"))
@@ -39,7 +46,7 @@ async def test_one_node_becomes_three_and_the_first_is_removed_while_brokers_ser
             await change(listed("12"))
         world.host("n0").crash("power", kept="none")
         await until(lambda: any(one.node.raft.settled for one in running.values()), 5)
-        await start("n0", "0")  # its file still has the first list, and the brokers know only this node
+        await start(made, running, "n0", "0")  # its file still has the first list, and the brokers know only this node
         await trio.sleep(2.5)
         assert running["n0"].node.raft.election.members == ("n0", "n1", "n2")
         assert await made.send(master, b"1") == [OK]
@@ -53,24 +60,20 @@ async def test_a_node_that_missed_a_change_follows_the_leader_that_it_added(auto
     async with group("none", 0, seed) as made, made.lab.connect() as mq:
         world, running = made.world, {}
 
-        async def start(name: str, names: str) -> None:
-            await start_controller(world, made.lab.nursery, f"n{name}", tuple(f"n{one}" for one in names), running)
-
-        for name in "012":
-            await start(name, "012")
+        for name in ("n0", "n1", "n2"):
+            await start(made, running, name, "012")
         await until(lambda: any(one.node.raft.settled for one in running.values()), 5)
         leader, behind, _ = sorted(running, key=lambda name: not running[name].node.raft.leading)
         await trio.sleep(0.3)
         backup = world.host(behind).disk.clone().crash("kill")
-        await start("3", "0123")
-        await trio.sleep(0.2)
+        await start(made, running, "n3", "0123")
         await mq.admin.elections.change_controllers(listed("0123"))
         await trio.sleep(0.5)
         world.host(behind).crash()
         world.host(behind).disk = backup
         assert running[leader].node.raft.election.transfer("n3", trio.current_time())
         await until(lambda: running["n3"].node.raft.settled, 1)
-        await start(behind[1], "012")
+        await start(made, running, behind, "012")
         await until(lambda: "n3" in running[behind].node.raft.election.members, 2)
         assert running["n3"].node.raft.leading
 
@@ -80,8 +83,7 @@ async def test_a_new_node_copies_a_snapshot_whose_list_lacks_it(autojump_clock, 
     async with group("none", 0, seed) as made, made.lab.connect() as mq:
         running = {}
         for names in ("0", "01", "012"):
-            await start_controller(made.world, made.lab.nursery, f"n{names[-1]}", tuple(f"n{one}" for one in names), running)
-            await trio.sleep(0.2)
+            await start(made, running, f"n{names[-1]}", names)
             await mq.admin.elections.change_controllers(listed(names))
             await trio.sleep(1.5)
         made.world.host("n0").crash()
@@ -93,8 +95,7 @@ async def test_brokers_find_the_next_leader_when_all_nodes_of_their_list_are_gon
         world, running, change = made.world, {}, mq.admin.elections.change_controllers
         master = await made.master()
         for names in ("01", "012"):
-            await start_controller(world, made.lab.nursery, f"n{names[-1]}", tuple(f"n{one}" for one in names), running)
-            await trio.sleep(0.2)
+            await start(made, running, f"n{names[-1]}", names)
             await change(listed(names))
             await trio.sleep(0.3)
         world.host("n0").crash()
@@ -163,18 +164,87 @@ async def test_a_new_node_is_added_although_a_member_has_restarted_while_it_wait
     async with group("none", 0, seed) as made, made.lab.connect() as mq:
         running, change = {}, mq.admin.elections.change_controllers
 
-        async def start(name: str, names: str) -> None:
-            await start_controller(made.world, made.lab.nursery, name, tuple(f"n{one}" for one in names), running)
-            await trio.sleep(0.3)
-
-        await start("n0", "0")
-        await start("n1", "01")
+        await start(made, running, "n0", "0")
+        await start(made, running, "n1", "01")
         await change(listed("01"))
         await trio.sleep(1)
-        await start("n2", "012")
+        await start(made, running, "n2", "012")
         made.world.host("n0").crash()
-        await start("n0", "01")
-        await until(lambda: any(one.node.raft.settled for one in running.values()), 10)
+        await start(made, running, "n0", "01")
+        await leader_of(running)
         await trio.sleep(5)
         assert sorted(running["n2"].node.raft.election.awaited) == ["n0", "n1"]
         await change(listed("012"))
+
+
+@pytest.mark.parametrize("host", ["typo", "other"])
+async def test_a_node_with_a_wrong_address_is_not_added(autojump_clock, seed, host):
+    async with group("none", 0, seed) as made, made.lab.connect() as mq:
+        running, wrong = {}, f"{listed('0')};n1-{host}:{PORT}"
+        made.world.host("typo")
+        await start_controller(made.world, made.lab.nursery, "other", controller_group="other")
+        await start(made, running, "n0", "0")
+        await start(made, running, "n1", "", controller_peers=wrong)
+        with pytest.raises(ConfigError, match=f"n0 does not reach n1-{host}"):
+            await running["n0"].node.change_members(wrong)
+        await trio.sleep(5)
+        assert running["n0"].node.raft.settled
+        made.world.host("n1").crash()
+        await start(made, running, "n1", "01")
+        await mq.admin.elections.change_controllers(listed("01"))
+
+
+async def test_all_nodes_move_after_a_change_and_change_again(autojump_clock, seed):
+    async with group("none", 0, seed) as made, made.lab.connect() as mq:
+        world, running, moved = made.world, {}, listed("012").replace("-n", "-m")
+        for names in ("0", "01", "012"):
+            await start(made, running, f"n{names[-1]}", names)
+            await mq.admin.elections.change_controllers(listed(names))
+        for one in "012":
+            world.host(f"m{one}").disk = world.host(f"n{one}").disk.clone().crash("kill")
+            world.host(f"n{one}").crash()
+        running.clear()
+        for one in "012":
+            await start(made, running, f"m{one}", "", controller_peers=moved, controller_self_id=f"n{one}")
+        await leader_of(running)
+        await start(made, running, "n3", "", controller_peers=f"{moved};{listed('3')}")
+        await mq.admin.elections.change_controllers(f"{moved};{listed('3')}")
+        assert {one.node.peers.group.peers for one in running.values()} == {f"{moved};{listed('3')}"}
+
+
+async def test_a_removed_id_returns_at_another_address(autojump_clock, seed):
+    async with group("none", 0, seed) as made, made.lab.connect() as mq:
+        running = {}
+        for name in ("n0", "n1", "n2"):
+            await start(made, running, name, "012")
+        gone = max(running.keys() - {await leader_of(running)})
+        await trio.sleep(0.5)
+        await mq.admin.elections.change_controllers(listed("012".replace(gone[1], "")))
+        made.world.host(gone).crash()
+        peers = listed("012").replace(f"-{gone}", "-new")
+        await start(made, running, "new", "", controller_peers=peers, controller_self_id=gone)
+        await mq.admin.elections.change_controllers(peers)
+        assert {one.node.peers.group.peers for one in running.values()} == {peers}
+
+
+@pytest.mark.parametrize("cut", [False, True])
+async def test_any_node_may_die_as_soon_as_a_node_was_added(autojump_clock, seed, cut):
+    async with group("none", 0, seed) as made, made.lab.connect() as mq:
+        world, running, change = made.world, {}, mq.admin.elections.change_controllers
+        for name in ("n0", "n1", "n2"):
+            await start(made, running, name, "012")
+        victim = min(running.keys() - {await leader_of(running)})
+        await trio.sleep(1)
+        if cut:
+            world.host("n3")
+            world.net.cut("n3", victim)
+        await start(made, running, "n3", "0123")
+        for _ in range(2 * cut):
+            with pytest.raises(RemoteRefused, match="the new list counts, but n3 cannot vote yet"):
+                await change(listed("0123"))
+        world.net.heal()
+        await change(listed("0123"))
+        world.host(victim).crash()
+        del running[victim]
+        await trio.sleep(5)
+        await leader_of(running)

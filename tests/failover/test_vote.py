@@ -6,8 +6,9 @@ import pytest
 import trio
 
 from client.lab import SMALL
-from failover.group import OK, group, until
+from failover.group import OK, Group, group, until
 from trmq.broker.failover.changes import log_topic
+from trmq.broker.failover.vote import PATH
 from trmq.broker.handlers import offset
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig
@@ -223,6 +224,61 @@ async def test_removed_voters_that_return_do_not_elect_with_a_lagging_one(autoju
             await made.start(name)
             await trio.sleep(1.5)
         assert await made.read(await made.master()) == [b"1"]
+
+
+async def refused(made: Group, name: str, peers: str) -> None:
+    config = BrokerConfig(**(SMALL | {"broker_name": "a"} | made.keys(name) | {"dleger_peers": peers}))
+    host = made.world.host(f"broker-{name}")
+    with trio.fail_after(5), pytest.raises(StoreMismatch, match="must keep a majority of both lists"):
+        await Broker(host, config).run()
+    host.crash()
+
+
+async def test_a_lagging_voter_does_not_start_alone(autojump_clock, seed):
+    async with group("vote", 3, seed) as made:
+        master = await made.master()
+        lagging = made.others(master)[0]
+        await made.settled()
+        made.crash(lagging)
+        assert await made.send(master, b"1") == [OK]
+        await refused(made, lagging, made.peers.split(";")[int(lagging)])
+        await made.start(lagging)
+        await made.settled()
+        assert await made.read(lagging) == [b"1"]
+
+
+async def test_a_store_that_was_forced_to_serve_alone_returns_only_empty(autojump_clock, seed):
+    """The others use its epoch too, at the same offset."""
+    async with group("vote", 3, seed) as made:
+        await made.settled()
+        for name in made.names:
+            made.crash(name)
+        made.world.host("broker-0").disk.remove(PATH)
+        await made.start("0", dleger_peers=made.peers.split(";")[0])
+        await until(lambda: not made["0"].is_slave, 5)
+        assert await made.send("0", b"alone") == [OK]
+        made.crash("0")
+        for name in "12":
+            await made.start(name)
+        assert await made.send(await made.master(), b"1") == [OK]
+        await refused(made, "0", made.peers)
+        made.world.host("broker-0").crash("disk")
+        await made.start("0")
+        await made.settled()
+        assert await made.read("0") == [b"1"]
+
+
+async def test_a_single_voter_founds_a_group_of_three(autojump_clock, seed):
+    async with group("vote", 3, seed, start=False) as made:
+        await made.start("0", dleger_peers=made.peers.split(";")[0])
+        await until(lambda: not made["0"].is_slave, 5)
+        assert await made.send("0", b"1") == [OK]
+        made.crash("0")
+        made.world.host("broker-0").disk.remove(PATH)
+        for name in "120":
+            await made.start(name)
+        await made.settled()
+        assert await made.read("2") == [b"1"]
 
 
 @pytest.mark.parametrize(

@@ -150,3 +150,21 @@ async def test_a_vote_that_a_start_has_read_survives_a_power_cut(autojump_clock)
         world.host("a").crash("power", kept="none")
         assert file().load() == found
     assert found == Vote(2, "b")
+
+
+@pytest.mark.parametrize(
+    ("saved", "accepted", "refused"),
+    [("abc", ["abcde", "ab", "abd", "abc"], ["a", "ad", "ade", "abde", "abcdef"]), ("a", ["a"], ["ab", "abc"]), ("ab", ["abc"], ["a"])],
+)
+async def test_another_list_must_share_a_majority_with_that_of_the_last_vote(autojump_clock, saved, accepted, refused):
+    def file(members: str) -> VoteFile:
+        return VoteFile(disk, "trmq/vote.json", parse_group("g", ";".join(f"{one}-{one}:1" for one in members), "a"))
+
+    disk = World(1).host("a").disk
+    await file(saved).save(Vote(1, "a"))
+    for members in accepted:
+        (started := file(members)).load()
+        await started.settle()
+        for other in refused:
+            with pytest.raises(StoreMismatch, match=f"a group of {', '.join(saved)}, but dLegerPeers has {', '.join(other)}:"):
+                file(other).load()

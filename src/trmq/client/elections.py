@@ -72,13 +72,16 @@ class Elections:
         await until_role(self._instance, slave, "SYNC_MASTER", 0)
 
     async def change_controllers(self, peers: str) -> None:
-        """Give trmq's controller this list of nodes, which has one node more or less. After a timeout, call it again."""
+        """Give trmq's controller this list of nodes, which has one node more or less. Returns when a new node can vote.
+
+        After a timeout, or the answer that a node cannot vote yet, call it again.
+        """
         from trmq.config.fields import peer_entries  # a client that never calls this starts without the configuration
 
         if not (addresses := [address for _, address in peer_entries(peers) if address]):
             raise ConfigError(f"{peers!r} is not a list of nodes: write it as n0-host:port;n1-host:port")
-        fields = ChangeControllers(peers)
-        await self._at_controller(addresses, lambda controller: controller.ask(RequestCode.TRMQ_CHANGE_CONTROLLERS, fields))
+        code, fields = RequestCode.TRMQ_CHANGE_CONTROLLERS, ChangeControllers(peers)
+        await self._at_controller(addresses, lambda controller: controller.ask(code, fields, timeout=CHANGE_S))
 
     async def controller(self, addresses: Sequence[str], groups: Sequence[str]) -> ControllerReport:
         """The nodes of the controller at these addresses, and what it knows of these broker groups."""

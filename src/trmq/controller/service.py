@@ -20,7 +20,7 @@ from trmq.errors import ConfigError, DiskFailed, RemoteProtocolError
 from trmq.host import Address, Host
 from trmq.raft.election import Timeouts
 from trmq.raft.group import parse_group
-from trmq.raft.node import Node, NotLeader
+from trmq.raft.node import CannotVoteYet, Node, NotLeader
 from trmq.remoting import Answer, Budget, Connection, Job, Limits, Steps, serve_remoting, server_budget
 from trmq.wire.bodies import decode_in_steps, encode_body
 from trmq.wire.bodies.controller import SyncStateSet
@@ -157,9 +157,8 @@ class Controller:
 
     def _metadata(self, command: Command) -> bytes:
         group, leader = self.node.peers.group, self.node.raft.election.leader
-        peers = "".join(f"{member}:{group.address_text(member)};" for member in sorted(group.addresses))
         address = group.address_text(leader) if leader is not None and leader in group.addresses else None
-        header = headers.GetControllerMetadataResponse(group.name, leader, address, leader == group.me, peers)
+        header = headers.GetControllerMetadataResponse(group.name, leader, address, leader == group.me, group.metadata)
         return encode_response(command, ResponseCode.SUCCESS, header)
 
     # --- requests for the leader
@@ -193,7 +192,7 @@ class Controller:
             await self.node.change_members(peers)
         except NotLeader:
             return self._not_leader(command)
-        except ConfigError as error:
+        except (ConfigError, CannotVoteYet) as error:
             return encode_response(command, ResponseCode.CONTROLLER_INVALID_REQUEST, remark=str(error))
         return encode_response(command, ResponseCode.SUCCESS)
 

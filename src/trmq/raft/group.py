@@ -50,6 +50,15 @@ class Group:
         """The list in a form that is the same for all members."""
         return ";".join(map(self.entry, sorted(self.addresses)))
 
+    @property
+    def metadata(self) -> str:
+        """The list as a controller tells it to its clients."""
+        return "".join(f"{member}:{self.address_text(member)};" for member in sorted(self.addresses))
+
+    def with_addresses_of(self, known: Group) -> Group:
+        """The same members. Those that `known` has too get their addresses from there."""
+        return attrs.evolve(self, addresses={member: known.addresses.get(member, at) for member, at in self.addresses.items()})
+
     def with_peers(self, peers: str) -> Group:
         """The group with another list, which need not have this member. Raises `ConfigError`."""
         return attrs.evolve(self, addresses=parse_peers(peers, self.keys))

@@ -16,19 +16,29 @@ from trmq.signals import Broadcast, Signal
 from .core import Raft, Ready
 from .election import Timeouts
 from .entries import RaftMessage
+from .followers import NEVER
 from .group import Group
 from .journal import Journal
 from .membership import objection
+from .messages import HeartbeatAnswer
 from .peers import LIST_MAX, Peers
 
 log = logging.getLogger("trmq.raft")
 
 COMPACT_AFTER = 1000
 """Applied entries that are kept before a snapshot replaces them."""
+JOIN_TIMEOUTS = 2
+"""A change of the members waits this many election timeouts until all can vote."""
 
 
 class NotLeader(TrmqError):
     """This member does not lead, or has stopped leading. An entry that it has proposed may still be committed."""
+
+    definite = False
+
+
+class CannotVoteYet(TrmqError):
+    """A list of members is committed, but one of them takes no part in elections yet."""
 
     definite = False
 
@@ -52,7 +62,8 @@ class Node:
         self._work = Signal()
         self._changed = Broadcast()
         self._said = ""
-        self._told = group
+        self._committed = group
+        self._eligible_at: dict[str, float] = {}
         self._started = trio.current_time()
         self._members: tuple[str, ...] | None = None
         self._use_members()
@@ -105,23 +116,54 @@ class Node:
         await self._lead_until(lambda: self.raft.election.confirmed >= beat)
 
     async def change_members(self, peers: str) -> None:
-        """Commit this list of members. It may be the present one. Raises `ConfigError` (nothing has changed) or `NotLeader`."""
+        """Commit this list of members. It may be the present one. Unless it removes a member, wait until all members can vote.
+
+        Raises `ConfigError` (nothing has changed), `CannotVoteYet` or `NotLeader`.
+        """
+        wanted = await self._permitted(peers)
+        for member in wanted.addresses.keys() - self.peers.group.addresses.keys():
+            await self.peers.probe(wanted, member)
+            await self._permitted(peers)  # the probe took time
+        before = self.peers.group.addresses
+        if wanted.addresses == before:
+            await self.confirm()
+        elif (index := self.raft.change_members(map(wanted.entry, wanted.addresses))) is None:
+            raise NotLeader
+        else:
+            self._work.set()
+            await self.applied(index)
+        if len(wanted.addresses) >= len(before):
+            await self._all_can_vote()
+
+    async def _permitted(self, peers: str) -> Group:
+        """The group with this list. It may be used until the caller's next checkpoint. Raises `ConfigError` or `NotLeader`."""
         await self.settle()
         group = self.peers.group
         if len(peers) > LIST_MAX:
             raise ConfigError(f"the list has {len(peers)} characters: it may have {LIST_MAX}")
         wanted = group.with_peers(peers)
         if wanted.addresses == group.addresses:
-            await self.confirm()
-            return
+            return wanted
         if group.me not in wanted.addresses:
             raise ConfigError(f"{group.me} is the leader, so it cannot be removed: restart it, and another member takes over")
         if problem := objection(group, wanted, self.raft.election.answering(trio.current_time()), self.peers.applicant()):
             raise ConfigError(problem)
-        if (index := self.raft.change_members(map(wanted.entry, wanted.addresses))) is None:
-            raise NotLeader
-        self._work.set()
-        await self.applied(index)
+        return wanted
+
+    async def _all_can_vote(self) -> None:
+        """A new member raises the majority at once, but votes freely only when it has heard from all others and has their log."""
+        election, since = self.raft.election, trio.current_time()
+
+        def missing() -> list[str]:
+            return [one for one in election.members if one != election.me and self._eligible_at.get(one, NEVER) < since]
+
+        with trio.move_on_after(JOIN_TIMEOUTS * election.timeouts.election):
+            await self._lead_until(lambda: not missing())
+        if names := ", ".join(missing()):
+            raise CannotVoteYet(
+                f"the new list counts, but {names} cannot vote yet, so stop no node: a new node must first hear from all others, "
+                "and logs which are missing; repeat the command until it succeeds, or remove that node"
+            )
 
     async def resign(self) -> None:
         """Before an orderly stop: hand the leadership over. Takes at most one election timeout."""
@@ -159,13 +201,17 @@ class Node:
             self.raft.compact(self._machine.dump())
 
     def _use_members(self) -> None:
-        """A list in the log replaces the configured one. The operator hears of it only after its commit."""
+        """A list in the log replaces the configured one. The operator hears of it only after its commit.
+
+        The log gives the address only of a new member. The others keep theirs, because all may have moved since that entry.
+        """
         if (members := self.raft.changed_members) != self._members:
-            self._members, group = members, self.group if members is None else self.group.with_peers(";".join(members))
+            self._members = members
+            group = self.group if members is None else self.group.with_peers(";".join(members)).with_addresses_of(self._committed)
             self.peers.use(group, changed=members is not None)
         self.peers.undecided = members is not None and self.raft.change_is_open
-        if not self.peers.undecided and (group := self.peers.group).addresses != self._told.addresses:
-            self._told = group
+        if not self.peers.undecided and (group := self.peers.group).addresses != self._committed.addresses:
+            self._committed = group
             log.warning("the members of %s have changed: set %sPeers=%s in the configuration", group.name, group.keys, group.peers)
 
     def _report(self) -> None:
@@ -180,6 +226,8 @@ class Node:
             log.info("%s of %s %s", self.group.me, self.group.name, text)
 
     def _on_message(self, message: RaftMessage) -> None:
+        if isinstance(message, HeartbeatAnswer) and message.eligible and message.sender in self.raft.election.members:
+            self._eligible_at[message.sender] = trio.current_time()
         self.raft.step(message, trio.current_time())
         self._work.set()
 

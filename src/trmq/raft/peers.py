@@ -17,12 +17,12 @@ from typing import Any
 import msgspec
 import trio
 
-from trmq.errors import ConfigError, ConnectionLost, DiskFailed, RemoteProtocolError
+from trmq.errors import ConfigError, ConnectionLost, DiskFailed, RemoteProtocolError, TrmqError
 from trmq.host import Address, Host
 from trmq.remoting import Connection, Limits, RemotingClient, serve_remoting
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.headers.controller import RaftMessage
+from trmq.wire.headers.controller import GetControllerMetadataResponse, RaftMessage
 
 from .group import Group
 from .messages import ElectionMessage, Message, Survey
@@ -85,6 +85,21 @@ class Peers:
         """The id and the list of a peer that has just called, and is no member."""
         return self._applicant if trio.current_time() < self._applied_at + APPLICANT_SECONDS else None
 
+    async def probe(self, wanted: Group, member: str) -> None:
+        """Raises `ConfigError` unless a controller with the list of `wanted` answers at the address of this new member."""
+        address = wanted.addresses[member]
+        try:
+            answer = await self._client.request(address, RequestCode.CONTROLLER_GET_METADATA_INFO, timeout=CONNECT_SECONDS)
+            told = answer.header(GetControllerMetadataResponse)
+            if (told.group, told.peers) == (wanted.name, wanted.metadata):
+                return
+            problem = "another server answers there"
+        except TrmqError as error:
+            problem = str(error)
+        if address not in self._members:
+            self._client.abandon(address)
+        raise ConfigError(f"{wanted.me} does not reach {wanted.entry(member)} ({problem}): correct it, also in the file of {member}")
+
     async def serve(self, bind: str | None = None, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Listen on this member's port until cancelled: at the address `bind`, or else at the one in the peer list."""
         ip, port = self.group.addresses[self.group.me]
@@ -135,44 +150,44 @@ class Peers:
             remark = f"this port serves only the members in {self.group.keys}Peers: clients use listenPort"
             raise RemoteProtocolError(remark, ResponseCode.REQUEST_CODE_NOT_SUPPORTED)
         header = command.header(RaftMessage)
-        if problem := self._mismatch(header):
-            self._complain(conn, problem)
-            return
         try:
             message = self._decode(command.body)
         except ValueError as error:
             self._complain(conn, f"its message cannot be read ({error}): run the same version of trmq on all members")
             return
+        if problem := self._mismatch(header, message):
+            self._complain(conn, problem)
+            return
         if (message.sender, message.to) != (header.sender, self.group.me):
             self._complain(conn, f"its message is for {message.to[:100]}: correct the addresses in {self.group.keys}Peers")
             return
-        if isinstance(message, Survey) and header.sender not in self.group.addresses and not header.changed:
-            self._applicant, self._applied_at = (header.sender, header.peers), trio.current_time()
-            return  # a new node must get no answer before it is a member: its floor would lie below the entry that adds it
         if header.sender in self.group.addresses:
             self._incoming[header.sender] = conn
         if trio.current_time() - self._unanswered_since.get(header.sender, -math.inf) <= SILENCE_SECONDS:
             del self._unanswered_since[header.sender]  # after a longer silence, only its connection is known to work, not ours
         self._on_message(message)
 
-    def _mismatch(self, header: RaftMessage) -> str | None:
+    def _mismatch(self, header: RaftMessage, message: Message) -> str | None:
         group, keys = self.group, self.group.keys
         if header.group != group.name:
             return f"it has {keys}Group={header.group[:100]}, not {group.name}: give all members the same name"
         if header.peers != self._header.peers and header.sender != group.me:
-            if self._admit(header):
+            if self._admit(header, message):
                 return None
             return f"it has {keys}Peers={header.peers[:500]}, not {group.peers}: give all members the same list"
         if header.sender == group.me or header.sender not in group.addresses:
             return f"it has {keys}SelfId={header.sender[:100]}: give each member its own id from the list"
         return None
 
-    def _admit(self, header: RaftMessage) -> bool:
-        """Whether to hear a peer with another list."""
+    def _admit(self, header: RaftMessage, message: Message) -> bool:
+        """Whether to hear a peer with another list.
+
+        A new node's survey must get no answer before it is a member: its floor would lie below the entry that adds it.
+        """
         group, sender = self.group, header.sender
         if sender in group.addresses:
             return bool(header.changed or self._header.changed) and group.entry(sender) in header.peers[:LIST_MAX].split(";")
-        if header.changed or self.undecided:
+        if header.changed or (self.undecided and not isinstance(message, Survey)):
             with suppress(ConfigError, KeyError):
                 address = group.with_peers(header.peers[:LIST_MAX]).addresses[sender]
                 for former in self._stranger.keys() - {sender}:

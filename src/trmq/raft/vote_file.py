@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from trmq.durable_file import replace_file, sync_name
+from trmq.errors import StoreMismatch
 from trmq.host import Disk
 
 from .group import Group, Owned
@@ -14,6 +15,8 @@ from .messages import Vote
 class _Content(Owned):
     vote: Vote
     members: list[str] | None = None
+    former: list[str] | None = None
+    """The list of the last vote, while `members` is empty because another list has made that vote void."""
 
 
 class VoteFile:
@@ -24,6 +27,7 @@ class VoteFile:
         self.term = 0
         """The term that `load` found, also if it returned None. A member must keep it, or a removed leader's term is used again."""
         self._other_list = False
+        self._former: list[str] | None = None
         self._has_floor = True  # a missing vote protects like a floor
 
     def load(self) -> Vote | None:
@@ -31,11 +35,27 @@ class VoteFile:
         So the next election needs all of them, like the first. Raises `StoreMismatch`."""
         found = self._group.read_own(self._disk, self._path, msgspec.json.Decoder(_Content).decode)
         self.term = 0 if found is None else found.vote.term
+        self._former = None if found is None else found.members or found.former
+        self._check_members()
         self._other_list = found is not None and found.members not in (None, sorted(self._group.addresses))
         if found is None or self._other_list:
             return None
         self._has_floor = found.vote.floor is not None
         return found.vote
+
+    def _check_members(self) -> None:
+        """The members that both lists have must be a majority of each.
+
+        Of the former list: then one of them has all that was committed, and the others cannot elect. Of the new list: a store that has
+        served apart from a group must not return to it, because its later epoch would win against the group's committed records.
+        """
+        former, listed = self._former, sorted(self._group.addresses)
+        if former and 2 * len(set(former) & set(listed)) <= max(len(former), len(listed)):
+            raise StoreMismatch(
+                f"{self._path} belongs to a group of {', '.join(former)}, but {self._group.keys}Peers has {', '.join(listed)}: "
+                "a change must keep a majority of both lists, or committed messages may be lost. Start with the former ids, or join "
+                "with an empty store. To found a new group on this log, remove the file, and give all other voters empty stores"
+            )
 
     async def settle(self) -> None:
         """Make durable what `load` has returned. Call this before the first message. Raises like `save`.
@@ -44,7 +64,7 @@ class VoteFile:
         its old vote must not count again if the old list returns.
         """
         if self._other_list:
-            content = _Content(self._group.name, self._group.me, Vote(self.term, None, None), [])
+            content = _Content(self._group.name, self._group.me, Vote(self.term, None, None), [], self._former)
             await replace_file(self._disk, self._path, msgspec.json.encode(content))
             self._other_list = False
         elif self._disk.exists(self._path):

@@ -46,11 +46,13 @@ class ControllerClient:
         self._on_notice()
         return None
 
-    async def ask(self, code: int, fields: Header | None, body: bytes = b"", *, also: Sequence[int] = ()) -> Command:
+    async def ask(
+        self, code: int, fields: Header | None, body: bytes = b"", *, also: Sequence[int] = (), timeout: float = ASK_S
+    ) -> Command:
         """The leader's answer. Raises `RemoteRefused` for an error code that is not in `also`, `ConnectionLost`, or `RequestTimeout`."""
         leader = self._leader or await self._find_leader()
         self._leader = None
-        answer = await self._request(leader, code, fields, body)
+        answer = await self._request(leader, code, fields, body, timeout)
         if answer.code != ResponseCode.CONTROLLER_NOT_LEADER:
             self._leader = leader
             self._timeouts.clear()  # the other nodes may not be asked again for days
@@ -63,9 +65,9 @@ class ControllerClient:
         """Ask for the election of this broker. Raises like `ask`."""
         await self.ask(RequestCode.CONTROLLER_ELECT_MASTER, ElectMaster(cluster, group, broker_id, True, self._wall_ms()))
 
-    async def _request(self, address: str, code: int, fields: Header | None = None, body: bytes = b"") -> Command:
+    async def _request(self, address: str, code: int, fields: Header | None = None, body: bytes = b"", timeout: float = ASK_S) -> Command:
         try:
-            answer = await self._client.request(address, code, fields, body, timeout=ASK_S)
+            answer = await self._client.request(address, code, fields, body, timeout=timeout)
         except RequestTimeout:
             self._timeouts[address] = self._timeouts.get(address, 0) + 1
             if self._timeouts[address] >= TIMEOUTS_MAX:
