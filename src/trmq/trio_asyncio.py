@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import ParamSpec, TypeVar
 
@@ -17,6 +17,7 @@ from outcome import Outcome, acapture
 
 from .client.serving import check_serving
 from .errors import ConfigError
+from .faces.calls import Call, give_back
 
 try:
     import trio_asyncio  # type: ignore[import-untyped]
@@ -65,9 +66,34 @@ class Loop:
             raise cancelled or RuntimeError(f"{function!r} was cancelled in asyncio") from error
 
     async def run_trio(self, function: Callable[P, Awaitable[T]], /, *args: P.args, **options: P.kwargs) -> T:
-        """From asyncio: await a Trio function, such as `producer.send`. A message's `ack`, `nack` and `put_back` do not need this."""
-        result: T = await trio_asyncio.trio_as_aio(partial(function, *args, **options), loop=self._loop)()
-        return result
+        """From asyncio: await a Trio function, such as `producer.send`. A message's `ack`, `nack` and `put_back` do not need this.
+
+        A cancelled caller cancels the function, and waits for its end. Messages that it returns anyway go to the next call.
+        """
+        call = Call(partial(function, *args, **options), lambda: None)
+
+        async def run() -> T:
+            try:
+                call.result = result = await function(*args, **options)
+            except BaseException as error:
+                call.error = error
+                raise
+            return result
+
+        future: asyncio.Future[T] = trio_asyncio.trio_as_aio(run, loop=self._loop)()
+        try:
+            await asyncio.wait({future})
+        except asyncio.CancelledError as cancelled:
+            future.cancel()  # trio-asyncio passes this on, and settles the future when the function has ended
+            while not future.done():
+                with suppress(asyncio.CancelledError):
+                    await asyncio.wait({future})
+            if not future.cancelled():
+                future.exception()  # or asyncio would log it
+            give_back(getattr(function, "__self__", None), call.result)
+            call.explain(cancelled)
+            raise
+        return future.result()
 
     def handler(self, function: Callable[[M], Awaitable[object]]) -> Callable[[M], Awaitable[object]]:
         """A handler for `serve` that runs the asyncio function `function(message)`. Returning acks, and raising nacks."""

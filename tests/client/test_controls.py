@@ -222,6 +222,22 @@ async def test_two_overlapping_seeks_that_fail_skip_nothing(autojump_clock: Mock
         assert numbers(await rest(consumer)) == list(range(3, 10))
 
 
+async def test_a_seek_that_fails_after_a_stop_is_not_committed(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def not_stored(*_: object) -> set[trmq.MessageQueue]:
+        consumer.stop()
+        return set()
+
+    monkeypatch.setattr(Assignment, "commit_chosen", not_stored)
+    async with running() as lab, lab.connect() as mq:
+        await fill(mq)
+        async with mq.consumer("T", group="g", from_where="first") as consumer:
+            await take(consumer, 3)
+            with pytest.raises(ConnectionLost):
+                await consumer.seek(Q, 8)
+        async with mq.consumer("T", group="g") as consumer:
+            assert numbers(await rest(consumer)) == list(range(3, 10))
+
+
 @pytest.mark.parametrize(("orderly", "down_s"), [(False, 1), (True, 70)], ids=["plain", "lock lost"])
 async def test_a_seek_back_outlives_a_broker_that_forgets_it(autojump_clock: MockClock, orderly: bool, down_s: float) -> None:
     async with consuming(orderly=orderly) as (lab, consumer):

@@ -112,10 +112,10 @@ class InThreads:
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         in_thread = trio_thread.TrioThread.in_thread
 
-        async def with_nursery(thread: trio_thread.TrioThread, *functions: Callable[[], object]) -> object:
+        async def with_nursery(thread: trio_thread.TrioThread, *args: Any) -> object:
             async with open_scope() as nursery:
                 _worker.set(nursery)
-                return await in_thread(thread, *functions)
+                return await in_thread(thread, *args)
 
         patch.setattr(trio_thread, "Gate", Gate)
         patch.setattr(trio_thread, "start_trio", start_trio)

@@ -133,6 +133,20 @@ def test_a_plain_method_is_refused_in_another_thread_and_a_handle_outlives_its_c
     asyncio.run(main())
 
 
+def test_another_thread_may_decide_a_message_of_serve(names: str) -> None:
+    async def main() -> None:
+        async def handle(message: trmq.Delivery) -> None:
+            await asyncio.to_thread(lambda: asyncio.run(message.ack()))
+            if message.body == b"last":
+                mq.stop()
+
+        async with trmq.aio.connect(names) as mq, mq.producer() as producer, asyncio.timeout(30):
+            await producer.send_batch("Threaded", ["a", "b", "last"])
+            await mq.serve("Threaded", handle, group="Threaded", from_where="first", orderly=True, concurrency=2)
+
+    asyncio.run(main())
+
+
 def test_an_async_generator_is_no_handler() -> None:
     async def handle(message: object) -> Any:
         yield
@@ -147,12 +161,15 @@ def test_a_handler_that_awaits_something_cancelled_fails_alone(names: str) -> No
         gone.cancel()
 
         async def handle(message: trmq.Delivery) -> None:
+            if message.body == b"group":
+                async with asyncio.TaskGroup() as group:  # before Python 3.13, this leaves `cancelling()` at 1
+                    group.create_task(asyncio.to_thread(int, "x"))
             if message.body == b"a":
                 await gone
             done.set()
 
         async with trmq.aio.connect(names) as mq, mq.producer() as producer:
-            await producer.send_batch("Gone", ["a", "b"])
+            await producer.send_batch("Gone", ["group", "a", "b"])
             service = asyncio.create_task(mq.serve("Gone", handle, group="Gone", from_where="first", concurrency=1))
             await asyncio.wait({service, asyncio.create_task(done.wait())}, return_when=asyncio.FIRST_COMPLETED)
             assert not service.done()

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import multiprocessing
 import os
+import signal
 import subprocess
 import sys
 import threading
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -18,7 +21,9 @@ import trio
 import trmq
 import trmq.aio
 import trmq.sync
+import trmq.testing
 from source_tree import ROOT
+from trmq.faces import log_relay
 
 NOWHERE = "127.0.0.1:1"
 AT_MODULE_LEVEL = """
@@ -92,8 +97,97 @@ def test_those_failures_are_logged_after_another_error_and_at_the_exit(caplog: p
     assert ["1 of the enqueued messages failed" in each.message for each in caplog.records if each.levelname == "ERROR"] == [True, True]
 
 
+def losses(caplog: pytest.LogCaptureFixture) -> int:
+    return sum("1 of the enqueued messages failed" in each.message for each in caplog.records if each.levelname == "ERROR")
+
+
+def test_a_producer_s_block_raises_its_failures_after_the_client_has_closed(caplog: pytest.LogCaptureFixture) -> None:
+    def work(*, fails: bool) -> None:
+        with trmq.sync.connect(NOWHERE, drain_timeout=0.01) as client, client.producer() as producer:
+            producer.enqueue("T", b"x")
+            client.close()
+            if fails:
+                raise KeyError
+
+    with pytest.raises(ExceptionGroup, match="1 of the enqueued"):
+        work(fails=False)
+    with pytest.raises(KeyError):
+        work(fails=True)
+    assert losses(caplog) == 2
+
+
+def test_a_cancelled_close_logs_the_failures(caplog: pytest.LogCaptureFixture) -> None:
+    async def main() -> None:
+        async with trmq.aio.connect(NOWHERE, drain_timeout=0.01) as mq, mq.producer() as producer:
+            await producer.enqueue("T", b"x")
+            asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
+
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(main())
+    assert losses(caplog) == 1
+
+
+def test_a_close_that_a_signal_interrupts_logs_the_failures(caplog: pytest.LogCaptureFixture) -> None:
+    async def close(*args: Any) -> None:
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+        await trio.to_thread.run_sync(came.wait)
+        await close_producer(*args)
+
+    def interrupt(*_: object) -> None:
+        came.set()
+        raise LookupError
+
+    came, before = threading.Event(), signal.signal(signal.SIGUSR1, interrupt)
+    try:
+        with trmq.sync.connect(NOWHERE, drain_timeout=0.01) as mq:
+            close_producer, mq._target._close_producer = mq._target._close_producer, close
+            with pytest.raises(LookupError), mq.producer() as producer:
+                producer.enqueue("T", b"x")
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+    assert losses(caplog) == 1
+
+
+@pytest.mark.parametrize("name", log_relay.LOGGERS)
+def test_the_client_goes_on_while_its_caller_holds_a_log_handler(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    def log() -> None:
+        for number in range(100):
+            logging.getLogger(name).warning("%d", number)
+
+    client = trmq.sync.connect(NOWHERE)
+    with monkeypatch.context() as patch, caplog.handler.lock:
+        patch.setattr(log_relay, "STUCK_S", 0.01)
+        client._thread.plain(log)
+        client.close()
+    client.close()
+    assert [each for each in caplog.messages if each.isdigit()] == [str(number) for number in range(100)]
+
+
+def test_the_records_that_wait_are_bounded(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log_relay, "RECORDS_MAX", 0)
+    relay = log_relay.LogRelay()
+    with relay.relaying():
+        logging.getLogger("trmq.client").warning("lost")
+    assert (relay.wait(), caplog.messages) == (0, ["1 log records were dropped: a log handler is too slow"])
+
+
+@pytest.mark.slow
+def test_the_threads_of_client_and_test_broker_ignore_a_frozen_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module, name in (time, "perf_counter"), (time, "monotonic"), (trio._core._run, "perf_counter"):  # as freezegun does
+        monkeypatch.setattr(module, name, lambda: 1.0, raising=False)
+    with trmq.testing.broker() as broker, trmq.sync.connect(broker.namesrv) as mq:
+        for call in broker._loop.call, mq._thread.run:
+
+            async def now() -> float:
+                return trio.current_time()
+
+            assert call(now) < call(now)
+
+
 def test_connect_says_why_trio_cannot_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(trio, "run", lambda *args: object().epoll)
+    monkeypatch.setattr(trio, "run", lambda *args, **options: object().epoll)
     with pytest.raises(trmq.ConfigError, match=r"Trio cannot start .*epoll"):
         trmq.sync.connect(NOWHERE)
 

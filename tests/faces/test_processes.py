@@ -77,6 +77,57 @@ def test_a_client_that_is_open_at_the_exit_commits_and_leaves(names: str) -> Non
             assert sum(each.consumer_offset for each in mq.admin.progress(group, "Exit")) == 1
 
 
+LATE = """
+import atexit
+
+@atexit.register
+def last_words():
+    global producer
+    producer = trmq.sync.connect(namesrv).producer(linger=60)
+    producer.enqueue("LastWords", "x")
+
+import trmq.sync
+"""
+
+
+@pytest.mark.skipif(sys.version_info[:2] == (3, 12), reason="Python 3.12 starts no thread in `atexit`")
+def test_a_client_that_is_opened_at_the_exit_sends_its_buffer(names: str) -> None:
+    assert run(LATE, names) == []
+    with trmq.sync.connect(names) as mq:
+        assert mq.consumer("LastWords", group="LastWords", from_where="first").receive(10).body == b"x"
+
+
+BROADCASTS = """
+import os, tempfile, trmq.sync
+
+def receive():
+    with trmq.sync.connect(namesrv, offsets_folder=folder) as mq:
+        with mq.consumer("Broadcast", group="Broadcast", broadcasting=True) as consumer:
+            message = consumer.receive(10)
+            print(message and message.body)
+
+closed, tell = os.pipe()
+with tempfile.TemporaryDirectory() as folder, trmq.sync.connect(namesrv, offsets_folder=folder) as mq:
+    mq.admin.create_topic("Broadcast", queues=1)
+    with mq.consumer("Broadcast", group="Broadcast", broadcasting=True) as consumer:
+        consumer.assigned()
+        mq.producer().send("Broadcast", "first")
+        consumer.receive(10).ack()
+        if os.fork() == 0:
+            os.read(closed, 1)
+            receive()
+            os._exit(0)
+    mq.producer().send("Broadcast", "second")
+    os.write(tell, b"x")
+    os.wait()
+"""
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")
+def test_a_forked_child_goes_on_at_the_broadcast_offsets_that_its_parent_has_released(names: str) -> None:
+    assert run(BROADCASTS, names) == ["b'second'"]
+
+
 CHILDREN = """
 import multiprocessing, os, socket, threading, trmq.sync
 
@@ -176,6 +227,41 @@ def test_asyncio_handlers_run_in_a_trio_consumer_and_trmq_aio_says_why_it_cannot
         "handler plain is not async",
         "Trio already runs in this thread",
     ]
+
+
+CANCELS = """
+import asyncio, trio, trmq, trmq.trio_asyncio
+
+async def main():
+    async def take():
+        await (await loop.run_trio(consumer.receive)).ack()
+        for turns in range(12):
+            task = asyncio.ensure_future(loop.run_trio(consumer.receive))
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            task.cancel()
+            try:
+                await (await task).ack()
+            except asyncio.CancelledError:
+                pass
+
+    async with trmq.trio_asyncio.open_loop() as loop, trmq.connect(namesrv) as mq, mq.producer() as producer:
+        await producer.send_batch("Cancels", ["x"] * 19 + ["last"])
+        async with mq.consumer("Cancels", group="Cancels", from_where="first") as consumer:
+            await loop.run(take)
+            async for message in consumer:
+                await message.ack()
+                if message.body == b"last":
+                    break
+            print(consumer.acked_count)
+
+trio.run(main)
+"""
+
+
+@needs_trio_asyncio
+def test_a_cancelled_run_trio_loses_no_message(names: str) -> None:
+    assert run(CANCELS, names) == ["20"]
 
 
 @needs_trio_asyncio

@@ -19,7 +19,7 @@ import trmq
 import trmq.sync
 from trmq.client.producer import MANY
 from trmq.client.serving import RUN_WORKER
-from trmq.faces import feed, proxies
+from trmq.faces import feed, proxies, trio_thread
 
 
 @pytest.fixture
@@ -132,20 +132,23 @@ def test_ctrl_c_loses_no_message(mq: trmq.sync.Client) -> None:
     assert (message.body, message.reconsume_times) == (b"x", 0)
 
 
+@pytest.mark.parametrize("error", [KeyboardInterrupt, TimeoutError])
 @pytest.mark.parametrize("posted", [False, True])
-def test_ctrl_c_in_an_ack_neither_loses_nor_repeats_it(mq: trmq.sync.Client, monkeypatch: pytest.MonkeyPatch, posted: bool) -> None:
-    name, acked = f"Acked{posted}", proxies.Decisions.acked
+def test_ctrl_c_in_an_ack_neither_loses_nor_repeats_it(
+    mq: trmq.sync.Client, monkeypatch: pytest.MonkeyPatch, posted: bool, error: type[BaseException]
+) -> None:
+    name, acked = f"Acked{posted}{error.__name__}", proxies.Decisions.acked
 
     def hit(self: Any, message: Any) -> None:
         monkeypatch.undo()
         if posted:
             acked(self, message)
-        raise KeyboardInterrupt
+        raise error
 
     mq.producer().send(name, "x")
     with mq.consumer(name, group=name, from_where="first") as consumer:
         monkeypatch.setattr(proxies.Decisions, "acked", hit)
-        with pytest.raises(KeyboardInterrupt), next(consumer):
+        with pytest.raises(error), next(consumer):
             pass
     assert (consumer.acked_count, lag(mq, name)) == (1, 0)
 
@@ -190,6 +193,39 @@ def test_a_handler_that_hangs_is_left_behind(mq: trmq.sync.Client, names: str) -
         other.serve("Hanging", handle, group="Hanging", from_where="first")
     free.set()
     assert next(mq.consumer("Hanging", group="Hanging", from_where="first")).body == b"x"
+
+
+@pytest.mark.parametrize("orderly", [False, True])
+def test_the_drain_timeout_of_serve_counts(mq: trmq.sync.Client, names: str, orderly: bool) -> None:
+    name, free, ended = f"Draining{orderly}", threading.Event(), threading.Event()
+
+    def handle(message: trmq.sync.Delivery) -> None:
+        ctrl_c()
+        free.wait(10)
+        ended.set()
+
+    mq.producer().send(name, "x")
+    with trmq.sync.connect(names, drain_timeout=30) as other, pytest.raises(KeyboardInterrupt):
+        other.serve(name, handle, group=name, from_where="first", orderly=orderly, drain_timeout=0.05)
+    assert not ended.is_set()
+    free.set()
+
+
+@pytest.mark.parametrize("orderly", [False, True])
+def test_a_handler_waits_for_a_thread(mq: trmq.sync.Client, monkeypatch: pytest.MonkeyPatch, orderly: bool) -> None:
+    def no_thread(*_: object) -> None:
+        monkeypatch.undo()
+        raise RuntimeError("can't start new thread")
+
+    def handle(message: trmq.sync.Delivery) -> None:
+        tries.append(message.reconsume_times)
+        mq.stop()
+
+    name, tries = f"NoThread{orderly}", []
+    mq.producer().send(name, "x")
+    monkeypatch.setattr(trio_thread, "start_thread", no_thread)
+    mq.serve(name, handle, group=name, from_where="first", orderly=orderly)
+    assert tries == [0]
 
 
 def test_an_async_handler_is_refused(mq: trmq.sync.Client) -> None:

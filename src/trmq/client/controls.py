@@ -178,10 +178,12 @@ class Controls:
             stored = await self.assignment.commit_chosen(new)
         finally:
             for before, cache in zip(old, new, strict=True):
-                if self.assignment.caches.get(cache.queue) is cache and not self.ready.stopped:
+                if self.assignment.caches.get(cache.queue) is cache and not cache.dropped:
                     if cache.queue in stored:
                         cache.trail = Trail()
-                    self._go_on(cache if cache.queue in stored else self._replace(cache, before.commit_offset))
+                    kept = cache if cache.queue in stored else self._replace(cache, before.commit_offset)  # a stopped consumer commits too
+                    if not self.ready.stopped:
+                        self._go_on(kept)
         if failed := [queue for queue in targets if queue not in stored]:
             raise ConnectionLost(f"the new offset of {failed[0]} was not stored, so {len(failed)} queues stay where they were; seek again")
 

@@ -96,6 +96,13 @@ class _Served(Iterated):
             await self._pass_turn()
         return (None if self._asking.locked() else self._take_nowait()) or await self._ask()
 
+    def take_over(self, message: Delivery) -> None:
+        """From now on, any thread may decide the message."""
+        if message.owner is self._target:
+            message.owner = self._decisions
+        else:  # a message from an admin tool
+            _delivery(self._guest, message)
+
     @property
     def ready(self) -> Self:
         return self
@@ -127,14 +134,16 @@ class _Serving:
         served, ended = self._served[consumer], trio.Event()
 
         async def finish(answer: Awaitable[object]) -> object:
+            cancelled_before = task.cancelling()  # a `TaskGroup` that failed in an earlier handler may have left its count
             try:
                 return await answer
             except asyncio.CancelledError as error:
-                if served.cancelled or _cancelled_from_outside(task):
+                if served.cancelled or task.cancelling() > cancelled_before:  # from outside, as at the end of `asyncio.run`
                     raise
                 raise RuntimeError("the handler was cancelled") from error
 
         def handle(message: Delivery) -> object:
+            served.take_over(message)
             answer = handler(message)
             return finish(answer) if isawaitable(answer) else answer
 
@@ -153,11 +162,6 @@ class _Serving:
             task.result().unwrap()
         except asyncio.CancelledError:
             raise Closed("a worker of `serve` was cancelled: cancel the task that awaits `serve` instead") from None
-
-
-def _cancelled_from_outside(task: asyncio.Task[Any]) -> bool:
-    """As at the end of `asyncio.run`. Otherwise the handler has only awaited something that was cancelled."""
-    return task.cancelling() > 0
 
 
 def _method(name: str, method: Method) -> Method:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from contextlib import suppress
 from functools import cache, cached_property, partial
 from typing import Any, Self
 
@@ -111,7 +112,9 @@ class BlockingDelivery(Proxy, Received):
             raise ConfigError(FORKED)
         try:
             return at_once(decision())
-        except (KeyboardInterrupt, SystemExit):
+        except (TypeError, ValueError):  # a wrong argument
+            raise
+        except BaseException:  # a signal handler may raise anything
             self._thread.soon(_decide_again, self._target, decision)
             raise
 
@@ -120,10 +123,8 @@ def _decide_again(message: Delivery, decision: Method) -> None:
     """A signal came while a decision was made. If that has not arrived in Trio's thread, make it here."""
     if isinstance(message.owner, Decisions):
         message.state = OPEN
-        try:
+        with suppress(Exception):  # such as a wrong argument; the caller got the signal's error in place of this one
             at_once(decision())
-        except ValueError:  # a wrong argument; the caller got the signal's error in place of this one
-            pass
 
 
 def _decision(name: str, method: Method) -> Method:

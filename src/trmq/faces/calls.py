@@ -151,7 +151,7 @@ class Block:
         """The caller's block ends with an error. An error of closing must not replace that one, so it is logged."""
         self._manager, self._workers = manager, workers
         self._call: Call | None = None
-        self._entered = False
+        self._entered = self._logged = False
         self._settled, self.ended = trio.Event(), trio.Event()
 
     async def open(self) -> Any:
@@ -172,9 +172,8 @@ class Block:
     def _end(self) -> None:
         assert self._call is not None
         self.error = None if isinstance(self._call.error, Closed) else self._call.error
-        if self.body_failed and isinstance(self.error, Exception):
-            logger.error("closing %r failed too: %s", self.value, self.error, exc_info=self.error)
-            self.error = None
+        if self.body_failed:
+            self.log_error()
         self._settled.set()
         self.ended.set()
         self.on_end()
@@ -188,9 +187,19 @@ class Block:
             with trio.CancelScope(shield=True):
                 await self.ended.wait()
 
+    def log_error(self) -> None:
+        if isinstance(self.error, Exception) and not self._logged:
+            self._logged = True
+            logger.error("closing %r failed%s: %s", self.value, " too" if self.body_failed else "", self.error, exc_info=self.error)
+
+    def interrupted(self) -> None:
+        """The caller of `close` raises its interruption. So the error of closing is logged, now or when it comes."""
+        self.body_failed = True
+        self.log_error()
+
     def raise_error(self) -> None:
         error, self.error = self.error, None
-        if error is not None:
+        if error is not None and not (self.body_failed and self._logged):
             raise error
 
 

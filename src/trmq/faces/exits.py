@@ -6,6 +6,7 @@ import atexit
 import os
 import sys
 import threading
+import weakref
 from collections.abc import Callable
 
 
@@ -19,6 +20,7 @@ class _AtExit:
         self._function, self._pid = function, os.getpid()
         self._cancel_finalizer: Callable[[], None] = lambda: None
         atexit.register(function)
+        self._late = None if threading.main_thread().is_alive() else _after_atexit(function)
         if "multiprocessing.util" in sys.modules:  # each child has imported it
             from multiprocessing import parent_process, util
 
@@ -35,6 +37,20 @@ class _AtExit:
     def cancel(self) -> None:
         atexit.unregister(self._function)
         self._cancel_finalizer()
+        marker = None if self._late is None else self._late()
+        self._late = None
+        if marker is not None:
+            atexit.unregister(marker)
+
+
+def _after_atexit(function: Callable[[], object]) -> weakref.ref[Callable[[], None]]:
+    """`atexit` does not call what is registered while it runs. But it drops that at its end, and threads still run then."""
+
+    def marker() -> None:
+        pass
+
+    atexit.register(marker)
+    return weakref.ref(marker, lambda _: function())
 
 
 class _Last(threading.Thread):

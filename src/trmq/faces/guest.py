@@ -137,8 +137,12 @@ class Guest:
                 raise
         finally:
             block.leave.set()
-            with suppress(Closed):
-                await self.run(block.close)
+            try:
+                with suppress(Closed):
+                    await self.run(block.close)
+            except BaseException:
+                block.interrupted()
+                raise
             block.raise_error()
         if failed:
             raise Closed

@@ -26,6 +26,8 @@ class InThreads:
 
     def __init__(self, thread: TrioThread, handler: Callable[..., object], wrap: Callable[[Delivery], object]) -> None:
         self._thread, self._handler, self._wrap = thread, handler, wrap
+        self._drain_timeout = 0.0
+        """The consumer's. It is known when the first worker starts."""
         if not callable(handler) or inspect.iscoroutinefunction(handler):
             raise self._not_plain()
         refuse_generator(handler)
@@ -48,7 +50,7 @@ class InThreads:
         except trio.Cancelled:
             await message.put_back()
             raise
-        return await self._thread.in_thread(partial(self._call, self._wrap(message)))
+        return await self._thread.in_thread(partial(self._call, self._wrap(message)), self._drain_timeout)
 
     async def _handle_here(self, message: Delivery) -> object:
         return copy_context().run(self._call, self._wrap(message))
@@ -61,13 +63,14 @@ class InThreads:
         self, work: Callable[..., Coroutine[Any, Any, None]], consumer: Consumer, handler: object, *lines: object
     ) -> None:
         """With a loan, the worker itself moves into the thread, and stays while it finds messages. The lines of keys cannot move."""
+        self._drain_timeout = consumer.options.drain_timeout
         loan = None if lines else self._thread.loans.of(consumer)
         if loan is None:
             return await work(consumer, handler, *lines)
         async for message in consumer:
             run = _Run(self._thread, consumer, loan, message)
             try:
-                await self._thread.in_thread(partial(run.work, work, self._handle_here), run.end)
+                await self._thread.in_thread(partial(run.work, work, self._handle_here), self._drain_timeout, run.end)
             finally:
                 run.current.state = DECIDED  # if the handler is left behind, its message goes back to the group
             await trio.lowlevel.checkpoint_if_cancelled()

@@ -14,6 +14,7 @@ import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from contextvars import ContextVar, copy_context
+from itertools import count
 from typing import Any
 
 import trio
@@ -21,15 +22,18 @@ from outcome import Outcome, capture
 
 from trmq.client import Client
 from trmq.errors import ConfigError
+from trmq.real_host import NO_THREAD, SteadyClock
 
 from .calls import Block, Call, Closed, Workers, give_back
 from .exits import at_exit
 from .loans import Loans
+from .log_relay import LogRelay
 
 logger = logging.getLogger("trmq.client")
 
 FORKED = "this client was opened before the process forked, and its connections are the parent's: call trmq.sync.connect in the child"
 DROPPED = "a client of trmq.sync was dropped while it was open, and is closed now: keep one client for the process, or use `with`"
+THREAD_WAIT_S = 0.1
 _handling: ContextVar[TrioThread | None] = ContextVar("handling", default=None)
 """In a handler's thread: whose handler it is."""
 
@@ -43,13 +47,24 @@ class Gate:
         self.wait, self.open = lock.acquire, lock.release
 
 
-def start_trio(main: Callable[[Gate], Awaitable[None]]) -> Callable[[], object]:
-    """Run `main` in a new thread, and wait until it opens its gate. Returns a function that waits for the thread's end."""
-    ready, started, failures = Gate(), False, []
+def start_trio(main: Callable[[Gate], Awaitable[None]]) -> Callable[[], int]:
+    """Run `main` in a new thread, and wait until it opens its gate.
+
+    Returns a function that waits for the thread's end and for its log records. That returns the number of records that are held up.
+    """
+    ready, started, failures, log = Gate(), False, [], LogRelay()
+
+    async def relayed() -> None:
+        with log.relaying():
+            await main(ready)
+
+    def join() -> int:
+        thread.join()
+        return log.wait()
 
     def run() -> None:
         try:
-            trio.run(main, ready)
+            trio.run(relayed, clock=SteadyClock())
         except BaseException as error:
             if started:
                 raise
@@ -61,10 +76,10 @@ def start_trio(main: Callable[[Gate], Awaitable[None]]) -> Callable[[], object]:
     ready.wait()
     started = True
     for error in failures:
-        if isinstance(error, OSError):  # Trio cannot start without free descriptors
+        if isinstance(error, OSError) or str(error) == NO_THREAD:  # the process has no free descriptor or thread
             raise error
         raise ConfigError(f"Trio cannot start ({error!r}): use trmq in a process that gevent or eventlet has not patched") from error
-    return thread.join
+    return join
 
 
 def _interrupts_a_post() -> bool:
@@ -85,6 +100,8 @@ class TrioThread:
     def __init__(self, opening: AbstractAsyncContextManager[Client], in_use: InUse) -> None:
         self.loose: dict[Block, None] = {}
         """What is open but not in a `with` block. The client closes it."""
+        self._held: dict[Block, None] = {}
+        """All that is open, also in a `with` block."""
         self.loans = Loans(self.soon, self._tell_or_call)
         self._posted: set[object] = set()
         """A ticket for each function that Trio's thread has not called yet."""
@@ -117,6 +134,7 @@ class TrioThread:
                     await client.end_consumers()
                 failures = await self._close_loose(list(self.loose))
         finally:
+            await _close_held(list(self._held))
             if failures:
                 raise failures[0] if len(failures) == 1 else BaseExceptionGroup(f"{len(failures)} producers failed", failures)
 
@@ -194,7 +212,7 @@ class TrioThread:
         `meanwhile()` is called in this thread before the wait.
         """
         if self._is_here():
-            raise ConfigError("a selector, decoder or log handler runs in the client's own thread: it must not wait for the client")
+            raise ConfigError("a selector or decoder runs in the client's own thread: it must not wait for the client")
         gate = Gate()
         call = Call(begin, gate.open)
         try:
@@ -241,7 +259,7 @@ class TrioThread:
 
     def hold(self, manager: AbstractAsyncContextManager[Any]) -> Block:
         block = Block(manager, self._workers)
-        self.loose[block] = None
+        self.loose[block] = self._held[block] = None
         return self.open(block)
 
     def open(self, block: Block) -> Block:
@@ -262,11 +280,14 @@ class TrioThread:
         try:
             with suppress(Closed):
                 self.run(block.close)
+        except BaseException:
+            if block.leave.is_set():
+                self.soon(block.interrupted)
+            raise
         finally:
             self.loose.pop(block, None)
-        if block is self.root:
-            if not _interrupts_a_post():
-                self._join()
+            self._held.pop(block, None)
+        if block is self.root and (_interrupts_a_post() or not self._join()):  # else the exit waits for the log once more
             self._not_at_exit()
         block.raise_error()
 
@@ -296,7 +317,9 @@ class TrioThread:
 
     # --- handlers
 
-    async def in_thread(self, function: Callable[[], object], on_cancel: Callable[[], object] = lambda: None) -> object:
+    async def in_thread(
+        self, function: Callable[[], object], drain_timeout: float, on_cancel: Callable[[], object] = lambda: None
+    ) -> object:
         """Run a handler in a thread. Nothing can stop a thread, so after a cancellation it has `drain_timeout` seconds to finish."""
         outcomes: list[Outcome[object]] = []
         ended, context = trio.Event(), copy_context()
@@ -308,16 +331,40 @@ class TrioThread:
         def then() -> None:
             self._tell(ended.set)
 
-        start_thread(work, then)
+        await _start_when_possible(work, then)
         try:
             await ended.wait()
         except trio.Cancelled:
             on_cancel()
-            with trio.move_on_after(self.root.value._drain_timeout, shield=True):
+            with trio.move_on_after(drain_timeout, shield=True):
                 await ended.wait()
             if not ended.is_set():
                 raise
         return outcomes.pop().unwrap()
+
+
+async def _close_held(held: list[Block]) -> None:
+    """Close the producers in `with` blocks, which then raise the failures. Those are logged too, because a block may never end."""
+    producers = [block for block in held if block.value is not None and not hasattr(block.value, "__anext__")]
+    unasked = [block for block in producers if not block.leave.is_set()]
+    for block in unasked:
+        block.leave.set()
+    for block in producers:
+        await block.close()
+    for block in unasked:
+        block.log_error()
+
+
+async def _start_when_possible(work: Callable[[], object], then: Callable[[], object]) -> None:
+    """Wait while the process gets no thread. That is no failure of the handler, so it must not cost the message a try."""
+    for tries in count():
+        try:
+            return start_thread(work, then)
+        except RuntimeError as error:
+            if not tries:
+                logger.warning("a handler waits for a thread: %s", error)
+        await trio.sleep(THREAD_WAIT_S)
+    return None
 
 
 def start_thread(work: Callable[[], object], then: Callable[[], object]) -> None:

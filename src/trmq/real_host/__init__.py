@@ -8,5 +8,6 @@ from .file import RealFile
 from .limits import raise_file_limit
 from .machine import RealHost, SteadyClock
 from .stream import RealStream
+from .threads import NO_THREAD
 
-__all__ = ["RealDisk", "RealFile", "RealHost", "RealStream", "SteadyClock", "raise_file_limit"]
+__all__ = ["NO_THREAD", "RealDisk", "RealFile", "RealHost", "RealStream", "SteadyClock", "raise_file_limit"]

@@ -6,9 +6,11 @@ import os
 import random
 import socket
 import struct
+import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import trio
@@ -112,15 +114,21 @@ class RealHost:
 
 
 class SteadyClock(trio.abc.Clock):
-    """Trio's clock without its random offset. A server reads the time six times per message, and a direct call is twice as fast."""
+    """Trio's clock without its random offset. A server reads the time six times per message, and a direct call is twice as fast.
 
-    current_time = staticmethod(time.perf_counter)
+    It also runs under freezegun, which replaces `perf_counter` and `monotonic`, but not `clock_gettime`.
+    """
+
+    if sys.platform == "win32":
+        current_time = staticmethod(time.perf_counter)
+    else:
+        current_time = staticmethod(partial(time.clock_gettime, time.CLOCK_MONOTONIC))
 
     def start_clock(self) -> None:
         pass
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
-        return deadline - time.perf_counter()
+        return deadline - self.current_time()
 
 
 async def _open_stream(host: str, port: int) -> trio.SocketStream:

@@ -14,6 +14,7 @@ import trio
 from trmq.config.shape import ClusterShape
 from trmq.host import T
 from trmq.nursery import first_cause
+from trmq.real_host import SteadyClock
 
 from .loopback import Loopback, own_offsets
 from .nodes import WAIT_S, Cluster, Topics, create_topics, open_cluster, settle
@@ -134,7 +135,7 @@ class Loop:
                 await main()
 
         try:
-            trio.run(in_nursery)
+            trio.run(in_nursery, clock=SteadyClock())
             self.ended.set_result(None)
         except BaseException as error:
             self.ended.set_exception(first_cause(error))

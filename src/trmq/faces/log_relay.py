@@ -1,0 +1,81 @@
+"""`LogRelay`: Trio's thread passes its log records to another thread, and never takes the lock of a log handler.
+
+A caller may hold that lock while it waits for the client: in a log handler that sends, or in a signal handler that closes the client.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import copy_context
+from functools import partial
+from queue import SimpleQueue
+
+logger = logging.getLogger("trmq.client")
+
+LOGGERS = ("trmq.client", "trmq.remoting")
+RECORDS_MAX = 10_000
+"""The most records that wait. Further ones are dropped and counted."""
+STUCK_S = 1.0
+"""A log handler that needs longer for one record may be waiting for the caller of `wait`."""
+_here = threading.local()
+
+
+class LogRelay:
+    def __init__(self) -> None:
+        self._jobs: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
+        self._dropped = 0
+        self._thread = threading.Thread(target=self._run, name="trmq log", daemon=True)
+
+    @contextmanager
+    def relaying(self) -> Iterator[None]:
+        """Relay the records of the current thread. The relay's own thread ends when it has written them all."""
+        self._thread.start()
+        _here.relay = self
+        try:
+            yield
+        finally:
+            _here.relay = None
+            self._tell_dropped()
+            self._jobs.put(None)
+
+    def put(self, source: logging.Logger, record: logging.LogRecord) -> None:
+        if self._jobs.qsize() >= RECORDS_MAX:
+            self._dropped += 1
+        else:
+            self._tell_dropped()
+            self._jobs.put(partial(copy_context().run, source.handle, record))
+
+    def _tell_dropped(self) -> None:
+        if self._dropped:
+            self._jobs.put(partial(logger.warning, "%d log records were dropped: a log handler is too slow", self._dropped))
+            self._dropped = 0
+
+    def _run(self) -> None:
+        while (job := self._jobs.get()) is not None:
+            try:
+                job()
+            except Exception:  # a log handler has failed
+                traceback.print_exc()
+            del job
+
+    def wait(self) -> int:
+        """After `relaying`: wait for as long as records are being written. Returns the number of those that are left."""
+        left = None
+        while self._thread.is_alive() and self._thread is not threading.current_thread() and left != (left := self._jobs.qsize()):
+            self._thread.join(STUCK_S)
+        return self._jobs.qsize()
+
+
+def _stays_here(source: logging.Logger, record: logging.LogRecord) -> bool:
+    relay = getattr(_here, "relay", None)
+    if relay is not None:
+        relay.put(source, record)
+    return relay is None
+
+
+for _source in map(logging.getLogger, LOGGERS):
+    _source.filters.insert(0, partial(_stays_here, _source))  # first, so that the program's filters see a record once
