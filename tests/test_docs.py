@@ -21,6 +21,7 @@ import trio
 import trmq
 import trmq.testing
 from trmq.client.admin import Admin
+from trmq.client.elections import Elections
 
 ROOT = Path(__file__).parent.parent
 SOURCE, DOCS = ROOT / "src", ROOT / "docs"
@@ -54,7 +55,7 @@ def public_calls() -> dict[str, list[tuple[object, str]]]:
     """For each module, the public calls that it defines: each as its owner and its name. A property counts as a call."""
     exported = [(name, getattr(trmq.testing, name)) for name in trmq.testing.__all__]
     methods = [(getattr(trmq, kind, Admin), name) for kind, name in public_methods()]
-    for kind in [each for _, each in exported if isinstance(each, type)]:
+    for kind in [Elections, *(each for _, each in exported if isinstance(each, type))]:
         methods += [(kind, name) for name, each in vars(kind).items() if name[0] != "_" and (callable(each) or isinstance(each, property))]
     found: dict[str, list[tuple[object, str]]] = {}
     for kind, name in methods:

@@ -1,22 +1,26 @@
 """The pytest plugin: the fixtures `trmq_broker` and `trmq_session_broker`, and the marker `trmq_broker`.
 
 Every pytest run in the environment loads this module. So it imports the rest of trmq only when a test asks for a broker.
+It must also load under pytest 6 and an old pluggy.
 """
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Generator, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any
+from weakref import WeakSet
 
 import pytest
 
 if TYPE_CHECKING:
     from trmq.testing import RunningBroker
 
-_REPORTED = pytest.StashKey[list[BaseException]]()
+_REPORTED: WeakSet[Exception] = WeakSet()
 """The crashes that have failed a test, and need no second report when the broker stops."""
+in_test = False
+"""While this is true, `with message:` and `serve` raise a failed `assert`."""
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -39,16 +43,16 @@ def trmq_broker(request: pytest.FixtureRequest) -> Iterator[RunningBroker]:
         if marker.args:
             pytest.fail(f"the marker trmq_broker takes only keywords: write topics={list(marker.args)}", pytrace=False)
         options |= marker.kwargs
-    yield from _running(request.config, options)
+    yield from _running(options)
 
 
 @pytest.fixture(scope="session")
-def trmq_session_broker(request: pytest.FixtureRequest) -> Iterator[RunningBroker]:
+def trmq_session_broker() -> Iterator[RunningBroker]:
     """One RocketMQ broker for all tests of this process. `.unique("orders")` gives a test its own name for a topic or a group."""
-    yield from _running(request.config, {})
+    yield from _running({})
 
 
-def _running(config: pytest.Config, options: dict[str, Any]) -> Iterator[RunningBroker]:
+def _running(options: dict[str, Any]) -> Iterator[RunningBroker]:
     from trmq.testing import BrokerCrashed, broker
 
     with ExitStack() as stack:
@@ -56,25 +60,31 @@ def _running(config: pytest.Config, options: dict[str, Any]) -> Iterator[Running
         try:
             stack.close()
         except BrokerCrashed as crash:
-            if crash not in config.stash.get(_REPORTED, []):
+            if crash not in _REPORTED:
                 raise
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+def _around_test(item: pytest.Item) -> Generator[None, None, None]:
     """A crash of its broker fails the test itself. It is probably the cause of any other failure. So does a swallowed `assert`."""
+    global in_test
     _check_marker(item)
     _take_swallowed()
+    before, in_test = in_test, True
     try:
         yield
         if (error := _take_swallowed()) is not None:
-            error.add_note("this failed in a handler or in `with message:`, which only logs an error and nacks the message")
+            error.add_note("this failed in a handler or in `with message:`, and did not reach the test")
             raise error
     finally:
+        in_test = before
         if (kind := getattr(sys.modules.get("trmq.testing"), "RunningBroker", None)) is not None:
             for value in (getattr(item, "funcargs", None) or {}).values():
                 if issubclass(type(value), kind):  # `isinstance` would wake another fixture's lazy object
-                    _check(item.config, value)
+                    _check(value)
+
+
+with suppress(TypeError):  # pluggy before 1.1 has no such wrappers; the fixtures work without this one
+    pytest_runtest_call = pytest.hookimpl(wrapper=True)(_around_test)
 
 
 def _check_marker(item: pytest.Item) -> None:
@@ -89,9 +99,9 @@ def _take_swallowed() -> Exception | None:
     return swallowed.pop() if swallowed else None
 
 
-def _check(config: pytest.Config, running: Any) -> None:
+def _check(running: Any) -> None:
     try:
         running.check()
     except Exception as crash:
-        config.stash.setdefault(_REPORTED, []).append(crash)
+        _REPORTED.add(crash)
         raise

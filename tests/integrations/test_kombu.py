@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import doctest
 import os
+import re
 import warnings
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
+import attrs
 import pytest
-from kombu import Connection, Exchange, Queue
+from celery import Celery
+from celery.signals import before_task_publish
+from kombu import Connection, Exchange, Queue, pools
 from kombu.exceptions import OperationalError
 
 import trmq.sync
@@ -118,6 +123,71 @@ def test_a_cancelled_consumer_leaves_its_group_after_its_last_ack(connection: Co
     assert len(mq.admin.members(TOPIC)) == 1
     message.ack()
     assert (mq.admin.members(TOPIC), [one.lag for one in mq.admin.progress(TOPIC, TOPIC)]) == ([], [1])
+
+
+def test_a_cancelled_consumer_passes_new_messages_on(trmq_broker: trmq.testing.RunningBroker, mq: trmq.sync.Client) -> None:
+    mq.admin.create_topic(TOPIC, queues=2)
+    with connect(trmq_broker) as stopping, connect(trmq_broker) as other:
+        old, new = Inbox(stopping), Inbox(other, no_ack=True)
+        feeds = [one.transport.session.consumers[JOBS.name] for one in (stopping, other)]
+        wait_until(lambda: all(sum(queue.topic == TOPIC for queue in feed._consumer.queues) == 1 for feed in feeds), "one queue each")
+        publish(other, "first", "first")
+        running = old.next()
+        old.consumer.cancel()
+        publish(other, *"abcd")
+        assert sorted(new.next().payload for _ in range(5)) == [*"abcd", "first"]
+        running.ack()
+        assert len(mq.admin.members(TOPIC)) == 1
+
+
+def test_a_poll_takes_no_share_of_a_temporary_queue(trmq_broker: trmq.testing.RunningBroker, mq: trmq.sync.Client) -> None:
+    """As Celery's rpc:// does for `ready()` and `get()`."""
+    replies = Queue("replies", auto_delete=True)
+    mq.admin.create_topic(topic_of("replies"), queues=2)
+    with connect(trmq_broker) as waiting:
+        with connect(trmq_broker) as polling:
+            polled = replies(polling)
+            polled.declare()
+            assert polled.get() is None
+            inbox = Inbox(waiting, replies, no_ack=True)
+            for take in inbox.next, lambda: wait_until(lambda: polled.get(no_ack=True), "a reply"):
+                for number in range(4):
+                    waiting.Producer().publish(number, routing_key="replies")
+                    assert take().payload == number
+        waiting.Producer().publish("last", routing_key="replies")
+        assert inbox.next().payload == "last"
+    assert mq.admin.members(topic_of("replies")) == []
+
+
+@pytest.mark.parametrize("kind", ["direct", "topic"])
+def test_a_task_without_a_known_queue_raises_and_the_readme_routes_it(
+    trmq_broker: trmq.testing.RunningBroker, connection: Connection, kind: str
+) -> None:
+    app = Celery(broker=f"trmq://{trmq_broker.namesrv}", set_as_current=False)
+    keys = {"celery": "default", "feeds": "feed", "audit": "feed"}
+    app.conf.task_queues = queues = [Queue(name, Exchange("tasks", kind), routing_key=key) for name, key in keys.items()]
+    readme, scope = Path(__file__).parents[2] / "integrations" / "kombu-trmq" / "README.md", {"app": app}
+    try:
+        with pytest.raises(trmq.ConfigError, match="knows no queue"):
+            app.send_task("job", exchange="tasks", routing_key="feed")
+        exec(re.findall(r"(?s)```py\n(.*?)```", readme.read_text())[0], scope)
+        app.send_task("job", exchange="tasks", routing_key="feed")
+    finally:
+        before_task_publish.disconnect(scope.get("declare_all_queues", print))
+        pools.reset()
+    assert [queue(connection).queue_declare(passive=True).message_count for queue in queues] == [0, 1, 1]
+
+
+@pytest.mark.parametrize("status", [trmq.SendStatus.FLUSH_DISK_TIMEOUT, trmq.SendStatus.FLUSH_SLAVE_TIMEOUT])
+def test_an_unconfirmed_send_fails(connection: Connection, monkeypatch: pytest.MonkeyPatch, status: trmq.SendStatus) -> None:
+    send = trmq.Producer.send
+
+    async def unconfirmed(*args: Any, **options: Any) -> trmq.SendResult:
+        return attrs.evolve(await send(*args, **options), status=status)
+
+    monkeypatch.setattr(trmq.Producer, "send", unconfirmed)
+    with pytest.raises(OperationalError, match=status.name):
+        publish(connection, "x", retry=True, retry_policy={"max_retries": 1, "interval_start": 0})
 
 
 def test_size_purge_and_get(connection: Connection) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import runpy
 import select
 import shutil
 import signal
@@ -11,6 +12,7 @@ import subprocess
 import sys
 import tomllib
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -47,6 +49,14 @@ def test_a_wrong_assert(trmq_broker):
         producer.send("orders", b"tea")
         with mq.consumer("orders", group="g", from_where="first") as consumer, next(consumer) as message:
             assert message.body == b"coffee"
+
+def test_a_wrong_assert_ends_serve(trmq_broker):
+    def handle(message):
+        assert message.body == b"coffee"
+        mq.stop()
+    with trmq.sync.connect(trmq_broker.namesrv) as mq, mq.producer() as producer:
+        producer.send("orders", b"tea")
+        mq.serve("orders", handle, group="g", from_where="first")
 
 @pytest.mark.trmq_broker(topics=["orders"])
 def test_a_marker_without_effect(trmq_session_broker):
@@ -103,12 +113,24 @@ def test_pytest_finds_the_plugin_and_runs_the_examples(tmp_path: Path, environme
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "pytest.ini").write_text("[pytest]\nasyncio_default_fixture_loop_scope = function\nfilterwarnings = error\n")
     out = run(tmp_path, environment, "-m", "pytest", "--strict-markers", "-p", "no:hypothesispytest", "-p", "no:anyio", "-p", "no:xdist")
-    assert re.search(r"= 3 failed, 9 passed in ", out), out
+    assert re.search(r"= 4 failed, 9 passed in ", out), out
     assert re.search(r"FAILED test_\d.py::test_a_wrong_assert - Assert", out), out
+    assert re.search(r"FAILED test_\d.py::test_a_wrong_assert_ends_serve", out), out
     assert "cannot change the shared trmq_session_broker" in out
     assert re.search(r"FAILED test_\d.py::test_a_crash - trmq\S+BrokerCrashed", out), out
     assert "AssertionError: a bug in the broker" in out
     assert "threads left: []" in out
+
+
+def test_the_plugin_loads_with_the_names_of_pytest_6_and_an_old_pluggy(monkeypatch: pytest.MonkeyPatch) -> None:
+    def hookimpl(*, tryfirst: bool = False, hookwrapper: bool = False) -> object:
+        return lambda function: function
+
+    with monkeypatch.context() as patch:
+        patch.setitem(sys.modules, "pytest", SimpleNamespace(hookimpl=hookimpl, fixture=pytest.fixture))
+        names = runpy.run_path(str(ROOT / "src" / "trmq" / "pytest_plugin.py"))
+    assert "trmq_broker" in names
+    assert "pytest_runtest_call" not in names
 
 
 def test_unittest_runs_its_example(tmp_path: Path, environment: dict[str, str]) -> None:

@@ -7,7 +7,6 @@ that is bound to it is a *listener*: it reads that topic and picks its messages.
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Callable
 from functools import partial
@@ -19,12 +18,11 @@ import trmq.sync
 
 from . import envelope as envelopes
 from .envelope import Envelope
-from .feed import ExchangeFeed, Feed, QueueFeed
+from .feed import ExchangeFeed, Feed
 from .names import exchange_topic_of, topic_of
 from .session import Session
 
-logger = logging.getLogger("trmq.kombu")
-
+TRANSIENT = 1
 GET_WAIT_S = 0.5
 """`basic_get` waits this long, because only a consumer that has pulled knows whether its queue is empty."""
 
@@ -110,13 +108,21 @@ class Channel(virtual.Channel):
     def basic_publish(self, message: Envelope, exchange: str, routing_key: str, **options: Any) -> None:
         self._inplace_augment_message(message, exchange, routing_key)
         session, queues = self._session, self._lookup(exchange, routing_key)
+        if not queues and self._needs_queue(exchange, message):
+            remedy = "declare the queues in the sender (see Routing in the README of kombu-trmq)"
+            raise trmq.ConfigError(f"this connection knows no queue for exchange {exchange!r} and routing key {routing_key!r}: {remedy}")
         if self._is_open(exchange):
             session.cluster.broadcast(exchange_topic_of(exchange, session.prefix), message)
-        elif not queues:
-            logger.warning("a message is dropped: declare a queue for exchange %r and routing key %r in the sender", exchange, routing_key)
         for queue in queues:
             if queue not in session.listeners:
                 session.cluster.send(self._topic(queue), message)
+
+    def _needs_queue(self, exchange: str, message: Envelope) -> bool:
+        """False if the message may be meant only for listeners, of which a sender knows nothing. Celery's events are transient."""
+        if not self._is_open(exchange):
+            return True
+        declared = self.state.exchanges[exchange]
+        return bool(declared["durable"] and declared["type"] != "fanout" and message["properties"].get("delivery_mode") != TRANSIENT)
 
     # --- receiving
 
@@ -125,7 +131,7 @@ class Channel(virtual.Channel):
         session = self._session
         with session.lock:
             if queue not in session.listeners and queue not in session.consumers:
-                session.consumers[queue] = QueueFeed(session.bell, session.cluster, self._topic(queue))
+                session.join(queue, self._topic(queue))
             feeds = session.feeds(queue)
             for feed in feeds:
                 feed.start()
@@ -211,14 +217,20 @@ class Channel(virtual.Channel):
 
     # --- the end
 
-    def needs(self, queue: str) -> bool:
-        """A cancelled consumer stays in its group until its messages are decided. A stopping worker finishes its tasks in that time."""
-        if queue in self._polled or any(one.queue == queue for one in list(self._subscriptions.values())):
-            return True
+    def takes(self, queue: str) -> bool:
+        return queue in self._polled or any(one.queue == queue for one in list(self._subscriptions.values()))
+
+    def holds(self, queue: str) -> bool:
         return any(one.queue == queue for one in list(self._unacked.values()))
 
     def _leave(self, queue: str) -> None:
-        if not any(channel.needs(queue) for channel in list(self.connection.channels)):
+        """A cancelled consumer stays in its group until its messages are decided. Otherwise a stopping worker's tasks would run twice."""
+        channels = list(self.connection.channels)
+        if any(channel.takes(queue) for channel in channels):
+            return
+        if any(channel.holds(queue) for channel in channels):
+            self._session.pass_on(queue)
+        else:
             self._session.leave(queue)
 
     def close(self) -> None:

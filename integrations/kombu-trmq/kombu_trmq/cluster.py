@@ -50,11 +50,19 @@ class Cluster:
             self._mq.admin.create_topic(topic, queues=queues or self._options.get("queues", QUEUES))
             self._known.add(topic)
 
-    def send(self, topic: str, envelope: Envelope) -> trmq.SendResult:
-        """A task with an `eta` waits in the broker. In a worker it would hold back its queue's offset for all that time."""
+    def queues(self, topic: str) -> tuple[trmq.MessageQueue, ...]:
+        return self._producer.queues(topic)
+
+    def send(self, topic: str, envelope: Envelope, queue: trmq.MessageQueue | None = None) -> None:
+        """A task with an `eta` waits in the broker. In a worker it would hold back its queue's offset for all that time.
+
+        Raises `RequestTimeout` if the broker's disk or slave did not confirm the message. kombu may then send it again.
+        """
         self.create(topic)
         level = envelopes.delay_level(envelope, time.time())
-        return self._producer.send(topic, envelopes.encode(envelope), keys=envelopes.keys(envelope), delay_level=level)
+        sent = self._producer.send(topic, envelopes.encode(envelope), keys=envelopes.keys(envelope), delay_level=level, queue=queue)
+        if sent.status in UNCONFIRMED:
+            raise trmq.RequestTimeout(f"a message of topic {topic} got {sent.status.name}, so a crash may lose it: send it again")
 
     def broadcast(self, topic: str, envelope: Envelope) -> None:
         self.create(topic, queues=1)
@@ -90,18 +98,15 @@ class Cluster:
             if not (envelopes.delay_level(envelope, time.time()) and self.move_to_end(delivery, envelope)):
                 yield envelope, delivery
 
-    def move_to_end(self, delivery: trmq.sync.Delivery, envelope: Envelope) -> bool:
+    def move_to_end(self, delivery: trmq.sync.Delivery, envelope: Envelope, queue: trmq.MessageQueue | None = None) -> bool:
         """Store a copy, and then ack the message. Returns False if the copy failed; the message is then still undecided."""
         try:
-            status = self.send(delivery.topic, envelope).status
-            problem = status.name if status in UNCONFIRMED else None
+            self.send(delivery.topic, envelope, queue)
         except trmq.TrmqError as error:
-            problem = str(error)
-        if problem is None:
-            delivery.ack()
-        else:
-            logger.warning("%r stays with this consumer, because no broker confirmed its copy: %s", delivery, problem)
-        return problem is None
+            logger.warning("%r stays with this consumer, because no broker confirmed its copy: %s", delivery, error)
+            return False
+        delivery.ack()
+        return True
 
     def reader(self, topic: str) -> trmq.sync.Reader:
         """A reader of what is sent from now on."""

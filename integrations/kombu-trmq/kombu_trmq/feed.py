@@ -6,10 +6,13 @@ A feed holds at most one message. It rings the transport's `Bell` when it has on
 from __future__ import annotations
 
 import logging
+import os
+import random
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
+from typing import Any, ClassVar
 
 import trmq
 import trmq.sync
@@ -22,6 +25,8 @@ logger = logging.getLogger("trmq.kombu")
 
 Item = tuple[Envelope, "trmq.sync.Delivery | None"]
 READ_WAIT_S, READ_AGAIN_S = 15.0, 1.0
+PASS_PAUSE_S, PASS_AGAIN_S = 0.02, 0.25
+"""The pause after a message was passed on, and after none was. The first limits the copies between two workers that both stop."""
 
 
 class Bell:
@@ -47,7 +52,7 @@ class Bell:
 
 class Feed:
     def __init__(self, bell: Bell, close_source: Callable[[], None]) -> None:
-        self._bell, self._close_source = bell, close_source
+        self._bells, self._close_source = {bell}, close_source
         self._changed = threading.Condition()
         self._next: Item | Exception | None = None
         self._started = self._closed = False
@@ -74,7 +79,8 @@ class Feed:
         with self._changed:
             self._next = item
             self._changed.notify_all()
-            self._bell.ring()
+            for bell in list(self._bells):
+                bell.ring()
             self._changed.wait_for(lambda: self._next is None or self._closed)
             return not self._closed
 
@@ -89,6 +95,10 @@ class Feed:
                 self._changed.notify_all()
             return item
 
+    def leave(self, bell: Bell) -> None:
+        """The connection with this bell needs the feed no more."""
+        self.close()
+
     def close(self) -> None:
         with self._changed:
             self._closed = True
@@ -101,10 +111,96 @@ class QueueFeed(Feed):
 
     def __init__(self, bell: Bell, cluster: Cluster, topic: str) -> None:
         self._cluster, self._consumer = cluster, cluster.consumer(topic)
+        self._topic = topic
+        self._passing: threading.Thread | None = None
+        self._keep = threading.Event()
         super().__init__(bell, self._consumer.close)
 
     def _items(self) -> Iterator[Item]:
         return self._cluster.due(self._consumer)
+
+    def start(self) -> None:
+        self._stop_passing()
+        super().start()
+
+    def pass_on(self) -> None:
+        """Move the waiting messages to the other members until `start` or `close`. A member cannot give up only some of its queues."""
+        if self._passing is None:
+            self._keep.clear()
+            self._passing = threading.Thread(target=self._pass_all, name="trmq passing", daemon=True)
+            self._passing.start()
+
+    def _pass_all(self) -> None:
+        passed = False
+        while not self._keep.wait(PASS_PAUSE_S if passed else PASS_AGAIN_S):
+            passed = False
+            with suppress(trmq.TrmqError):
+                passed = self._pass_one()
+
+    def _pass_one(self) -> bool:
+        mine = self._consumer.queues
+        others = [queue for queue in self._cluster.queues(self._topic) if queue not in mine]
+        envelope, delivery = (self.take() if others else None) or ({}, None)
+        if delivery is None:
+            return False
+        if delivery.queue in mine and self._cluster.move_to_end(delivery, envelope, random.choice(others)):
+            return True
+        delivery.put_back()
+        return False
+
+    def _stop_passing(self) -> None:
+        if (thread := self._passing) is not None:
+            self._keep.set()
+            thread.join()
+            self._passing = None
+
+    def close(self) -> None:
+        self._stop_passing()
+        super().close()
+
+
+class SharedFeed(QueueFeed):
+    """A temporary queue, for all connections of this process. It has a client of its own, because any of them may close first.
+
+    Celery's `rpc://` polls its replies on one connection, and waits for them on another. As two members, each would see only half.
+    """
+
+    _open: ClassVar[dict[tuple[str, ...], SharedFeed]] = {}
+    _lock = threading.RLock()
+
+    @classmethod
+    def forget_all(cls) -> None:
+        cls._open, cls._lock = {}, threading.RLock()
+
+    @classmethod
+    def join(cls, bell: Bell, namesrv: list[str], options: dict[str, Any], topic: str) -> SharedFeed:
+        key = (topic, *sorted(namesrv))
+        with cls._lock:
+            if key not in cls._open:
+                with ExitStack() as stack:
+                    cls._open[key] = cls(bell, stack.enter_context(closing(Cluster(namesrv, options))), topic)
+                    stack.pop_all()
+            cls._open[key]._bells.add(bell)
+            return cls._open[key]
+
+    def start(self) -> None:
+        with self._lock:
+            super().start()
+
+    def pass_on(self) -> None:
+        """The other connections take the messages themselves."""
+
+    def leave(self, bell: Bell) -> None:
+        with self._lock:
+            self._bells.discard(bell)
+            if not self._bells:
+                SharedFeed._open = {key: feed for key, feed in self._open.items() if feed is not self}
+                with closing(self._cluster):
+                    self.close()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=SharedFeed.forget_all)
 
 
 class ExchangeFeed(Feed):

@@ -8,12 +8,13 @@ from contextlib import ExitStack
 from typing import Any
 
 from .cluster import Cluster
-from .feed import Bell, Feed
+from .feed import Bell, Feed, QueueFeed, SharedFeed
 
 
 class Session:
     def __init__(self, namesrv: list[str], prefix: str, options: dict[str, Any]) -> None:
         self.process_id, self.prefix = os.getpid(), prefix
+        self._namesrv, self._options = namesrv, options
         self.cluster = Cluster(namesrv, options)
         self.bell = Bell()
         self.lock = threading.RLock()
@@ -21,18 +22,29 @@ class Session:
         """The queues that were declared with `auto_delete` or `exclusive`."""
         self.listeners: dict[str, dict[str, Feed]] = {}
         """Queue -> exchange -> feed."""
-        self.consumers: dict[str, Feed] = {}
+        self.consumers: dict[str, QueueFeed] = {}
         """Queue -> feed. A client can be only one member of a group, so its channels share the feed."""
 
     def feeds(self, queue: str) -> list[Feed]:
         feed = self.consumers.get(queue)
         return [*self.listeners.get(queue, {}).values(), *([feed] if feed else [])]
 
+    def join(self, queue: str, topic: str) -> None:
+        if queue in self.temporary:
+            self.consumers[queue] = SharedFeed.join(self.bell, self._namesrv, self._options, topic)
+        else:
+            self.consumers[queue] = QueueFeed(self.bell, self.cluster, topic)
+
+    def pass_on(self, queue: str) -> None:
+        with self.lock:
+            if (feed := self.consumers.get(queue)) is not None:
+                feed.pass_on()
+
     def leave(self, queue: str) -> None:
         """Commit, and let the other members have this connection's share of the queue."""
         with self.lock:
             if (feed := self.consumers.pop(queue, None)) is not None:
-                feed.close()
+                feed.leave(self.bell)
 
     def close(self) -> None:
         with ExitStack() as stack:
@@ -40,4 +52,4 @@ class Session:
             stack.callback(self.cluster.close)
             for queue in self.listeners.keys() | self.consumers.keys():
                 for feed in self.feeds(queue):
-                    stack.callback(feed.close)
+                    stack.callback(feed.leave, self.bell)

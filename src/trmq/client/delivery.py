@@ -10,6 +10,7 @@ A local redelivery is a new `Delivery`. The first handler may still be in its `a
 from __future__ import annotations
 
 import logging
+import sys
 from collections import deque
 from copy import copy
 from types import TracebackType
@@ -35,7 +36,7 @@ OPEN, DECIDED, LINED_UP = 0, 1, 2
 """The states of a delivery. One that is lined up waits in `serve` for an earlier message with its key."""
 
 SWALLOWED: deque[Exception] = deque(maxlen=1)
-"""The last failed `assert` that a delivery has only logged. The pytest plugin fails its test."""
+"""The last failed `assert` that a delivery has seen under pytest. The pytest plugin fails its test."""
 
 
 class DeliveryOwner(Protocol):
@@ -111,8 +112,7 @@ class Delivery(Received, Generic[V]):
             if not isinstance(error, Exception) or self.owner.raise_errors:
                 return False
             logger.warning("the handler of %r failed after its ack, nack or put_back; that decision stands", self, exc_info=error)
-            _swallow(error)
-            return True
+            return not _fails_test(error)
         if error is None:
             self.state = DECIDED
             self.owner.acked(self)
@@ -123,13 +123,17 @@ class Delivery(Received, Generic[V]):
                 self.owner.nacked(self, 0)
                 return False
             logger.warning("handling %r failed; %s", self, self.owner.after_failure(self), exc_info=error)
-            _swallow(error)
             self.owner.nacked(self, 0)
-            return True
+            return not _fails_test(error)
         self.owner.abandoned(self)
         return False
 
 
-def _swallow(error: Exception) -> None:
+def _fails_test(error: Exception) -> bool:
+    """Whether this is a failed `assert` in a test of the pytest plugin. It must end its loop, or the test may wait for ever."""
+    if not getattr(sys.modules.get("trmq.pytest_plugin"), "in_test", False):
+        return False
     if isinstance(error, AssertionError) or (isinstance(error, ExceptionGroup) and error.subgroup(AssertionError)):
         SWALLOWED.append(error)
+        return True
+    return False

@@ -47,11 +47,31 @@ class Elections:
         self._instance, self._config_of = instance, config_of
 
     async def epochs(self, address: str) -> EpochEntryCache:
-        """The epochs of a broker's log."""
+        """The epochs of a broker's log.
+
+        >>> async def main(cluster):
+        ...     async with trmq.connect(cluster.namesrv) as mq:
+        ...         (master,) = await mq.admin.masters()
+        ...         print((await mq.admin.elections.epochs(master.address)).epoch_list[0].start_offset)
+        >>> with trmq.testing.cluster(mode="controller") as cluster:
+        ...     trio.run(main, cluster)
+        0
+        """
         return decode_body((await self._instance.ask(address, RequestCode.GET_BROKER_EPOCH_CACHE)).body, EpochEntryCache)
 
     async def transfer(self, master: str, slave: str) -> None:
-        """Let a trmq master hand its role and its consumer offsets to a slave. Returns when that slave serves as the master."""
+        """Let a trmq master hand its role and its consumer offsets to a slave. Returns when that slave serves as the master.
+
+        >>> async def main():
+        ...     async with trmq.testing.cluster(mode="raft", seed=1) as cluster, trmq.connect(cluster.namesrv) as mq:
+        ...         master = await cluster.master()
+        ...         slave = next(name for name in cluster.brokers if name != master)
+        ...         await mq.admin.elections.transfer(cluster.address(master), cluster.address(slave))
+        ...         print(await cluster.master() == slave)
+        >>> import trio.testing
+        >>> trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+        True
+        """
         broker_id = (await self._slave(slave))["brokerId"]
         try:
             with suppress(ConnectionLost):  # the master closes its connections when it becomes a slave
@@ -63,7 +83,18 @@ class Elections:
         await until_role(self._instance, slave, "SYNC_MASTER", 0)
 
     async def elect(self, slave: str) -> None:
-        """Ask the controller of this slave to elect it. Returns when it serves as the master. The former master need not answer."""
+        """Ask the controller of this slave to elect it. Returns when it serves as the master. The former master need not answer.
+
+        >>> async def main():
+        ...     async with trmq.testing.cluster(mode="controller", seed=1) as cluster, trmq.connect(cluster.namesrv) as mq:
+        ...         master = await cluster.master()
+        ...         slave = next(name for name in cluster.brokers if name != master)
+        ...         await mq.admin.elections.elect(cluster.address(slave))
+        ...         print((await mq.admin.broker_config(cluster.address(slave)))["brokerRole"])
+        >>> import trio.testing
+        >>> trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+        SYNC_MASTER
+        """
         config = await self._slave(slave)
         if not controller_addresses(config):
             raise ConfigError(f"the broker at {slave} has no controller: in a voting group, the master can hand over (trmq ha transfer)")
@@ -75,6 +106,14 @@ class Elections:
         """Give trmq's controller this list of nodes, which has one node more or less. Returns when a new node can vote.
 
         After a timeout, or the answer that a node cannot vote yet, call it again.
+
+        Start a new node first, and append it, as in "n0-host:port;n1-host:port". The list that the controller has already changes nothing:
+
+        >>> async def main(cluster):
+        ...     async with trmq.connect(cluster.namesrv) as mq:
+        ...         await mq.admin.elections.change_controllers(f"n0-{cluster.address('controller')}")
+        >>> with trmq.testing.cluster(mode="controller") as cluster:
+        ...     trio.run(main, cluster)
         """
         from trmq.config.fields import peer_entries  # a client that never calls this starts without the configuration
 
@@ -84,7 +123,17 @@ class Elections:
         await self._at_controller(addresses, lambda controller: controller.ask(code, fields, timeout=CHANGE_S))
 
     async def controller(self, addresses: Sequence[str], groups: Sequence[str]) -> ControllerReport:
-        """The nodes of the controller at these addresses, and what it knows of these broker groups."""
+        """The nodes of the controller at these addresses, and what it knows of these broker groups.
+
+        >>> async def main(cluster):
+        ...     async with trmq.connect(cluster.namesrv) as mq:
+        ...         (master,) = await mq.admin.masters()
+        ...         report = await mq.admin.elections.controller([cluster.address("controller")], [master.broker_name])
+        ...         print(list(report.nodes.values()), report.groups[master.broker_name].master_address == master.address)
+        >>> with trmq.testing.cluster(mode="controller") as cluster:
+        ...     trio.run(main, cluster)
+        ['leader'] True
+        """
         told = await self._nodes(addresses)
         listed = [one for node in told.values() if node.is_leader for one in re.findall(r"(?:^|;)[^;:]+:([^;]+:\d+)", node.peers or "")]
         told |= await self._nodes([address for address in listed if address not in addresses])
@@ -98,7 +147,21 @@ class Elections:
             return ControllerReport(nodes, error=str(error))
 
     async def forget(self, addresses: Sequence[str], cluster: str, group: str, broker_id: int) -> None:
-        """Remove the id of a broker from the controller. It refuses while that broker is alive."""
+        """Remove the id of a broker from the controller. It refuses while that broker is alive.
+
+        >>> async def main():
+        ...     async with trmq.testing.cluster(mode="controller", seed=1) as cluster, trmq.connect(cluster.namesrv) as mq:
+        ...         slave = next(broker for broker in await mq.admin.cluster() if broker.broker_id != 0)
+        ...         await cluster.kill(next(name for name in cluster.brokers if cluster.address(name) == slave.address))
+        ...         await trio.sleep(30)
+        ...         nodes = [cluster.address("controller")]
+        ...         await mq.admin.elections.forget(nodes, slave.cluster, slave.broker_name, slave.broker_id)
+        ...         group = (await mq.admin.elections.controller(nodes, [slave.broker_name])).groups[slave.broker_name]
+        ...         print(len(group.in_sync_replicas), group.not_in_sync_replicas)
+        >>> import trio.testing
+        >>> trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+        2 []
+        """
         fields = CleanBrokerData(group, cluster, str(broker_id), False, self._instance.host.wall_ms())
         await self._at_controller(addresses, lambda controller: controller.ask(RequestCode.CLEAN_BROKER_DATA, fields))
 
