@@ -10,6 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from broker.harness import Client, running
+from broker.pair import pair
 from trmq.config import NamesrvConfig
 from trmq.route import NameServer
 from trmq.sim.world import World
@@ -45,12 +46,38 @@ async def test_members_share_the_queues_as_the_broker_says(autojump_clock: MockC
 
 @pytest.mark.parametrize(
     ("topic", "mode", "code"),
-    [("T", "PULL", 0), ("%RETRY%g", "PULL", ResponseCode.NO_PERMISSION), ("T", "POP", 3), ("ZZ", "PULL", ResponseCode.TOPIC_NOT_EXIST)],
+    [("T", "POP", 0), ("%RETRY%g", "PULL", ResponseCode.NO_PERMISSION), ("T", "PUSH", 29), ("ZZ", "PULL", ResponseCode.TOPIC_NOT_EXIST)],
 )
-async def test_a_group_can_only_pull(autojump_clock: MockClock, topic: str, mode: str, code: int) -> None:
-    async with running() as lab:
+async def test_a_valid_mode_is_kept_over_a_restart(autojump_clock: MockClock, topic: str, mode: str, code: int) -> None:
+    world = World(5)
+    async with running(world) as lab:
         client = await lab.client()
         await client.send()
         body = json.dumps({"topic": topic, "consumerGroup": "g", "mode": mode, "popShareQueueNum": 0}).encode()
         assert (await client.ask(RequestCode.SET_MESSAGE_REQUEST_MODE, None, body)).code == code
-        assert (await client.ask(RequestCode.GET_ALL_MESSAGE_REQUEST_MODE)).body == b'{"messageRequestModeMap":{}}'
+        world.host("broker").crash("power")
+    async with running(world) as lab:
+        modes = json.loads((await (await lab.client()).ask(RequestCode.GET_ALL_MESSAGE_REQUEST_MODE)).body)
+        assert modes == {"messageRequestModeMap": {} if code else {"T": {"g": json.loads(body)}}}
+
+
+async def set_mode(client: Client, shared: int) -> None:
+    body = json.dumps({"topic": "T", "consumerGroup": "g", "mode": "POP", "popShareQueueNum": shared}).encode()
+    assert (await client.ask(RequestCode.SET_MESSAGE_REQUEST_MODE, None, body)).code == 0
+
+
+async def test_popping_members_share_queues_and_the_slave_knows_the_mode(autojump_clock: MockClock) -> None:
+    async with pair() as group:
+        members = [await group.client(name=f"m{number}") for number in range(5)]
+        await members[0].send()
+        await trio.sleep(10)
+        for member in members[:4]:
+            await member.heartbeat()
+        await set_mode(members[0], 0)
+        assert await assigned(members[1]) == [-1]
+        await set_mode(members[0], 1)
+        assert [await assigned(member) for member in members] == [[0, 1], [1, 2], [2, 3], [3, 0], []]
+        await members[4].heartbeat()
+        assert [await assigned(member) for member in members] == [[0], [1], [2], [3], [0]]
+        await trio.sleep(1)
+        assert group.lab.brokers["a1"].modes.table == group.lab.brokers["a"].modes.table

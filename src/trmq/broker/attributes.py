@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from trmq.errors import RemoteProtocolError
 from trmq.wire.codes import ResponseCode
 
-MESSAGE_TYPES = frozenset({"UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION"})
+MESSAGE_TYPES = frozenset({"UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY"})
 TOPIC_VALUES: dict[str, frozenset[str] | None] = {
     "queue.type": frozenset({"SimpleCQ"}),
     "cleanup.policy": frozenset({"DELETE"}),

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterable
 from itertools import count, islice
 from typing import Generic, Protocol, TypeVar
 
@@ -23,6 +23,8 @@ C = TypeVar("C")
 """A connection. It must be hashable."""
 
 QueueKey = tuple[str, int]
+ANY_QUEUE = -1
+"""The queue id of a held pop that takes messages from all queues of its topic."""
 
 
 class HeldRequest(Protocol[C]):
@@ -66,6 +68,7 @@ class Holds(Generic[C]):
         self._weight = 0
         self.arrived: dict[QueueKey, None] = {}
         """The queues marked since `take_arrived` was called last."""
+        self.marks = 0
 
     def __len__(self) -> int:
         return self._size
@@ -107,7 +110,11 @@ class Holds(Generic[C]):
         if key not in self._by_queue:
             return False
         self.arrived[key] = None
+        self.marks += 1
         return True
+
+    def of_queue(self, key: QueueKey) -> Iterable[Hold[C]]:
+        return self._by_queue.get(key, ())
 
     def queues_of(self, topics: Container[str]) -> list[QueueKey]:
         """The queues of these topics that have held pulls."""
@@ -180,7 +187,12 @@ class HoldDriver(Generic[C]):
 
     def arrived(self, topic: str, queue_id: int, max_offset: int) -> None:
         """For the store's `on_arrival`: cheap, and safe to call from the middle of a commit."""
-        if self.holds.mark(topic, queue_id) and not self.quiet:
+        if self.holds.mark(topic, queue_id) | self.holds.mark(topic, ANY_QUEUE) and not self.quiet:
+            self._work.set()
+
+    def look_again(self, key: QueueKey) -> None:
+        """Let the task retry these holds in a later step."""
+        if self.holds.mark(*key):
             self._work.set()
 
     def serve_at_once(self) -> None:

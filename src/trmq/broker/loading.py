@@ -31,6 +31,7 @@ from trmq.message import HALF_TOPIC, REVIVE_TOPIC_PREFIX, TIMER_TOPIC
 from . import delay, groups, offsets, topics
 from .deletion import remove_deleted_queues
 from .epoch_file import open_epoch
+from .pop import journal, modes
 from .state import BrokerState
 from .topic_removal import end_with_log
 from .turns import finished
@@ -69,6 +70,7 @@ def _read_files(broker: BrokerState) -> None:
         groups.PATH: broker.groups.load,
         offsets.PATH: broker.offsets.load,
         delay.PATH: broker.delay.load,
+        modes.PATH: broker.modes.load,
     }
     for path, load in tables.items():
         try:
@@ -160,7 +162,7 @@ async def _lower_offsets(broker: BrokerState, *, only_missing: bool) -> None:
 
 def _warn_of_unserved(broker: BrokerState) -> None:
     """Warn an operator who migrates from Apache about messages that trmq does not deliver."""
-    found = sorted({topic for topic, _ in broker.store.queues() if topic.startswith(UNSERVED)})
+    found = sorted({topic for topic, queue_id in broker.store.queues() if topic.startswith(UNSERVED) and queue_id != journal.QUEUE_ID})
     if found and broker.store_service.report.how.startswith("apache"):
         logger.warning(
             "Apache's broker may have left undelivered messages in %s. trmq does not deliver them, because transactions, timers and "

@@ -42,6 +42,14 @@ SEND_REPLY_MESSAGE,SEND_REPLY_MESSAGE_V2 SendMessage,SendMessageV2   reply.send_
 PULL_MESSAGE                             PullMessage                 pull.pull_message                 any    main Sub:both       now
 LITE_PULL_MESSAGE                        PullMessage                 pull.pull_message                 any    main Sub:both       now
 
+POP_MESSAGE                              PopMessage                  pop.pop_message                   master both Sub:both       now
+PEEK_MESSAGE                             PeekMessage                 pop.peek_message                  master both Sub:both       now
+NOTIFICATION                             Notification                pop.notification                  master both Sub:both       now
+POLLING_INFO                             PollingInfo                 pop.polling_info                  master both Sub:both       steps
+ACK_MESSAGE                              AckMessage                  ack.ack_message                   master both Sub:both       now
+BATCH_ACK_MESSAGE                        -                           ack.batch_ack                     master both Sub:both       steps
+CHANGE_MESSAGE_INVISIBLETIME             ChangeInvisibleTime         ack.change_invisible_time         master both Sub:both       now
+
 QUERY_CONSUMER_OFFSET                    QueryConsumerOffset         offset.query_consumer_offset      any    both Sub:both       now
 UPDATE_CONSUMER_OFFSET                   UpdateConsumerOffset        offset.update_consumer_offset     any    both Sub:both       now
 GET_MAX_OFFSET                           GetMaxOffset                offset.get_max_offset             any    both Get:topic      now
@@ -56,7 +64,7 @@ CHECK_CLIENT_CONFIG                      -                           client.chec
 GET_CONSUMER_LIST_BY_GROUP               GetConsumerListByGroup      client.consumer_list              any    both Sub:group      steps
 UNLOCK_BATCH_MQ                          -                           client.unlock_queues              any    both Sub:both       steps
 QUERY_ASSIGNMENT                         -                           assignment.query_assignment       any    both Sub:both       steps
-SET_MESSAGE_REQUEST_MODE                 -                           assignment.set_request_mode       any    both Update:both    steps
+SET_MESSAGE_REQUEST_MODE                 -                           assignment.set_request_mode       master both Update:both    steps
 GET_ALL_MESSAGE_REQUEST_MODE             -                           assignment.all_request_modes      any    both Get:cluster    steps
 
 VIEW_MESSAGE_BY_ID                       ViewMessage                 query.view_message                any    both Get:topic      steps

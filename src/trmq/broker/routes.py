@@ -34,6 +34,10 @@ class Queues:
         self._firsts = [0, *accumulate(counts[name] for name in self._brokers)]
         self.count = self._firsts[-1]
 
+    def any_of_each_broker(self) -> list[MessageQueue]:
+        """Queue id -1 lets a pop take messages from any queue."""
+        return [MessageQueue(self._topic, name, -1) for name in self._brokers]
+
     def at(self, place: int) -> MessageQueue:
         number = bisect_right(self._firsts, place) - 1
         return MessageQueue(self._topic, self._brokers[number], place - self._firsts[number])

@@ -32,6 +32,7 @@ from trmq.wire.headers.replica import MetadataChanged
 from . import delay, deletion, groups, offsets, topics
 from .epoch_file import trim_epochs
 from .joining import Joining
+from .pop import modes
 from .progress_copy import ProgressCopy
 from .refusals import as_slave
 from .requests import handlers
@@ -48,7 +49,7 @@ DIAL_AGAIN_S = 5.0
 """The pause before the slave reconnects. The master sends all its tables over each new connection."""
 TABLE_BYTES_MAX = 1 << 30
 """A master sends each table in one frame, also one of 100,000 topics."""
-TABLES = (topics.PATH, groups.PATH, offsets.PATH, delay.PATH)
+TABLES = (topics.PATH, groups.PATH, offsets.PATH, delay.PATH, modes.PATH)
 
 
 class SlaveRole:
@@ -266,6 +267,9 @@ class SlaveRole:
         elif path == groups.PATH:
             answer = await self._source.ask(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
             broker.groups.replace(await finished(decode_table(answer.body, SubscriptionGroupWrapper)))
+        elif path == modes.PATH:
+            answer = await self._source.ask(RequestCode.GET_ALL_MESSAGE_REQUEST_MODE)
+            broker.modes.replace(await finished(decode_table(answer.body, modes.ModesFile)))
         else:
             with trio.CancelScope() as self._of_this_log:
                 await (self._progress.copy_delay() if path == delay.PATH else self._progress.copy_offsets())

@@ -27,6 +27,7 @@ from trmq.message import (
     MSG_REGION,
     PROPERTIES_BYTES_MAX,
     READ,
+    REVIVE_TOPIC_PREFIX,
     SCHEDULE_TOPIC,
     TAGS,
     TRACE_ON,
@@ -63,6 +64,8 @@ from .notices import Notices
 from .offset_writer import OffsetWriter
 from .offsets import OffsetTable
 from .pending_acks import PendingBatch
+from .pop import modes
+from .pop.service import Pops
 from .registration import Registration
 from .replication import Replication
 from .routes import Routes
@@ -123,6 +126,8 @@ class BrokerState:
         self.offsets: OffsetTable = OffsetTable(self.now_ms, lambda: self.offset_writer.soon(), self._make_room_for_offsets)
         self.offsets.keeps_resets, self.offsets.lowered = config.elects, {} if config.elects else None
         self.deleted = DeletedTopics(lambda: self.metadata.mark(deletion.PATH))
+        self.modes = modes.ModeTable(lambda: self.metadata.mark(modes.PATH))
+        self.metadata.register(modes.PATH, self.modes.encode)
         self.metadata.register(topics.PATH, self.topics.encode)
         self.metadata.register(groups.PATH, self.groups.encode)
         self.metadata.register(offsets.PATH, self.offsets.encode)
@@ -171,6 +176,7 @@ class BrokerState:
         self.store.on_arrival = self._arrived
         self.duplicates = Duplicates(self.config, service) if self.config.duplicate_window_keys else None
         self._make_detours(service)
+        self._make_pops()
 
     def use_store_host(self, store_host: bytes) -> None:
         """Put this encoded address into new records and message ids."""
@@ -188,6 +194,12 @@ class BrokerState:
         """System topic -> its worker's `arrived`."""
         self.master_work: list[MasterWork] = [self.delay]
         service.cleaner.needs.append(self.delay.worker.needed_from)
+
+    def _make_pops(self) -> None:
+        tables, topic = (self.offsets, self.topics, self.groups, self.deleted), REVIVE_TOPIC_PREFIX + self.config.broker_cluster_name
+        self.pops: Pops = Pops(self.store, *tables, self.holds, self.commits, self.put, self.now_ms, topic)
+        self.system_queues[topic] = self.pops.arrived
+        self.master_work.append(self.pops)
 
     def begin_round(self) -> None:
         """Replace the parts that must not outlive a role."""

@@ -146,6 +146,12 @@ class BrokerConfig(ServerConfig):
     max_transfer_count_on_message_in_disk: int = f.whole(8, "maximum messages of a pull far behind", 1)
     default_query_max_num: int = f.whole(32, "messages of a query by key when the request gives no number", 1)
     max_msgs_num_batch: int = f.whole(64, "maximum messages of a query by key", 1)
+    # --- pop
+    default_message_request_mode: str = f.choice("PULL", ("PULL", "POP"), "how groups consume if the broker assigns their queues")
+    default_pop_share_queue_num: int = f.whole(-1, "a popping consumer shares the queues of so many others; 0 or less: of all", -1)
+    enable_pop_message_threshold: bool = f.flag(False, "limit the popped messages without an ack to popInflightMessageThreshold")
+    pop_inflight_message_threshold: int = f.whole(10_000, "that limit, for one group and queue; at most 50,000 count", 1)
+    priority_order_asc: bool = f.flag(True, "in a priority topic, a higher number is popped first")
     # --- limits (trmq's own; `ServerConfig` has more)
     buffer_bytes_max: int = buffer_bytes(512 << 20)
     holds_max: int = f.whole(100_000, "maximum pulls held at a time", 1)

@@ -18,10 +18,12 @@ import msgspec
 from trmq.broker.delay import DelayService
 from trmq.broker.groups import READ_BIT, GroupTable
 from trmq.broker.offsets import OffsetTable
+from trmq.broker.pop.modes import ModeTable
 from trmq.broker.topics import TopicTable
 from trmq.config import BrokerConfig
 from trmq.host import Buffer
 from trmq.message import MEMBER_TOPIC_PREFIX
+from trmq.wire.bodies.client import SetMessageRequestModeRequestBody
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.names import BROKER_GROUPS
@@ -38,6 +40,7 @@ class Tables:
     groups: GroupTable
     offsets: OffsetTable
     delay: DelayService
+    modes: ModeTable
 
 
 class Entry(msgspec.Struct, array_like=True, tag=str.lower, frozen=True):
@@ -144,6 +147,19 @@ class Delay(Entry, frozen=True):
         tables.delay.replace(self.text.encode())
 
 
+class Mode(Entry, frozen=True):
+    """Whether a group pulls or pops the topic `name`."""
+
+    mode: SetMessageRequestModeRequestBody
+
+    @classmethod
+    def read(cls, tables: Tables, name: str, part: str) -> Mode:
+        return cls(name, tables.modes.table[name][part])
+
+    def apply(self, tables: Tables) -> None:
+        tables.modes.set(self.mode)
+
+
 class Deletion(msgspec.Struct, array_like=True, tag=str.lower, frozen=True):
     """A topic lost its queues and offsets, or a group its offsets, when the log ended at `end`. `DeletedTopics` explains the name.
 
@@ -153,7 +169,7 @@ class Deletion(msgspec.Struct, array_like=True, tag=str.lower, frozen=True):
     end: int
 
 
-Change: TypeAlias = Topic | Group | Forbidden | Offset | Began | Delay | Deletion
+Change: TypeAlias = Topic | Group | Forbidden | Offset | Began | Delay | Mode | Deletion
 Key: TypeAlias = tuple[type[Entry], str]
 """With a *part* (a queue id, a topic, or None), it names one entry."""
 _DECODER = msgspec.json.Decoder(list[Change])
@@ -176,6 +192,7 @@ def all_entries(tables: Tables) -> Iterator[tuple[Key, set[Any]]]:
                 yield (Forbidden, name), {topic}
     yield from (((Offset, key), set(offsets.table.get(key, ()))) for key in list(offsets.table))
     yield from (((Began, key), {None}) for key in list(offsets.began))
+    yield from (((Mode, name), set(modes)) for name, modes in list(tables.modes.table.items()))
     if any(level.offset for level in tables.delay.levels):
         yield (Delay, ""), {None}
 

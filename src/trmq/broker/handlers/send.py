@@ -37,8 +37,10 @@ from trmq.message import (
     MSG_REGION,
     MULTI_TAGS,
     POP_CK,
+    PRIORITY,
     PROPERTIES_BYTES_MAX,
     RETRY_PREFIX,
+    SHARDING_KEY,
     TAGS,
     TRACE_ON,
     UNIQ_KEY,
@@ -60,7 +62,7 @@ from trmq.wire.command import Command, send_ok
 from trmq.wire.headers.send import SendMessage, SendMessageV2
 from trmq.wire.names import NOT_SENDABLE_TOPICS, check_topic
 
-RARE = DETOUR_PROPERTIES | {POP_CK, CLUSTER, MSG_REGION, TRACE_ON}
+RARE = DETOUR_PROPERTIES | {POP_CK, PRIORITY, CLUSTER, MSG_REGION, TRACE_ON}
 """Properties that take a message off the fast path."""
 NOT_COMMON = RARE | {UNIQ_KEY, KEYS, TAGS}
 """Batch properties that are not copied to its messages, because they would override theirs. Java gives the batch a UNIQ_KEY too."""
@@ -257,6 +259,8 @@ def _send_rare(
     properties = {name: value for name, value in properties.items() if name and value and name != POP_CK}
     if properties.get(WAIT) != "false":
         broker.replication.check()
+    if PRIORITY in properties:
+        queue_id = _by_priority(properties, config, queue_id)
     if topic.startswith(RETRY_PREFIX):
         topic, queue_id = _dead_letter(broker, command, header, topic, queue_id, properties)
     if not properties.get(UNIQ_KEY):
@@ -275,6 +279,17 @@ def _send_rare(
     unique, waits = properties[UNIQ_KEY], properties.get(WAIT) != "false"
     answer = None if command.is_oneway else send_ok(command, 0, message_id, queue_id, put.queue_offset, unique)
     return SendAnswer(command, answer, put.phy_offset + put.size, waits, message_id, queue_id, put.queue_offset, unique)
+
+
+def _by_priority(properties: dict[str, str], config: TopicConfig, queue_id: int) -> int:
+    """A message's priority is its queue id. A delayed, transactional or ordered message loses its priority."""
+    text = properties[PRIORITY]
+    if not text.isdecimal() or len(text) > 10:
+        return queue_id
+    if SHARDING_KEY in properties or not DETOUR_PROPERTIES.isdisjoint(properties):
+        del properties[PRIORITY]
+        return queue_id
+    return min(int(text), max(0, config.write_queue_nums - 1))
 
 
 def _dead_letter(

@@ -1,0 +1,13 @@
+"""Pop consumption: the broker lends messages to consumers, and delivers a message again unless it is acknowledged in time.
+
+    progress      what one group has been given of one queue; plain code
+    journal       the changes of all `Progress`, as records of the log
+    service       `Pops`: the state of a master, and its tasks for deadlines, dead letters and snapshots
+    search        one request's look through the queues of a topic
+    modes         the table that says which groups pop
+
+A message comes again from its own queue. Apache copies it to a retry topic. So here it keeps its priority, and a group's consumer offset is
+its lowest unacknowledged message. That offset alone is enough to lose nothing, also for a pull consumer or for Apache's broker.
+
+Source: ref:features#3.
+"""

@@ -1,0 +1,198 @@
+"""The pop journal: leases and acks as records of the log, so that a restarted or new master knows them.
+
+A record is a JSON list of `Span`s. Each states the present value of some offsets of one queue. **A missing record never loses a message:**
+a reader ignores a span that would leave a gap, so the offsets in the gap are delivered again. The journal is therefore written where
+possible, and consumers go on when the disk is full.
+
+The records are in a queue of Apache's revive topic that neither Apache's broker nor a client uses. From time to time the master states
+everything again. The consumer offset of `READER` says where the last complete snapshot begins.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import groupby
+from operator import itemgetter
+
+import msgspec
+import trio
+
+from trmq.broker.deletion import GROUP, DeletedTopics
+from trmq.broker.offsets import OffsetTable
+from trmq.errors import CorruptRecord, DiskFull, MessageIllegal
+from trmq.host import Held
+from trmq.log import Store
+from trmq.log.cold_reads import loaded
+from trmq.log.index_files import UNUSABLE
+from trmq.record import decode_records
+from trmq.watermark import Watermark
+
+from .progress import Lease, Place, Progress
+
+logger = logging.getLogger("trmq.broker")
+
+QUEUE_ID = 99
+READER = "CID_RMQ_SYS_REVIVE_GROUP"
+UNWRITABLE = (DiskFull, MessageIllegal, *UNUSABLE)
+SPAN_LEASES = 32
+"""The most leases in one span of a snapshot."""
+READ_RECORDS, READ_BYTES = 256, 32 << 10
+"""One step of reading."""
+
+
+class Lent(msgspec.Struct, array_like=True, gc=False):
+    """A `Lease` and its offsets. It ends `left_ms` after the record was stored."""
+
+    offsets: list[int]
+    pop_ms: int
+    left_ms: int
+    times: int
+    attempt: str | None
+    free: bool
+
+
+class Span(msgspec.Struct, array_like=True, gc=False):
+    """The offsets from `start` to `end` (exclusive) are finished, except for those in `lent`. With `anew`, the group begins at `start`."""
+
+    place: Place
+    start: int
+    end: int
+    lent: list[Lent] = []
+    anew: bool = False
+
+
+_decode = msgspec.json.Decoder(list[Span]).decode
+
+
+def span(place: Place, start: int, end: int, leases: Iterable[tuple[int, Lease]], now: float) -> Span:
+    lent = [
+        Lent([offset for offset, _ in same], lease.pop_ms, int((lease.until - now) * 1000) + 1, lease.times, lease.attempt, lease.free)
+        for lease, same in groupby(leases, itemgetter(1))
+    ]
+    return Span(place, start, end, lent)
+
+
+def restated(progress: Progress, now: Callable[[], float]) -> Iterator[Span]:
+    """Spans for all offsets of `progress`. It may change between two of them, and each has the values of its moment."""
+    start, end, offsets = 0, progress.next, list(progress.leases)
+    for first in range(0, len(offsets) or 1, SPAN_LEASES):
+        part, leases = offsets[first : first + SPAN_LEASES], progress.leases
+        stop = part[-1] + 1 if first + SPAN_LEASES < len(offsets) else end
+        yield span(progress.place, start, stop, [(offset, leases[offset]) for offset in part if offset in leases], now())
+        start = stop
+    if progress.next > end:  # a reader that met a gap has ignored the pops since the beginning
+        later = [(offset, progress.leases[offset]) for offset in range(end, progress.next) if offset in progress.leases]
+        yield span(progress.place, end, progress.next, later, now())
+
+
+class Journal:
+    """The writing end. One per round of a master."""
+
+    def __init__(self, store: Store, topic: str, now_ms: Callable[[], int]) -> None:
+        self.topic = topic
+        self.visible = Watermark()
+        """A queue offset. The store dispatches a record when it is as safe as the messages that consumers get."""
+        self.end = 0
+        """The queue offset after the last appended record."""
+        self.gaps = 0
+        """How many records were found missing since the last snapshot began."""
+        self._store, self._now_ms = store, now_ms
+
+    async def open(self) -> None:
+        """Wait until all records of earlier masters can be read."""
+        with suppress(*UNUSABLE):
+            queue = await loaded(self._store.disk, partial(self._store.find_queue, self.topic, QUEUE_ID))
+            if queue is not None:
+                self.end = queue.next_offset
+                self.visible.advance(queue.index.max_offset)
+                await self.visible.reach(self.end)
+
+    def append(self, spans: list[Span]) -> int:
+        """Append one record, and return its end in the log. Raises `Held` or one of `UNWRITABLE`."""
+        store, body = self._store, msgspec.json.encode(spans)
+        put = store.append(self.topic, QUEUE_ID, body, b"", 0, 0, self._now_ms(), store.config.store_host, 0, 0, (), again=True)
+        self.gaps += put.queue_offset != self.end  # a full disk has refused a commit
+        self.end = put.queue_offset + 1
+        return put.phy_offset + put.size
+
+    def note(self, spans: list[Span]) -> int | None:
+        """`append`, but a failure is only counted. Returns None then."""
+        try:
+            return self.append(spans)
+        except (Held, *UNWRITABLE):
+            self.gaps += 1
+            return None
+
+
+class Replay:
+    """The reading end: builds the `Progress` of all groups from the journal and the consumer offsets."""
+
+    def __init__(self, store: Store, offsets: OffsetTable, deleted: DeletedTopics, now_ms: Callable[[], int]) -> None:
+        self._store, self._offsets, self._deleted = store, offsets, deleted
+        self._now, self._now_ms = trio.current_time(), now_ms()
+        self._found: dict[Place, Progress] = {}
+        self._first_phy: dict[tuple[str, int], int] = {}
+
+    async def read(self, topic: str, end: int) -> dict[Place, Progress]:
+        store, offset = self._store, self._offsets.query(READER, topic, QUEUE_ID) or 0
+        while offset < end:
+            try:
+                pull = await loaded(store.disk, partial(store.pull, topic, QUEUE_ID, offset, READ_RECORDS, READ_BYTES))
+                for record in decode_records(b"".join(pull.slices)):
+                    for one in _decode(record.body):
+                        if record.phy_offset > await self._begins_at(one.place):
+                            self._apply(one, record.phy_offset, record.store_ms)
+                offset = max(offset + 1, pull.next_offset)
+            except (CorruptRecord, msgspec.DecodeError, *UNUSABLE) as error:
+                logger.error("popped messages may be delivered again, because queue %d of %s cannot be read: %s", QUEUE_ID, topic, error)
+                return {}  # the unread records may undo those before them
+            await trio.lowlevel.checkpoint()
+        for progress in self._found.values():
+            self._complete(progress)
+            await trio.lowlevel.checkpoint()
+        return self._found
+
+    async def _begins_at(self, place: Place) -> int:
+        """The log offset of the queue's first message. Earlier spans speak of expired messages, or of a topic that was deleted."""
+        key = place.topic, place.queue_id
+        if key not in self._first_phy:
+            self._first_phy[key] = 1 << 63
+            with suppress(*UNUSABLE):
+                queue = await loaded(self._store.disk, partial(self._store.queue, *key))
+                if queue is not None and (first := await loaded(self._store.disk, partial(queue.unit, queue.min_offset))):
+                    self._first_phy[key] = first[0]
+        return self._first_phy[key]
+
+    def _apply(self, one: Span, phy: int, store_ms: int) -> None:
+        place = one.place
+        if self._deleted.covers(GROUP + place.group, phy):
+            return
+        progress = self._found.get(place)
+        if progress is None or one.anew:
+            start = one.start if one.anew else self._offsets.query(*place)
+            if start is None:
+                return
+            progress = self._found[place] = Progress(place, start)
+        if one.start > progress.next:
+            return
+        leases, covered = progress.leases, range(one.start, one.end)
+        for offset in covered if len(covered) <= len(leases) else [offset for offset in leases if offset in covered]:
+            leases.pop(offset, None)
+        passed_ms = max(0, self._now_ms - store_ms)  # the clock may have been set back
+        for lent in one.lent:
+            lease = Lease(lent.pop_ms, self._now + (lent.left_ms - passed_ms) / 1000, lent.times, lent.attempt, lent.free)
+            leases.update(dict.fromkeys(lent.offsets, lease))
+        progress.next = max(progress.next, one.end)
+
+    def _complete(self, progress: Progress) -> None:
+        """The consumer offset may be newer than the journal: pull consumers and tools move it too."""
+        stored = self._offsets.query(*progress.place) or 0
+        leases, progress.leases = progress.leases, OrderedDict()
+        for offset in sorted(offset for offset in leases if offset >= stored):
+            progress.lend((offset,), leases[offset])
+        progress.stated = progress.next
+        progress.next = max(progress.next, stored)

@@ -1,0 +1,129 @@
+"""`Progress`: what one group has been given of one queue. No Trio: times are plain numbers.
+
+Each offset below `next` is finished or has a lease. A finished message was acknowledged, dead-lettered, or rejected by the filter.
+
+    new ── lend ──▶ invisible ── expire ──▶ due ── lend ──▶ invisible ...
+                        │           └─────▶ spent (no attempts left) ──▶ dead letter ──▶ finished
+                        └── finish (from any state) ──▶ finished
+
+
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+from collections import OrderedDict
+from collections.abc import Iterable
+from itertools import islice
+from typing import NamedTuple
+
+import msgspec
+
+
+class Place(NamedTuple):
+    group: str
+    topic: str
+    queue_id: int
+
+
+class Lease(msgspec.Struct, frozen=True, gc=False):
+    """One delivery. The messages of a pop share it."""
+
+    pop_ms: int
+    """The part of the handle that tells this delivery from the message's others."""
+    until: float
+    """The end of the invisible time, in seconds of the monotonic clock."""
+    times: int
+    """The message's deliveries so far, including this one."""
+    attempt: str | None = None
+    """The `attemptId` of an orderly pop, "" if it has none. None for other pops."""
+    free: bool = False
+    """The consumer gave the message back without trying it, so this delivery does not count."""
+
+    @property
+    def counted(self) -> int:
+        return self.times - self.free
+
+
+class Progress:
+    __slots__ = ("_deadlines", "committed", "due", "leases", "next", "number", "place", "stated", "used", "wake_at")
+
+    def __init__(self, place: Place, start: int, number: int = 0) -> None:
+        self.place = place
+        self.number = number
+        """The `Queue.number` of its queue. A topic that is created again has other numbers."""
+        self.next = start
+        self.leases: OrderedDict[int, Lease] = OrderedDict()
+        """Sorted by offset. Unlike a dict, it finds its first key quickly after many removals."""
+        self.due: OrderedDict[int, None] = OrderedDict()
+        """The offsets that are visible again, in the order in which they became so."""
+        self.committed = start
+        """The group's consumer offset, as it was last seen or set from here."""
+        self.stated = start
+        """The journal knows the offsets below this."""
+        self.used = True
+        """It has changed since the last snapshot."""
+        self.wake_at = math.inf
+        """When its owner calls `expire` next."""
+        self._deadlines: list[tuple[float, int]] = []
+
+    @property
+    def floor(self) -> int:
+        """The lowest offset that is not finished."""
+        return next(iter(self.leases), self.next)
+
+    @property
+    def deadline(self) -> float:
+        """No invisible time ends earlier."""
+        return self._deadlines[0][0] if self._deadlines else math.inf
+
+    @property
+    def locked(self) -> bool:
+        """Whether a consumer may still be working. An orderly pop gets nothing then."""
+        return len(self.leases) > len(self.due)
+
+    def is_finished(self, offset: int) -> bool:
+        return offset < self.next and offset not in self.leases
+
+    def first_due(self, count: int, *, orderly: bool) -> list[int]:
+        return list(islice(self.leases if orderly else self.due, count))
+
+    def of_attempt(self, attempt: str, count: int) -> list[int]:
+        """The offsets that an orderly pop with this id got. They are the first leases."""
+        return [offset for offset, lease in islice(self.leases.items(), count) if lease.attempt == attempt and offset not in self.due]
+
+    def lend(self, offsets: Iterable[int], lease: Lease) -> None:
+        """Each offset has a lease already, or is above all that have one."""
+        leases, deadlines = self.leases, self._deadlines
+        for offset in offsets:
+            leases[offset] = lease
+            self.due.pop(offset, None)
+            heapq.heappush(deadlines, (lease.until, offset))
+        if len(deadlines) > 2 * len(leases) + 64:  # most entries are of acknowledged messages
+            deadlines[:] = {(until, offset) for until, offset in deadlines if offset in leases and leases[offset].until == until}
+            heapq.heapify(deadlines)
+
+    def finish(self, offset: int) -> None:
+        self.leases.pop(offset, None)
+        self.due.pop(offset, None)
+        if not self.leases:
+            self._deadlines.clear()
+
+    def expire(self, now: float, times_max: int, count_max: int) -> list[int]:
+        """End up to `count_max` invisible times. Returns the offsets that had `times_max` deliveries. The others become due.
+
+        In an orderly queue only the first message can be spent. Its consumer may never have tried those behind it."""
+        spent = []
+        for _ in range(count_max):
+            if self.deadline > now:
+                break
+            until, offset = heapq.heappop(self._deadlines)
+            lease = self.leases.get(offset)
+            if lease is None or lease.until != until:
+                continue
+            if lease.counted >= times_max and (lease.attempt is None or offset == self.floor):
+                spent.append(offset)
+            else:
+                self.due[offset] = None
+        return spent

@@ -1,0 +1,209 @@
+"""`Search`: one look through the queues of a topic, for a pop, a peek or a notification.
+
+In each queue the messages that are visible again come first, then new ones. An orderly search gets nothing from a locked queue, unless it
+repeats the attempt that locked it (ref:features#3.4). A search reads a queue before it changes anything there, so it can be repeated after
+`NotInMemory`.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator, Sequence
+
+import msgspec
+import trio
+
+from trmq.errors import DiskFull, RemoteProtocolError
+from trmq.host import Buffer, Held, NotInMemory
+from trmq.log import Queue
+from trmq.log.index_files import UNUSABLE
+from trmq.message import BORN_HOST_V6, STORE_HOST_V6
+from trmq.message_filter import Filter
+from trmq.record import HEADS, SYS_FLAG_AT
+
+from .journal import Span, span
+from .progress import Lease, Place, Progress
+from .service import Pops
+
+LEASES_MAX = 1_000_000
+"""Of all groups together. At this limit, a pop gets only messages that are visible again."""
+MISSES_MAX = 8
+"""Reads in one step of which the filter accepts nothing. One read scans a limited number of messages."""
+YOUNG_BYTES = 4 << 30
+"""As for pulls: a group begins at 0 in a queue whose first message is less than this behind the log's end."""
+_FRONT = struct.Struct(">I16xq")
+
+
+class Terms(msgspec.Struct, frozen=True, gc=False):
+    """What a request asks for, within the broker's limits. Without `invisible_ms` it only looks."""
+
+    count: int
+    size: int
+    filter: Filter | None
+    leases_max: int
+    """Of one group in one queue."""
+    invisible_ms: int | None = None
+    from_first: bool = False
+    orderly: bool = False
+    attempt: str = ""
+
+
+class Taken(msgspec.Struct, gc=False):
+    """The messages from one queue. `before` has the number of earlier deliveries of each."""
+
+    progress: Progress
+    offsets: list[int]
+    before: list[int]
+    end: int = 0
+    """Where the reading of new messages has ended."""
+
+
+class Search:
+    def __init__(self, pops: Pops, terms: Terms) -> None:
+        self.taken: list[Taken] = []
+        self.records: list[Buffer] = []
+        self.count = self.size = 0
+        self.rest = 0
+        """Messages that are left for other pops."""
+        self.unfinished = False
+        """The step ended before all queues were read. The next search continues."""
+        self.pop_ms = pops.now_ms()
+        self._pops, self._store, self._terms = pops, pops.store, terms
+        self._misses = 0
+
+    def run(self, places: Sequence[Place]) -> None:
+        """Read the queues in this order. If none gives a message, the error of a queue is raised."""
+        failure: Exception | None = None
+        if self._terms.attempt:
+            places = sorted(places, key=lambda place: not self._repeated(self._pops.table.get(place)))
+        for place in places:
+            try:
+                if (queue := self._store.find_queue(place.topic, place.queue_id)) is not None:
+                    self._read(place, queue)
+            except UNUSABLE as error:
+                failure = error
+            except (NotInMemory, Held, DiskFull, RemoteProtocolError):
+                if not self.count:
+                    raise
+                break
+        if self.count and self._terms.invisible_ms is not None:
+            self._lend(self._terms.invisible_ms)
+        elif not self.count and failure is not None:
+            raise failure
+
+    def _repeated(self, progress: Progress | None) -> list[int]:
+        terms = self._terms
+        return progress.of_attempt(terms.attempt, terms.count - self.count) if progress is not None and terms.attempt else []
+
+    @property
+    def _full(self) -> bool:
+        return self.count >= self._terms.count or self.size >= self._terms.size
+
+    def _read(self, place: Place, queue: Queue) -> None:
+        pops, terms, end = self._pops, self._terms, queue.index.max_offset
+        if place not in pops.table and pops.offsets.query(*place) == end and not pops.offsets.reset_pending(*place):
+            return
+        progress = pops.progress(place, queue) or self._begin(place, queue)
+        locked = terms.orderly and progress.locked
+        found = Taken(progress, [], [])
+        if progress.leases and not self._full:
+            again = self._repeated(progress) if locked else progress.first_due(terms.count - self.count, orderly=terms.orderly)
+            for offset in again:
+                if not self._full or locked:
+                    self._read_again(found, offset, counts=not locked)
+        due = len(progress.due) - len(found.offsets)
+        if locked or len(progress.leases) >= terms.leases_max or pops.leased >= LEASES_MAX:
+            return
+        self.rest += due + end - progress.next
+        if progress.next < end and not self._full and not (terms.orderly and due):
+            self._read_new(found, end)
+
+    def _begin(self, place: Place, queue: Queue) -> Progress:
+        """From the end means: with the last message, or with the first one since the group subscribed."""
+        pops, store, index = self._pops, self._store, queue.index
+        start, first = index.min_offset, index.unit(0) if index.min_offset == 0 else None
+        if not self._terms.from_first and (first is None or store.max_phy - first[0] > YOUNG_BYTES):
+            since_ms = pops.offsets.since_ms(place.group, place.topic)
+            since = index.max_offset if since_ms is None else store.offset_by_time(place.topic, place.queue_id, since_ms)
+            start = max(start, min(since, index.max_offset - 1))
+        return Progress(place, start) if self._terms.invisible_ms is None else pops.begin(place, queue, start)
+
+    def _read_again(self, found: Taken, offset: int, *, counts: bool) -> None:
+        progress = found.progress
+        pull = self._store.pull(progress.place.topic, progress.place.queue_id, offset, 1, 1)
+        if not pull.count or pull.next_offset != offset + 1:  # it has expired
+            self._pops.finish(progress, (offset,))
+            self.unfinished = True
+            return
+        lease = progress.leases[offset]
+        before = lease.counted if counts else lease.times - 1
+        self.pop_ms = max(self.pop_ms, lease.pop_ms + 1)  # the former handle must become stale
+        self._add(found, [offset], before, [with_reconsume_times(b"".join(pull.slices), before)], pull.size)
+
+    def _read_new(self, found: Taken, end: int) -> None:
+        progress, terms = found.progress, self._terms
+        (_, topic, queue_id), at, had = progress.place, progress.next, self.count
+        while at < end and self.count == had:
+            if self._misses >= MISSES_MAX:
+                self.unfinished = True
+                break
+            pull = self._store.pull(topic, queue_id, at, terms.count - self.count, terms.size - self.size, terms.filter)
+            if pull.next_offset <= at:
+                break
+            self.rest -= pull.next_offset - at
+            at = pull.next_offset
+            if pull.count:
+                offsets = range(at - pull.count, at) if terms.filter is None else _offsets_in(pull.slices)
+                self._add(found, list(offsets), 0, pull.slices, pull.size)
+                continue
+            self._misses += 1
+            if terms.invisible_ms is not None:
+                progress.next = at
+                self._pops.moved(progress)
+        found.end = at
+
+    def _add(self, found: Taken, offsets: list[int], before: int, records: Sequence[Buffer], size: int) -> None:
+        if not found.offsets:
+            self.taken.append(found)
+        found.offsets += offsets
+        found.before += [before] * len(offsets)
+        self.records += records
+        self.count += len(offsets)
+        self.size += size
+
+    def _lend(self, invisible_ms: int) -> None:
+        pops, now, spans = self._pops, trio.current_time(), list[Span]()
+        first = Lease(self.pop_ms, now + invisible_ms / 1000, 1, self._terms.attempt if self._terms.orderly else None)
+        for found in self.taken:
+            progress, new = found.progress, []
+            for offset, before in zip(found.offsets, found.before, strict=True):
+                if offset >= progress.next:
+                    new.append(offset)
+                    continue
+                lease = msgspec.structs.replace(first, times=before + 1)
+                pops.lend(progress, (offset,), lease)
+                spans.append(span(progress.place, offset, offset + 1, [(offset, lease)], now))
+            if new:
+                pops.lend(progress, new, first)
+                spans.append(span(progress.place, progress.stated, found.end, [(offset, first) for offset in new], now))
+                progress.stated = progress.next = found.end
+                pops.offsets.commit_pull(*progress.place, found.end)
+            pops.moved(progress)
+        pops.note(spans)
+
+
+def _offsets_in(slices: Sequence[memoryview]) -> Iterator[int]:
+    for view in slices:
+        at = 0
+        while at < len(view):
+            size, offset = _FRONT.unpack_from(view, at)
+            yield offset
+            at += max(size, _FRONT.size)
+
+
+def with_reconsume_times(record: bytes, more: int) -> bytes:
+    """The record with a retry count that is higher by `more`."""
+    sys_flag = int.from_bytes(record[SYS_FLAG_AT : SYS_FLAG_AT + 4])
+    at = HEADS[bool(sys_flag & BORN_HOST_V6), bool(sys_flag & STORE_HOST_V6)].size - 16
+    times = min(int.from_bytes(record[at : at + 4], signed=True) + more, (1 << 31) - 1)
+    return b"".join((record[:at], times.to_bytes(4, signed=True), record[at + 4 :]))

@@ -1,0 +1,375 @@
+"""`Pops`: the `Progress` of all groups on a master, and the tasks that end invisible times, write dead letters and take snapshots.
+
+The consumer offsets stay the authority. If anyone else moves or removes a group's offset (a reset, a tool, a pull consumer, a deletion),
+its `Progress` begins anew from there, and its handles become stale. `progress` checks that at each use.
+
+
+"""
+
+from __future__ import annotations
+
+import heapq
+import logging
+import math
+from collections import deque
+from collections.abc import Callable, Iterable
+from functools import partial
+from itertools import takewhile
+
+import attrs
+import msgspec
+import trio
+
+from trmq.broker.commits import Commits
+from trmq.broker.deletion import DeletedTopics
+from trmq.broker.detours import DETOUR_PROPERTIES, Draft
+from trmq.broker.groups import GroupTable
+from trmq.broker.holds import HoldDriver
+from trmq.broker.offsets import OffsetTable
+from trmq.broker.topics import TopicTable
+from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, RemoteProtocolError
+from trmq.host import Held
+from trmq.log import Queue, Store
+from trmq.log.cold_reads import read_nowait
+from trmq.log.index_files import UNUSABLE
+from trmq.message import ORIGIN_MESSAGE_ID, RETRY_TOPIC, encode_host, message_id
+from trmq.record import decode_record
+from trmq.remoting import Connection
+from trmq.signals import Signal
+from trmq.wire.bodies.group import SubscriptionGroupConfig
+from trmq.wire.codes import ResponseCode
+from trmq.wire.names import dlq_topic
+
+from .journal import QUEUE_ID, READER, UNWRITABLE, Journal, Replay, Span, restated
+from .progress import Lease, Place, Progress
+
+logger = logging.getLogger("trmq.broker")
+
+LOADING_S = 2.0
+"""How long after the start a request waits for the journal. Its connection waits with it."""
+SNAPSHOT_S, SNAPSHOT_RECORDS = 10.0, 20_000
+"""A snapshot follows a change after this time or after so many records. Both grow with the number of leases."""
+EXPIRED_A_STEP = 1_000
+DEAD_LETTERS_A_STEP, DEAD_LETTER_BYTES = 32, 256 << 10
+PAUSE_S = 1.0
+"""The pause before a write is tried again. No event reports free space."""
+UNUSABLE_PAUSE_S = 60.0
+
+
+@attrs.define(eq=False)
+class Pops:
+    """A `MasterWork`. Requests call `check` first.
+
+    This class is long because requests and the three tasks all change leases, and each change must move the offset, the count of leases
+    and the next deadline in the same step.
+    """
+
+    store: Store
+    offsets: OffsetTable
+    topics: TopicTable
+    groups: GroupTable
+    deleted: DeletedTopics
+    holds: HoldDriver[Connection]
+    commits: Commits
+    put: Callable[[Draft], object]
+    now_ms: Callable[[], int]
+    topic: str
+    """The journal's topic."""
+
+    journal: Journal = attrs.field(init=False)
+    table: dict[Place, Progress] = attrs.field(init=False, factory=dict)
+    """The queues that have leases, or were used lately."""
+    leased: int = attrs.field(init=False, default=0)
+    dry: set[object] = attrs.field(init=False, factory=set)
+    """The searches that found nothing since `Holds.marks` had the value `dry_at`. Equal held pops need not repeat them."""
+    dry_at: int = attrs.field(init=False, default=0)
+    _serving: bool = attrs.field(init=False, default=False)
+    _loaded: trio.Event = attrs.field(init=False, factory=trio.Event)
+    _loading_until: float = attrs.field(init=False, default=0.0)
+    _wakes: list[tuple[float, Place]] = attrs.field(init=False, factory=list)
+    _spent: deque[tuple[Progress, int, Lease]] = attrs.field(init=False, factory=deque)
+    _snapshot_at: int = attrs.field(init=False, default=0)
+    _sooner: Signal = attrs.field(init=False, factory=Signal)
+    _dying: Signal = attrs.field(init=False, factory=Signal)
+    _changed: Signal = attrs.field(init=False, factory=Signal)
+    _urgent: Signal = attrs.field(init=False, factory=Signal)
+    _scope: trio.CancelScope = attrs.field(init=False, factory=trio.CancelScope)
+
+    def __attrs_post_init__(self) -> None:
+        self.journal = Journal(self.store, self.topic, self.now_ms)
+
+    # --- for requests
+
+    def check(self) -> None:
+        """Raises `Held` or `RemoteProtocolError` unless the leases are known."""
+        if self._serving:
+            return
+        if trio.current_time() < self._loading_until:
+            raise Held(self._wait_for_journal)
+        raise RemoteProtocolError("this broker does not know now which messages are popped: try again", ResponseCode.SYSTEM_BUSY)
+
+    async def _wait_for_journal(self) -> None:
+        with trio.move_on_at(self._loading_until):
+            await self._loaded.wait()
+
+    def progress(self, place: Place, queue: Queue) -> Progress | None:
+        """None if the group has no offset in the queue. Raises `Held` or `DiskFull` if the journal cannot record that it was moved."""
+        offsets, known = self.offsets, self.table.get(place)
+        stored, reset = offsets.query(*place), bool(offsets.resets) and offsets.reset_pending(*place)
+        if known is not None and stored == known.committed and known.number == queue.number and not reset:
+            return known
+        if stored is None:
+            self._drop(place)
+            return None
+        if known is None and not reset and stored <= queue.next_offset:
+            return self.begin(place, queue, stored)
+        start = min(stored, queue.index.max_offset)
+        self.journal.append([Span(place, start, start, anew=True)])
+        self.commits.commit_soon()
+        self._drop(place)
+        offsets.take_reset(*place)
+        offsets.commit(*place, start)
+        return self._add(Progress(place, start, queue.number))
+
+    def begin(self, place: Place, queue: Queue, start: int) -> Progress:
+        """Start the `Progress` of a group that has none in this queue."""
+        if not self.offsets.commit(*place, start):
+            raise RemoteProtocolError("there is no room for more consumer offsets: delete unused groups", ResponseCode.SYSTEM_BUSY)
+        self.note([Span(place, start, start, anew=True)])
+        return self._add(Progress(place, start, queue.number))
+
+    def lend(self, progress: Progress, offsets: Iterable[int], lease: Lease) -> None:
+        self.leased -= len(progress.leases)
+        progress.lend(offsets, lease)
+        self.leased += len(progress.leases)
+        self._schedule(progress)
+
+    def finish(self, progress: Progress, offsets: Iterable[int]) -> None:
+        self.leased -= len(progress.leases)
+        for offset in offsets:
+            progress.finish(offset)
+        self.leased += len(progress.leases)
+        self.moved(progress)
+
+    def moved(self, progress: Progress) -> None:
+        """Call this after each change."""
+        floor, place = progress.floor, progress.place
+        if floor != progress.committed == self.offsets.query(*place) and self.offsets.commit(*place, floor):
+            progress.committed = floor
+        progress.used = True
+        self._changed.set()
+        if self.journal.end >= self._snapshot_at or self.journal.gaps:
+            self._urgent.set()
+
+    def note(self, spans: list[Span]) -> None:
+        """Write a record for which no answer waits."""
+        if self.journal.note(spans) is not None:
+            self.commits.commit_soon()
+
+    def wake(self, progress: Progress) -> None:
+        """Let the held pops of its queue look again."""
+        self.holds.arrived(progress.place.topic, progress.place.queue_id, 0)
+
+    def arrived(self, queue_id: int, max_offset: int) -> None:
+        if queue_id == QUEUE_ID:
+            self.journal.visible.advance(max_offset)
+
+    def _add(self, progress: Progress) -> Progress:
+        self.table[progress.place] = progress
+        self.leased += len(progress.leases)
+        self._schedule(progress)
+        self.moved(progress)
+        return progress
+
+    def _drop(self, place: Place) -> None:
+        if (progress := self.table.pop(place, None)) is not None:
+            self.leased -= len(progress.leases)
+
+    def _current(self, progress: Progress) -> bool:
+        """Whether a task may still use `progress`. Raises `Held`, or one of `UNWRITABLE`."""
+        place = progress.place
+        if self.table.get(place) is not progress:
+            return False
+        queue = read_nowait(self.store.disk, partial(self.store.find_queue, place.topic, place.queue_id))
+        if queue is None:
+            self._drop(place)
+        return queue is not None and self.progress(place, queue) is progress
+
+    # --- the tasks
+
+    async def run(self) -> None:
+        self.journal = Journal(self.store, self.topic, self.now_ms)
+        self._scope, self._loaded, self._loading_until = trio.CancelScope(), trio.Event(), trio.current_time() + LOADING_S
+        try:
+            with self._scope:
+                await self._load()
+                self._serving = True
+                self._loaded.set()
+                async with trio.open_nursery() as nursery:
+                    for task in (self._expire, self._write_dead_letters, self._take_snapshots):
+                        nursery.start_soon(task)
+        finally:
+            self.stop()
+            self.table, self.leased, self._wakes, self._spent = {}, 0, [], deque()
+
+    def stop(self) -> None:
+        self._serving, self._loading_until = False, 0.0
+        self._scope.cancel()
+
+    async def stopped(self) -> None:
+        self.stop()
+
+    async def _load(self) -> None:
+        await self.journal.open()
+        self._snapshot_at = self.journal.end + SNAPSHOT_RECORDS
+        found = await Replay(self.store, self.offsets, self.deleted, self.now_ms).read(self.topic, self.journal.end)
+        for place, progress in found.items():
+            queue = self.store.find_queue(place.topic, place.queue_id)
+            if queue is not None and progress.next <= queue.next_offset and self.offsets.commit(*place, progress.floor):
+                progress.number, progress.committed = queue.number, progress.floor
+                self._add(progress)
+            await trio.lowlevel.checkpoint()
+
+    def _schedule(self, progress: Progress) -> None:
+        if (deadline := progress.deadline) < progress.wake_at:
+            progress.wake_at = deadline
+            if len(self._wakes) > 2 * len(self.table) + 64:
+                self._wakes = [(one.wake_at, place) for place, one in self.table.items() if one.wake_at < math.inf]
+                heapq.heapify(self._wakes)
+            if not self._wakes or deadline <= self._wakes[0][0]:
+                self._sooner.set()
+            heapq.heappush(self._wakes, (deadline, progress.place))
+
+    async def _expire(self) -> None:
+        while True:
+            with trio.move_on_at(self._wakes[0][0] if self._wakes else math.inf):
+                await self._sooner.wait()
+            if not self._wakes or self._wakes[0][0] > trio.current_time():
+                continue
+            at, place = heapq.heappop(self._wakes)
+            if (progress := self.table.get(place)) is not None and progress.wake_at == at:
+                group = self.groups.get(place.group) or SubscriptionGroupConfig(place.group)
+                spent = progress.expire(trio.current_time(), group.retry_max_times + 1, EXPIRED_A_STEP)
+                self._spent.extend((progress, offset, progress.leases[offset]) for offset in dict.fromkeys(spent))
+                progress.wake_at = math.inf
+                self._schedule(progress)
+                if spent:
+                    self._dying.set()
+                if progress.due:
+                    self.wake(progress)
+
+    async def _write_dead_letters(self) -> None:
+        """A message is finished only when its dead letter is visible. Otherwise the consumer offset could outlive the dead letter."""
+        while True:
+            if self._spent:
+                self._dying.set()
+            await self._dying.wait()
+            written: list[tuple[Progress, int, Lease]] = []
+            wait, start = None, self.store.log.next_phy
+            try:
+                while self._spent and len(written) < DEAD_LETTERS_A_STEP and self.store.log.next_phy < start + DEAD_LETTER_BYTES:
+                    self._append_dead_letter(*self._spent[0])
+                    written.append(self._spent.popleft())
+            except Held as held:
+                wait = held.over
+            except DiskFull:
+                wait = partial(trio.sleep, PAUSE_S)
+            except (CorruptRecord, MessageIllegal, *UNUSABLE) as error:
+                self._postpone(*self._spent.popleft(), error)
+            if written and not await self._finish_dead_letters(written):
+                self._spent.extend(written)
+                wait = partial(trio.sleep, PAUSE_S)
+            if wait is not None:
+                await wait()
+
+    def _append_dead_letter(self, progress: Progress, offset: int, lease: Lease) -> None:
+        if not self._current(progress) or progress.leases.get(offset) is not lease:
+            return
+        group, topic, queue_id = progress.place
+        pull = read_nowait(self.store.disk, partial(self.store.pull, topic, queue_id, offset, 1, 1))
+        if not pull.count or pull.next_offset != offset + 1:  # it has expired
+            return
+        message = decode_record(b"".join(pull.slices))
+        own = {name: value for name, value in message.properties.items() if name not in DETOUR_PROPERTIES}
+        origin = {ORIGIN_MESSAGE_ID: message_id(encode_host(message.store_host), message.phy_offset)} | own | {RETRY_TOPIC: topic}
+        self.topics.create(dlq_topic(group), 1)
+        draft = Draft.copy_of(message, dlq_topic(group), 0, origin, reconsume_times=message.reconsume_times + lease.counted)
+        try:
+            self.put(draft)
+        except MessageIllegal:  # the properties have no room for two more
+            self.put(msgspec.structs.replace(draft, properties=own))
+
+    async def _finish_dead_letters(self, written: list[tuple[Progress, int, Lease]]) -> bool:
+        try:
+            self.journal.append([Span(one.place, at, at + 1) for one, at, lease in written if self._holds(one, at, lease)])
+            end = self.journal.end
+            await self.commits.commit()
+        except (Held, *UNWRITABLE):
+            self.commits.commit_soon()
+            return False
+        await self.journal.visible.reach(end)
+        for progress, offset, lease in written:
+            if self._holds(progress, offset, lease):
+                self.finish(progress, (offset,))
+                self.wake(progress)
+        return True
+
+    def _holds(self, progress: Progress, offset: int, lease: Lease) -> bool:
+        return self.table.get(progress.place) is progress and progress.leases.get(offset) is lease
+
+    def _postpone(self, progress: Progress, offset: int, lease: Lease, error: Exception) -> None:
+        group, topic, queue_id = progress.place
+        logger.error("message %d in queue %d of %s cannot become a dead letter of %s now: %s", offset, queue_id, topic, group, error)
+        if self._holds(progress, offset, lease):
+            self.lend(progress, (offset,), msgspec.structs.replace(lease, until=trio.current_time() + UNUSABLE_PAUSE_S))
+
+    async def _take_snapshots(self) -> None:
+        while True:
+            await self._changed.wait()
+            with trio.move_on_after(SNAPSHOT_S + self.leased / 1000):
+                await self._urgent.wait()
+            self._changed.clear()
+            journal = self.journal
+            start, gaps = journal.end, journal.gaps
+            self._snapshot_at = start + SNAPSHOT_RECORDS + self.leased + len(self.table)
+            self._urgent.clear()
+            try:
+                await self._snapshot()
+            except (Held, *UNWRITABLE):
+                self.commits.commit_soon()
+                await trio.sleep(PAUSE_S)
+                self._changed.set()
+                continue
+            if journal.gaps:  # `start` may be wrong
+                self._changed.set()
+            else:
+                self.offsets.commit(READER, self.topic, QUEUE_ID, start)
+            journal.gaps -= gaps
+
+    async def _snapshot(self) -> None:
+        """State all leases again. Forget a queue without leases if it was not used since the last snapshot, which has its offset."""
+        for number, progress in enumerate(list(self.table.values()), 1):
+            if not number % 64:
+                await self._commit()
+            if not self._current(progress):
+                continue
+            if not progress.used and not progress.leases:
+                self._drop(progress.place)
+                continue
+            queue = self.store.queue(progress.place.topic, progress.place.queue_id)
+            if queue is not None and progress.floor < queue.min_offset:
+                self.finish(progress, list(takewhile(queue.min_offset.__gt__, progress.leases)))
+            progress.used = False
+            if not progress.leases:
+                self._changed.set()
+            for part, one in enumerate(restated(progress, trio.current_time), 1):
+                if self.table.get(progress.place) is not progress:
+                    break
+                self.journal.append([one])
+                if not part % 16:
+                    await self._commit()
+        await self._commit()
+
+    async def _commit(self) -> None:
+        await self.commits.commit()
+        await trio.lowlevel.checkpoint()

@@ -1,0 +1,105 @@
+"""Headers of pop consumption. Their codes are above 32767, so they have only the JSON form.
+
+Source: ref:features#3, ref:protocol#11.4.
+"""
+
+from __future__ import annotations
+
+from .base import EnumName, Header, Int32, Int64
+
+FROM_FIRST, FROM_LAST = 0, 1
+"""Values of `init_mode`: where a group begins that has no offset yet."""
+
+
+class PopMessage(Header):
+    """200050. A negative `queue_id` means any queue. Times are in ms."""
+
+    consumer_group: str
+    topic: str
+    queue_id: Int32
+    max_msg_nums: Int32
+    invisible_time: Int64
+    poll_time: Int64
+    born_time: Int64 = 0
+    init_mode: Int32 = FROM_FIRST
+    exp_type: EnumName | None = None
+    exp: str | None = None
+    order: bool | None = None
+    attempt_id: str | None = None
+
+
+class PopMessageResponse(Header):
+    """Clients decode it for every answer without messages too. `wire.pop` explains the texts."""
+
+    pop_time: Int64 = 0
+    invisible_time: Int64 = 0
+    revive_qid: Int32 = 0
+    rest_num: Int64 = 0
+    start_offset_info: str | None = None
+    msg_offset_info: str | None = None
+    order_count_info: str | None = None
+
+
+class PeekMessage(Header):
+    """200052."""
+
+    consumer_group: str
+    topic: str
+    queue_id: Int32
+    max_msg_nums: Int32
+
+
+class Notification(Header):
+    """200054."""
+
+    consumer_group: str
+    topic: str
+    queue_id: Int32
+    poll_time: Int64
+    born_time: Int64 = 0
+    order: bool | None = None
+    attempt_id: str | None = None
+    exp_type: EnumName | None = None
+    exp: str | None = None
+
+
+class NotificationResponse(Header):
+    has_msg: bool
+    polling_full: bool = False
+
+
+class PollingInfo(Header):
+    """200055."""
+
+    consumer_group: str
+    topic: str
+    queue_id: Int32
+
+
+class PollingInfoResponse(Header):
+    polling_num: Int32
+
+
+class AckMessage(Header):
+    """200051. `extra_info` is the message's `Handle`."""
+
+    consumer_group: str
+    topic: str
+    queue_id: Int32
+    extra_info: str
+    offset: Int64
+
+
+class ChangeInvisibleTime(AckMessage):
+    """200053. With `suspend`, the next delivery does not count as an attempt."""
+
+    invisible_time: Int64
+    suspend: bool | None = None
+
+
+class ChangeInvisibleTimeResponse(Header):
+    """The parts of the message's new `Handle`."""
+
+    pop_time: Int64
+    invisible_time: Int64
+    revive_qid: Int32

@@ -1,0 +1,83 @@
+"""The texts of pop consumption: the handle of a popped message, the lists in a pop's answer, and the body of a batch of acks.
+
+A list in an answer has one entry `flag queueId value` per queue, with `;` between them. The flag says whether the queue belongs to the
+topic itself or to one of Apache's pop retry topics.
+
+Source: ref:features#3.1, #3.2; `ExtraInfoUtil`, `KeyBuilder`, `BatchAck`.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from msgspec import field
+
+from trmq.errors import RemoteProtocolError
+from trmq.message import RETRY_PREFIX
+from trmq.wire.bodies.base import Body
+from trmq.wire.headers.base import Int32, Int64
+
+MESSAGES_MAX = 32
+"""The most messages of one pop."""
+ORDERLY = 999
+"""The `revive_qid` of an orderly pop."""
+PLAIN, RETRY_V1, RETRY_V2 = "0", "1", "2"
+_JOINTS = {RETRY_V1: "_", RETRY_V2: "+"}
+
+
+def flag_of(topic: str) -> str:
+    if not topic.startswith(RETRY_PREFIX):
+        return PLAIN
+    return RETRY_V2 if "+" in topic else RETRY_V1
+
+
+def real_topic(topic: str, group: str, flag: str) -> str:
+    """The topic that stores a message which the group has popped from `topic`."""
+    return f"{RETRY_PREFIX}{group}{_JOINTS[flag]}{topic}" if flag in _JOINTS else topic
+
+
+class Handle(NamedTuple):
+    """Names one delivery of a message. Clients keep it in the property POP_CK."""
+
+    start_offset: int
+    pop_ms: int
+    invisible_ms: int
+    revive_qid: int
+    flag: str
+    broker_name: str
+    queue_id: int
+    offset: int
+
+    def __str__(self) -> str:
+        return " ".join(map(str, self))
+
+    @classmethod
+    def parse(cls, text: str) -> Handle:
+        """Raises `RemoteProtocolError`. Old clients leave out the last parts, which their requests have in other fields."""
+        try:
+            start, pop_ms, invisible_ms, revive_qid, flag, broker_name, *place = text.split(" ", 7)
+            queue_id, offset, *_ = *place, -1, -1
+            return cls(int(start), int(pop_ms), int(invisible_ms), int(revive_qid), flag, broker_name, int(queue_id), int(offset))
+        except ValueError:
+            raise RemoteProtocolError(f"extraInfo {text[:80]!r} is no handle: send the POP_CK of the popped message") from None
+
+
+class BatchAck(Body):
+    """Acks of one pop in one queue. Bit `i` of `bits`, counted from the low bit of the first byte, stands for `start_offset + i`."""
+
+    group: str = field(name="c")
+    topic: str = field(name="t")
+    bits: bytes = field(name="b")
+    flag: str = field(name="r", default=PLAIN)
+    start_offset: Int64 = field(name="so", default=0)
+    queue_id: Int32 = field(name="q", default=0)
+    revive_qid: Int32 = field(name="rq", default=0)
+    pop_ms: Int64 = field(name="pt", default=0)
+    invisible_ms: Int64 = field(name="it", default=0)
+
+
+class BatchAckBody(Body):
+    """Body of 200151."""
+
+    broker_name: str | None = None
+    acks: list[BatchAck] = field(default_factory=list)
