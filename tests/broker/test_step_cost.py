@@ -32,6 +32,7 @@ QUEUES = 20_000
 CODES = sorted(REQUESTS)
 LARGEST = {
     RequestCode.HEART_BEAT: ("numbers", "nested", "text without an end", "groups", "producers", "groups in the dialect"),
+    RequestCode.BATCH_ACK_MESSAGE: ("acks",),
     RequestCode.LOCK_BATCH_MQ: ("locks",),
     RequestCode.UNLOCK_BATCH_MQ: ("locks",),
     RequestCode.UPDATE_AND_CREATE_TOPIC_LIST: ("topics",),
@@ -73,6 +74,7 @@ BODIES = {
     "groups": repeated(b'{"groupName":"%08d"}' % 1, b'{"clientID":"c","consumerDataSet":[', b"]}"),
     "producers": repeated(b'{"groupName":"a"}', b'{"clientID":"c","producerDataSet":[', b"]}"),
     "groups in the dialect": repeated(b"{groupName:'a'}", b"{clientID:'c',consumerDataSet:[", b"]}"),
+    "acks": repeated(b'{"c":"g","t":"large","b":"/////w=="}', b'{"acks":[', b"]}"),
     "locks": repeated(b'{"topic":"T","brokerName":"b","queueId":1}', b'{"consumerGroup":"g","clientId":"c","mqSet":[', b"]}"),
     "topics": repeated(b'{"topicName":"TTTT"}', b'{"topicConfigList":[', b"]}"),
     "retry policy": b'{"groupName":"P","groupRetryPolicy":{"z":0,%b}}' % b",".join(b'"%06d":0' % number for number in range(90_000)),
