@@ -30,6 +30,7 @@ ARROWS: dict[str, set[str]] = {
     "signals": set(),
     "structuring": set(),
     "message_filter": set(),
+    "sql92": set(),
     "durable_file": {"host"},
     "nursery": set(),
     "log_output": {"errors"},
@@ -56,6 +57,8 @@ ARROWS: dict[str, set[str]] = {
     "__init__": {"testing", "aio", "sync", "client", "entry", "errors", "message", "structuring"},
     "__main__": {"cli"},
 }
+ARROWS["broker"] |= {"sql92"}
+ARROWS["client"] |= {"sql92"}
 ARROWS["cli"] |= {"testing"}
 SHELL_ROOMS = WAITING | {"remoting", "broker", "client", "sim", "verify", "cli", "real_host", "__init__", "__main__", "aio", "faces"}
 SHELL_ROOMS |= {"testing"}

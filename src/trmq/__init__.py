@@ -25,6 +25,7 @@ if TYPE_CHECKING:
         Received,
         SendResult,
         SendStatus,
+        Sql,
         Topic,
     )
     from .entry import connect
@@ -53,6 +54,7 @@ __all__ = [
     "SendFailed",
     "SendResult",
     "SendStatus",
+    "Sql",
     "Topic",
     "TrmqError",
     "connect",
@@ -69,6 +71,7 @@ _HOME = {
     ),
     **dict.fromkeys(("Health", "PendingSend"), "client"),
     "MessageQueue": "message",
+    "Sql": "client",
     "Topic": "client",
     "connect": "entry",
     "make_converter": "structuring",

@@ -11,6 +11,8 @@ import attrs
 
 TAG = "TAG"
 """The expression type of a filter by tags."""
+SQL92 = "SQL92"
+"""The expression type of a filter by properties."""
 ALL_TAGS = "*"
 TAG_SEPARATOR = "||"
 
@@ -29,5 +31,6 @@ class Filter:
     codes: frozenset[int] | None = None
     """The accepted tags codes. The store finds them in the consume queue, and reads no record for this stage."""
     accepts: Callable[[memoryview], bool] | None = None
-    """Decides by the whole record, as a filter on properties (SQL92) must. One pull reads no more records for this stage than it may
-    return, so a filter that accepts little makes no long step."""
+    """Decides by the whole record, as a filter on properties (SQL92) must."""
+    cost: int = 10
+    """The work of `accepts` for each KiB of a record, in about half microseconds. A pull ends early when it has worked enough."""

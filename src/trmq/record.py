@@ -158,6 +158,18 @@ def decode_record(
     )
 
 
+def properties_of(record: memoryview) -> memoryview | None:
+    """The encoded properties of exactly one record, without a copy of its body. None if its lengths do not add up."""
+    if len(record) < FIXED_SIZE:
+        return None
+    hosts = record[SYS_FLAG_AT + 3]
+    at = HEADS[bool(hosts & BORN_HOST_V6), bool(hosts & STORE_HOST_V6)].size
+    at += int.from_bytes(record[at - 4 : at])
+    width = 2 if record[7] == MAGIC_V2 & 0xFF else 1
+    at += width + int.from_bytes(record[at : at + width]) + 2
+    return record[at:] if at + int.from_bytes(record[at - 2 : at]) == len(record) else None
+
+
 def store_time(front: memoryview) -> int | None:
     """The store time (ms since the epoch) in the first `STORE_TIME_END` bytes of a record. None if they are not a record's."""
     if int.from_bytes(front[4:8]) not in (MAGIC_V1, MAGIC_V2):

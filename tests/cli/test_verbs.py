@@ -141,6 +141,9 @@ def test_consume_by_tag(server: Server) -> None:
         assert cli(server, "produce", "tags", "--tag", tag, "--quiet", stdin=tag.encode()).code == 0
     done = cli(server, "consume", "tags", "--peek", "--filter", "red || blue")
     assert sorted(done.out.split()) == ["blue", "red"]
+    by_sql = ("consume", "tags", "--peek", "--sql", "TAGS ENDSWITH 'd'")
+    assert "enablePropertyFilter=true" in cli(server, *by_sql).err
+    assert "exclude each other" in cli(server, *by_sql, "--filter", "red").err
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ heartbeat. The registry does no I/O: connections are opaque keys, times are seco
 
 Clients are not trusted, so the registry's size is limited. At a limit, new registrations are refused.
 
-The newest heartbeat wins: two members of one group with different subscriptions flap, as in Apache RocketMQ.
+The newest heartbeat wins: two members of one group with different subscriptions flap, as in Apache RocketMQ (`Conflicts`).
 Source: ref:client#2; `ConsumerManager`, `ConsumerGroupInfo`, `ProducerManager`.
 """
 
@@ -25,6 +25,7 @@ from trmq.wire.bodies.client import ConsumerData, ConsumerList
 from trmq.wire.codes import ResponseCode
 from trmq.wire.names import TOPIC_LENGTH_MAX
 
+from .conflicts import Conflicts
 from .subscription import Subscription, from_heartbeat
 
 EXPIRY_S = 120.0
@@ -136,12 +137,18 @@ class ConsumerGroup(Generic[C]):
             kept[one.topic] = one if old is None or one.sub_version > old.version else old.data
         return msgspec.structs.replace(data, subscription_data_set=list(kept.values()))
 
+    def disagreement(self, data: ConsumerData, client_id: str) -> str:
+        """The topics on which a heartbeat differs from the other clients of the group. A client may have an old connection still."""
+        if len(data.subscription_data_set) > GROUP_TOPICS_MAX or all(member.client_id == client_id for member in self.members.values()):
+            return ""
+        return self._differences({one.topic: from_heartbeat(one) for one in data.subscription_data_set})
+
     def _differences(self, wanted: Mapping[str, Subscription]) -> str:
         known = self.subscriptions
         topics = sorted(
             topic
             for topic in wanted.keys() | known.keys()
-            if topic not in wanted or topic not in known or wanted[topic].filter != known[topic].filter
+            if topic not in wanted or topic not in known or not wanted[topic].selects_like(known[topic])
         )
         return ", ".join(topic[:TOPIC_LENGTH_MAX] for topic in topics[:NAMED_MAX]) + ", ..." * (len(topics) > NAMED_MAX)
 
@@ -168,6 +175,7 @@ class Clients(Generic[C]):
         self.expiry_s = expiry_s
         self.producers: dict[str, dict[C, ClientMembership[C]]] = {}
         self.consumers: dict[str, ConsumerGroup[C]] = {}
+        self.conflicts = Conflicts()
         self._groups: dict[C, dict[tuple[str, str], int]] = {}  # connection -> ("p" or "c", group) -> its weight, in members
         self._heard: dict[C, float] = {}
         self._producer_ids: dict[C, str] = {}

@@ -1,4 +1,4 @@
-"""A consumer's subscription to a topic: all messages, or those whose tags code is in a set.
+"""A consumer's subscription to a topic: all messages, those whose tags code is in a set, or those that an SQL92 expression selects.
 
 The broker compares 32-bit hash codes in the consume queue, never tag texts; the client checks the texts again.
 Source: ref:client#12; `FilterAPI#buildSubscriptionData`.
@@ -17,6 +17,8 @@ from trmq.wire.bodies.client import SubscriptionData
 from trmq.wire.codes import ResponseCode
 from trmq.wire.fastjson import Steps
 
+from .sql_filter import sql_filter
+
 EXPRESSION_CHARS_MAX = 16_384
 """The longest filter expression."""
 REMEMBERED_CHARS_MAX = 200
@@ -29,13 +31,23 @@ HASHED_A_STEP, TAG_COST = 32_768, 16
 
 @attrs.frozen
 class Subscription:
-    """`filter` is None for all messages. Admin commands show `data`."""
+    """Admin commands show `data`."""
 
     topic: str
     version: int
     kind: str
-    filter: Filter | None
+    tags: Filter | None
     data: SubscriptionData
+
+    @property
+    def filter(self) -> Filter | None:
+        """None for all messages. Raises code 23 for a bad expression: a heartbeat may have thousands, so it does not read them."""
+        return self.tags if self.kind == TAG else sql_filter(self.kind, self.data.sub_string)
+
+    def selects_like(self, other: Subscription) -> bool:
+        if self.kind != other.kind:
+            return False
+        return self.tags == other.tags if self.kind == TAG else self.data.sub_string == other.data.sub_string
 
 
 def add_codes(announced: list[SubscriptionData]) -> Steps[None]:
@@ -63,7 +75,7 @@ def from_heartbeat(data: SubscriptionData) -> Subscription:
 
 
 def parse(topic: str, expression: str | None, kind: str | None, version: int = 0) -> Subscription:
-    """The subscription a pull carries itself (flag 4): `a || b`, `*` or nothing. Raises code 23 for an expression without a tag."""
+    """The subscription a pull carries itself (flag 4): `a || b`, `*`, nothing, or SQL92. Raises code 23 for a bad expression."""
     return (_remembered if len(expression or "") <= REMEMBERED_CHARS_MAX else _read)(topic, expression, kind, version)
 
 
@@ -71,6 +83,8 @@ def _read(topic: str, expression: str | None, kind: str | None, version: int) ->
     kind = kind or TAG
     tags = _tags_of(expression or "") if kind == TAG else []
     text = expression or (ALL_TAGS if kind == TAG else "")
+    if kind != TAG:
+        sql_filter(kind, text)  # Apache delivers every message for an expression that it cannot read (ref:features#Q5)
     codes = sorted(set(map(tags_code, tags)))
     return from_heartbeat(
         SubscriptionData(topic=topic, sub_string=text, sub_version=version, expression_type=kind, tags_set=tags, code_set=codes)

@@ -10,7 +10,7 @@ from typing import Any
 
 import trio
 
-from trmq.client import Client, Consumer, FromWhere, Reader
+from trmq.client import Client, Consumer, FromWhere, Reader, Sql
 from trmq.errors import ConfigError
 
 from .bodies import Bodies
@@ -28,6 +28,7 @@ def consume(
     *,
     group: str | None = None,
     filter: str = "*",
+    sql: str | None = None,
     from_: str | None = None,
     count: int | None = None,
     timeout: float | None = None,
@@ -49,6 +50,8 @@ def consume(
         Consumer group. Its members share the messages, and need the same topic and filter. Default: trmq_consume_TOPIC.
     filter
         Tags, as "paid || refunded".
+    sql
+        An SQL92 filter on the properties, as "region = 'eu' AND cents > 1000". The brokers need enablePropertyFilter=true.
     from_
         Where a group without offsets starts: first, last (default), or a time as 2026-11-20T08:00:00 (local) or milliseconds since 1970.
     count
@@ -64,6 +67,10 @@ def consume(
     """
     if count is not None and count < 1:
         raise ConfigError(f"--count {count}: give at least 1")
+    if sql is not None:
+        if filter != "*":
+            raise ConfigError("--filter and --sql exclude each other: name the tags in --sql, as TAGS IN ('paid', 'refunded')")
+        filter = Sql(sql)
 
     where, since_ms = beginning(from_ or ("first" if peek else "last"))
     # one group per topic: a member with another topic would not read its queues

@@ -3,6 +3,7 @@
 from .client import Client, connect, parse_name_servers
 from .consumer import Consumer
 from .delivery import Delivery
+from .filters import Sql
 from .health_check import Health
 from .messages import Message, Received, SendResult, SendStatus
 from .options import FromWhere
@@ -24,6 +25,7 @@ __all__ = [
     "Received",
     "SendResult",
     "SendStatus",
+    "Sql",
     "Topic",
     "connect",
     "parse_name_servers",

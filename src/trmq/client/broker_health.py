@@ -97,6 +97,8 @@ class BrokerHealth:
         """Lost brokers whose last probe failed at once: the machine is up, but the process is not."""
         self._pauses: dict[str, trio.CancelScope] = {}
         """The pause before the next probe of each lost broker."""
+        self.refusal = ""
+        """The reason of the last refused heartbeat."""
         self._checking: set[str] = set()
         self._watched: set[str] = set()
         self._held: dict[str, dict[trio.CancelScope, None]] = {}
@@ -257,6 +259,7 @@ class BrokerHealth:
             return False
         if answer.code != ResponseCode.SUCCESS:
             logger.info("a heartbeat was refused: %s (code %d)", answer.remark, answer.code)
+            self.refusal = answer.remark or ""
         elif groups is not None:
             conn.state[INTRODUCED] = groups
         return True

@@ -28,6 +28,7 @@ from .assignment import Assignment
 from .broker_tasks import BrokerTasks
 from .controls import Controls
 from .delivery import DECIDED, Delivery, V
+from .filter_check import check_filters
 from .filters import Subscription, subscribe
 from .first_routes import first_routes
 from .handled import Handled
@@ -97,6 +98,7 @@ class Consumer(Controls, Generic[V]):
         """Register the group with the brokers and start."""
         self._refuse_second()
         await first_routes(self.instance, [subscription.topic for subscription in self.options.subscriptions], self.group)
+        await check_filters(self.instance, self.options.subscriptions, self.group)
         self._refuse_second()  # another one may have been opened meanwhile
         if self.ready.stopped:
             raise ConnectionLost(CLIENT_CLOSED, definite=True)

@@ -73,8 +73,9 @@ class Consuming:
     ) -> AsyncIterator[Consumer]:
         """A member of `group`, consuming `topic`: a name, several, or a mapping of names to filters. Iterate it with `async for`.
 
-        `filter`: "*" or tags like "paid || refunded". `orderly`: one message of a queue at a time, in order, under a broker lock; a failing
-        message blocks its queue. `broadcasting`: every member gets every message, keeps its progress in a local file, and retries nothing.
+        `filter`: "*", tags like "paid || refunded", or `trmq.Sql("cents > 1000")`.
+        `orderly`: one message of a queue at a time, in order, under a broker lock; a failing message blocks its queue.
+        `broadcasting`: every member gets every message, keeps its progress in a local file, and retries nothing.
         `from_where`: where a new group starts: "last", "first", or "timestamp" with `from_ms`. `max_reconsume_times`: redeliveries before a
         message becomes a dead letter (None: the group's setting, 16 by default; unlimited if orderly). `raise_errors`: `async with message`
         raises the exception again after the nack. `prefetch_*`: cache limits per queue. `duplicate_window`: drop the copies of this many

@@ -1,4 +1,5 @@
-"""Tag filters: "a || b", "*" for all. The broker compares hashes; the client compares the strings again.
+"""Filters. Tags: "a || b", "*" for all; the broker compares hashes, and the client compares the strings again. `Sql`: only the broker
+evaluates it.
 
 Source: `FilterAPI`; ref:client#12.
 """
@@ -12,7 +13,8 @@ import attrs
 
 from trmq.errors import ConfigError
 from trmq.message import tags_code
-from trmq.message_filter import ALL_TAGS, TAG, TAG_SEPARATOR, split_tags
+from trmq.message_filter import ALL_TAGS, SQL92, TAG, TAG_SEPARATOR, split_tags
+from trmq.sql92 import BadSelector, read_selector
 
 SQL = re.compile(r"[<>=]|\s(and|or|is|in|not|like|between)\s", re.IGNORECASE)
 """Operators that are rare in a tag and common in an SQL92 expression."""
@@ -20,21 +22,36 @@ LIST = re.compile(r"[|,;]")
 """Separators that are rare in a tag. The user probably means several tags."""
 
 
+class Sql(str):
+    """A filter by properties in SQL92, for each place that takes a filter: `filter=trmq.Sql("region = 'eu' AND cents > 1000")`.
+
+    The brokers need enablePropertyFilter=true. A consumer or reader raises `ConfigError` at its start if the filter cannot be served.
+    """
+
+    __slots__ = ()
+
+
 @attrs.frozen
 class Subscription:
-    """A topic and its filter. Empty `tags` match every message. `version` (ms) orders the changes of one client."""
+    """A topic and its filter. The client checks only the `tags`, if there are any. `version` (ms) orders the changes of one client."""
 
     topic: str
     expression: str
     tags: frozenset[str]
     version: int
+    kind: str = TAG
+
+    @property
+    def selects(self) -> bool:
+        """Whether a broker may leave out messages."""
+        return self.kind != TAG or bool(self.tags)
 
     def to_wire(self) -> dict[str, Any]:
         """SubscriptionData of a heartbeat."""
         return {
             "classFilterMode": False,
             "codeSet": sorted(tags_code(tag) for tag in self.tags),
-            "expressionType": TAG,
+            "expressionType": self.kind,
             "subString": self.expression,
             "subVersion": self.version,
             "tagsSet": sorted(self.tags),
@@ -43,13 +60,19 @@ class Subscription:
 
 
 def subscribe(topic: str, expression: str, version: int) -> Subscription:
-    """Read a tag expression. Raises `ConfigError` if a tag between `||` is missing."""
+    """Read a filter. Raises `ConfigError` for one that is wrong, or probably not meant so."""
+    if isinstance(expression, Sql):
+        try:
+            read_selector(expression)  # Apache's broker would ignore a wrong end
+        except BadSelector as error:
+            raise ConfigError(f"the SQL92 filter {expression[:100]!r} is refused {error}") from None
+        return Subscription(topic, str(expression), frozenset(), version, SQL92)
     text = expression.strip()
     tags = split_tags(text)
     if tags is None:
         return Subscription(topic, ALL_TAGS, frozenset(), version)
     if any(SQL.search(tag) for tag in tags):
-        raise ConfigError(f"filter {expression!r} looks like SQL92, which is not supported yet: give tags, like 'paid || refunded'")
+        raise ConfigError(f"filter {expression!r} looks like SQL92: give it as trmq.Sql(...), or with --sql; tags are like 'a || b'")
     if not all(tags):
         raise ConfigError(f"filter {expression!r}: a tag is missing beside '||'; write it like 'paid || refunded', or '*' for all")
     if any(LIST.search(tag) for tag in tags):  # it would match nothing, and the whole group would skip all messages

@@ -18,7 +18,6 @@ from typing import Protocol
 import trio
 
 from trmq.errors import ConnectionLost, CorruptRecord, RemoteProtocolError, RemoteRefused, RequestTimeout, TrmqError
-from trmq.message_filter import TAG
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.pull import OFFSET_RESET, PULL_COMMIT_OFFSET, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessageResponse
@@ -91,7 +90,7 @@ class Puller:
             "maxMsgBytes": str(256 << 10),
             "suspendTimeoutMillis": str(HOLD_MS),
             "subVersion": str(subscription.version),
-            "expressionType": TAG,
+            "expressionType": subscription.kind,
             "subscription": subscription.expression,
         }
 
@@ -147,7 +146,7 @@ class Puller:
             self._consumer.moved(cache, self._take_hints(answer), reset=answer.remark == OFFSET_RESET)
         elif code in NOTHING:
             told = self._take_hints(answer)
-            filtered = bool(self._subscription.tags) and code != ResponseCode.PULL_OFFSET_MOVED
+            filtered = self._subscription.selects and code != ResponseCode.PULL_OFFSET_MOVED
             await self._pass_over(source.next_offset(choice, position, told, filtered=filtered))
             await source.back_off(choice, started, moved=cache.pull_offset > position)
         elif code == ResponseCode.FLOW_CONTROL:

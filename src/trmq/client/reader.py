@@ -20,6 +20,7 @@ from trmq.wire.codes import RequestCode
 
 from .batch import Batch, BrokerTurns
 from .batch_fetch import BatchFetch
+from .filter_check import check_filters
 from .filters import Subscription
 from .instance import Instance
 from .messages import Received
@@ -52,8 +53,9 @@ class Reader:
         return self._subscription.topic
 
     async def open(self) -> None:
-        """Learn the queues and go to the beginning of each. Raises `RouteNotFound`."""
+        """Learn the queues and go to the beginning of each. Raises `RouteNotFound`, or `ConfigError` for a refused filter."""
         await self.refresh()
+        await check_filters(self._instance, [self._subscription], self._puller.group)
 
     async def refresh(self) -> None:
         """Add the topic's new queues. The other queues keep their positions.

@@ -9,7 +9,6 @@ import trio
 
 from trmq.errors import ConnectionLost, CorruptRecord, RemoteRefused, RequestTimeout, TrmqError
 from trmq.message import MessageQueue
-from trmq.message_filter import TAG
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.pull import LAST_READ, OFFSET_CHOSEN, OWN_PLACE, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessageResponse
@@ -39,7 +38,7 @@ class ReaderPuller:
     def __init__(self, instance: Instance, subscription: Subscription, group: str, positions: Positions) -> None:
         self._instance = instance
         self._subscription = subscription
-        self._group = group
+        self.group = group
         self.positions = positions
         self._sources: dict[MessageQueue, PullSource] = {}
 
@@ -82,7 +81,7 @@ class ReaderPuller:
                 if wanted := [message for message in messages if message.tag in tags] if tags else messages:
                     return batch.add(queue, wanted, told)
             elif code == ResponseCode.PULL_NOT_FOUND or choice.broker_id != MASTER:
-                filtered = bool(self._subscription.tags) and code != ResponseCode.PULL_OFFSET_MOVED
+                filtered = self._subscription.selects and code != ResponseCode.PULL_OFFSET_MOVED
                 told = source.next_offset(choice, position, told, filtered=filtered)
             moved = told != position
             corrected = code == ResponseCode.PULL_OFFSET_MOVED and not doubted  # a reset may name the same position: ask once more
@@ -144,7 +143,7 @@ class ReaderPuller:
 
     def _fields(self, queue: MessageQueue, position: int, count: int, hold_ms: int) -> dict[str, str]:
         # a broker tracks trail checks and resets per group and connection, so do not use the group of an open consumer
-        group = READER_GROUP if self._group in self._instance.consumers else self._group
+        group = READER_GROUP if self.group in self._instance.consumers else self.group
         return {
             "consumerGroup": group,
             "topic": queue.topic,
@@ -156,7 +155,7 @@ class ReaderPuller:
             "suspendTimeoutMillis": str(hold_ms),
             "subscription": self._subscription.expression,
             "subVersion": "0",
-            "expressionType": TAG,
+            "expressionType": self._subscription.kind,
             "bname": queue.broker_name,
             OWN_PLACE: "true",
         }

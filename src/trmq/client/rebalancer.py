@@ -130,7 +130,9 @@ class Rebalancer:
         if not members:
             self._consumer.stall_warnings.unknown()
             return None
-        me = self._instance.client_id
+        me, refusal = self._instance.client_id, self._instance.health.refusal
+        if me not in members and refusal.startswith(f"group {self._options.group}:"):
+            self._consumer.stall_warnings.left_out(refusal)
         return self._strategy(sorted(route.subscribe), sorted(members), me) if me in members else ()
 
     def _log_queues(self, topic: str, count: int) -> None:

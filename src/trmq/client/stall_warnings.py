@@ -25,6 +25,7 @@ UNDECIDED = 8.0
 HANGING = 900.0
 """Warn when all handlers are busy for this many seconds. It is the consume timeout of Java's client."""
 REMEDIES = {
+    int(ResponseCode.SUBSCRIPTION_PARSE_FAILED): "correct the filter",
     int(ResponseCode.NO_PERMISSION): "see consumeEnable and consumeBroadcastEnable of the group, perm of the topic, brokerPermission",
     int(ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST): "create it with 'trmq group create'",
     int(ResponseCode.TOPIC_NOT_EXIST): "it was deleted; create it with 'trmq topic create', or stop consuming it",
@@ -53,6 +54,12 @@ class StallWarnings:
         """A broker refuses pulls of this topic."""
         if code in REMEDIES and not topic.startswith(RETRY_PREFIX):
             self._tell(f"{topic} {code}", f"group {self._group} gets no messages of topic {topic}: {remark}; {REMEDIES[code]}")
+        elif remark and "filter message by" in remark:  # its code is SYSTEM_ERROR, like that of passing faults
+            self._tell(f"{topic} {code}", f"group {self._group} gets no messages of topic {topic}: {remark}")
+
+    def left_out(self, reason: str) -> None:
+        """The group has members, but a broker has refused this one."""
+        self._tell("left out", f"this consumer of group {self._group} gets no messages: a broker refuses it ({reason})", LASTS_A_ROUND)
 
     def unknown(self) -> None:
         """The brokers answer, but do not register the group."""

@@ -137,6 +137,8 @@ class BrokerConfig(ServerConfig):
     notify_consumer_ids_changed_enable: bool = f.flag(True, "tell a group's members when it changes")
     channel_expired_timeout: int = f.whole(120_000, "ms without a heartbeat after which a client is removed", 1)
     # --- pulls and queries
+    enable_property_filter: bool = f.flag(False, "serve pulls with an SQL92 filter")
+    strict_subscriptions: bool = f.flag(False, "refuse a consumer whose topics or filters differ from those of its group's members")
     long_polling_enable: bool = f.flag(True, "hold a pull until a message arrives")
     short_polling_time_mills: int = f.whole(1_000, "ms a pull is held with long polling off", 1)
     access_message_in_memory_max_ratio: int = f.whole(40, "percent of memory assumed to be page cache of the log", 1, 100)

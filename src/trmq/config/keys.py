@@ -61,7 +61,6 @@ PROMISES: dict[str, Promise] = {
     "maxTopicLength": Promise(("127",), "topic names have at most 127 bytes"),
     "indexFileWriteEnable": Promise(("true",), "use messageIndexEnable=false to switch off the key index"),
     "indexFileReadEnable": Promise(("true",), "use messageIndexEnable=false to switch off the key index"),
-    "enablePropertyFilter": Promise(("false",), "SQL92 filters are not implemented yet"),
     "rejectPullConsumerEnable": Promise(("false",), "pull consumers are always served"),
     "litePullMessageEnable": Promise(("true",), "lite pull consumers are always served"),
     "disableConsumeIfConsumerReadSlowly": Promise(("false",), "slow consumers are always served"),

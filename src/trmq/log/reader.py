@@ -10,10 +10,9 @@ ref:store#2.4, #3, #14 and ref:client#4. Upholds P-CQ-5, P-IDX-1, P-IDX-3, P-TIM
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
-from itertools import compress
 
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import NotInMemory
@@ -34,6 +33,8 @@ from trmq.message_filter import Filter
 from trmq.record import STORE_TIME_END, decode_record, store_time
 
 FILTER_SCAN_BYTES_MAX = 16_000
+FILTER_COST_MAX = 8_000
+"""A pull reads no further record when it has spent this much `Filter.cost`."""
 CANDIDATES_MAX = 64
 """Records that a query reads in one step."""
 STEP_BYTES = 256 << 10
@@ -85,11 +86,13 @@ class StoreReader:
             return Pull(PullStatus.OFFSET_OVERFLOW_ONE, offset, low, high, [], 0, 0, -1)
         if offset > high:
             return Pull(PullStatus.OFFSET_OVERFLOW_BADLY, high, low, high, [], 0, 0, -1)
-        units = index.units(offset, max_messages) if wanted is None or wanted.codes is None else None
+        units = index.units(offset, max_messages) if wanted is None else None
         if units is None or int.from_bytes(units[:8]) < self.log.min_phy:  # some may be skipped
             units = index.units(offset, max(FILTER_SCAN_BYTES_MAX // UNIT_SIZE, max_messages))
         if not units:
             return Pull(PullStatus.OFFSET_FOUND_NULL, offset, low, high, [], 0, 0, -1)
+        if wanted is not None and wanted.accepts is not None:
+            return self._sift(index, units, offset, max_messages, max_bytes, wanted)
         return self._gather(index, units, offset, max_messages, max_bytes, wanted)
 
     def _gather(
@@ -131,18 +134,40 @@ class StoreReader:
             starts.append(phy)
             sizes.append(size)
             total += size
-        if wanted is not None and wanted.accepts is not None:
-            starts, sizes = self._accepted(starts, sizes, wanted.accepts)
-            total = sum(sizes)
         if not starts:
             return Pull(status, offset, low, high, [], 0, 0, last_phy)
         slices = self.log.blocks.records(starts, sizes, total, self.log.max_phy)
         return Pull(PullStatus.FOUND, offset, low, high, slices, total, len(starts), last_phy)
 
-    def _accepted(self, starts: list[int], sizes: list[int], accepts: Callable[[memoryview], bool]) -> tuple[list[int], list[int]]:
-        """Log offsets and sizes of the accepted records. A record that is missing from the log stays, so that the pull reports it."""
-        keep = [view is None or accepts(view) for view in map(self.log.read, starts, sizes)]
-        return list(compress(starts, keep)), list(compress(sizes, keep))
+    def _sift(
+        self, index: QueueIndex, units: bytes | bytearray | memoryview, offset: int, max_messages: int, max_bytes: int, wanted: Filter
+    ) -> Pull:
+        """`_gather` for a filter that reads the records."""
+        log, tags, accepts = self.log, wanted.codes, wanted.accepts
+        assert accepts is not None
+        found: list[memoryview] = []
+        total, cost, read, last_phy = 0, 0, 0, -1
+        for phy, size, code in UNIT.iter_unpack(units):
+            if cost >= FILTER_COST_MAX or (found and (len(found) >= max_messages or total + size > max_bytes)):
+                break
+            if not size:
+                raise LostUnit(index.folder, offset)
+            if phy >= log.min_phy and (tags is None or code in tags):
+                try:
+                    record = log.read(phy, size) or log.blocks.records([phy], [size], size, log.max_phy)[0]  # that one raises
+                except NotInMemory:
+                    if read < max_messages:
+                        raise
+                    break  # each load runs the pull again, so wait for no more records than a pull without a filter does
+                read += 1
+                cost += wanted.cost * (1 + (size >> 10))
+                if accepts(record):
+                    found.append(record)
+                    total += size
+            last_phy = phy
+            offset += 1
+        status = PullStatus.FOUND if found else PullStatus.NO_MATCHED_MESSAGE
+        return Pull(status, offset, index.min_offset, index.max_offset, found, total, len(found), last_phy)
 
     # --- by physical offset
 

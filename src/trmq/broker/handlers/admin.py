@@ -26,6 +26,8 @@ UPDATABLE = frozenset(
         "autoCreateTopicEnable",
         "autoCreateSubscriptionGroup",
         "notifyConsumerIdsChangedEnable",
+        "enablePropertyFilter",
+        "strictSubscriptions",
         "longPollingEnable",
         "shortPollingTimeMills",
         "holdMsMax",

@@ -5,11 +5,10 @@ Source: ref:client#2, #5, #6; `ClientManageProcessor`, `ConsumerManageProcessor`
 
 from __future__ import annotations
 
-import logging
-
 import trio
 
 from trmq.broker.clients import ClientMembership, weight
+from trmq.broker.sql_filter import sql_filter, switched_off
 from trmq.broker.state import BrokerState
 from trmq.broker.subscription import add_codes
 from trmq.errors import RemoteProtocolError
@@ -28,10 +27,8 @@ from trmq.wire.bodies.client import (
 )
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
-from trmq.wire.headers.pull import CONFLICTS, GetConsumerListByGroup, HeartbeatResponse, UnregisterClient, different_subscriptions
+from trmq.wire.headers.pull import CONFLICTS, GetConsumerListByGroup, HeartbeatResponse, UnregisterClient
 from trmq.wire.names import retry_topic
-
-logger = logging.getLogger("trmq.broker")
 
 NAME_CHARS_MAX = 1_000
 """The longest client id, group name, topic or broker name in a request."""
@@ -94,6 +91,12 @@ def _register_consumer(broker: BrokerState, conn: Connection, command: Command, 
     before = known.fingerprint if known is not None else 0
     member = _member(conn, command, data.client_id)
     without = bool(fingerprint and data.without_sub)
+    if broker.config.strict_subscriptions and known is not None:
+        if without and conn not in known.members:
+            return True
+        if not without and (topics := known.disagreement(consumer, data.client_id)):
+            _leave_group(broker, conn, group)  # a member that has changed must leave, or the others could never change too
+            raise RemoteProtocolError(broker.clients.conflicts.refuse(group, topics, data.client_id), ResponseCode.INVALID_PARAMETER)
     _join_group(broker, consumer, member, without=without, notify=config.notify_consumer_ids_changed_enable)
     _note_start_times(broker, consumer)
     if not fingerprint:
@@ -112,7 +115,7 @@ def _join_group(broker: BrokerState, consumer: ConsumerData, member: ClientMembe
     if broker.clients.register_consumer(consumer, member, without_subscriptions=without) and notify:
         broker.notices.changed(group)
     if not conflicts and (topics := broker.clients.consumers[group].conflicts):
-        logger.warning("%s", different_subscriptions(group, topics))
+        broker.clients.conflicts.found(group, topics, member.client_id)
 
 
 def _note_start_times(broker: BrokerState, consumer: ConsumerData) -> None:
@@ -127,20 +130,27 @@ def unregister_client(broker: BrokerState, conn: Connection, command: Command) -
     header = command.header(UnregisterClient)
     if header.producer_group:
         broker.clients.unregister_producer(header.producer_group, conn)
-    if header.consumer_group and broker.clients.unregister_consumer(header.consumer_group, conn):
-        config = broker.groups.get(header.consumer_group)
-        if config is None or config.notify_consumer_ids_changed_enable:
-            broker.notices.changed(header.consumer_group)
+    if header.consumer_group:
+        _leave_group(broker, conn, header.consumer_group)
     return encode_response(command, ResponseCode.SUCCESS)
 
 
+def _leave_group(broker: BrokerState, conn: Connection, group: str) -> None:
+    if broker.clients.unregister_consumer(group, conn):
+        config = broker.groups.get(group)
+        if config is None or config.notify_consumer_ids_changed_enable:
+            broker.notices.changed(group)
+
+
 def check_client_config(broker: BrokerState, conn: Connection, command: Command) -> Steps:
-    """A consumer asks at its start whether its filter can be served: tags can, expressions cannot yet."""
+    """A consumer asks at its start whether its filter can be served."""
     data = (yield from decode_in_steps(command.body, CheckClientRequestBody)) if command.body else None
     subscription = None if data is None else data.subscription_data
-    kind = TAG if subscription is None else subscription.expression_type or TAG
-    if kind != TAG:
-        raise RemoteProtocolError(f"The broker does not support consumer to filter message by {kind}", ResponseCode.SYSTEM_ERROR)
+    if subscription is not None and (kind := subscription.expression_type or TAG) != TAG:
+        if not broker.config.enable_property_filter:
+            raise switched_off(kind)
+        yield
+        sql_filter(kind, subscription.sub_string)
     return encode_response(command, ResponseCode.SUCCESS)
 
 

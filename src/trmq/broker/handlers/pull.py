@@ -1,4 +1,4 @@
-"""Pulling: read a queue from an offset, filtered by tags; hold the request when there is nothing yet.
+"""Pulling: read a queue from an offset, filtered by tags or properties; hold the request when there is nothing yet.
 
 The checks come in Apache's order, since clients act on the first that fails. Every answer carries all four numbers, and
 `nextBeginOffset` is right also when nothing was found: the client adopts it. The answer's remark is the store's status.
@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from trmq.broker.cold import waits_for_the_disk
 from trmq.broker.deletion import without_deleted
 from trmq.broker.holds import Hold
+from trmq.broker.sql_filter import switched_off
 from trmq.broker.state import BrokerState
 from trmq.broker.subscription import Subscription, parse
 from trmq.errors import DiskFailed, RemoteProtocolError
@@ -195,10 +196,8 @@ def check(broker: BrokerState, header: PullMessage) -> Subscription:
         if found.version < header.sub_version:
             raise RemoteProtocolError("the consumer's subscription not latest", ResponseCode.SUBSCRIPTION_NOT_LATEST)
         subscription = found
-    if subscription.kind != TAG:
-        raise RemoteProtocolError(
-            f"The broker does not support consumer to filter message by {subscription.kind}", ResponseCode.SYSTEM_ERROR
-        )
+    if subscription.kind != TAG and not broker.config.enable_property_filter:
+        raise switched_off(subscription.kind)
     return subscription
 
 
@@ -393,6 +392,8 @@ def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes 
         if code == RETRY and hold.offset < pull.next_offset:
             hold.offset = pull.next_offset
             if pull.next_offset < pull.max_offset and not final:
+                if subscription.kind != TAG:  # the read has done the work of one step; the consumer asks again at once
+                    return answer(broker, hold.conn, command, header, pull, code)
                 continue  # one read scans a limited number of units
         if code in (EMPTY, RETRY) and not final:
             return None

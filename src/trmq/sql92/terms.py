@@ -1,0 +1,168 @@
+"""The meaning of each operator. A term is a function of the properties; its result has a type that is known before, or is None."""
+
+from __future__ import annotations
+
+import math
+import operator
+import re
+from collections.abc import Callable, Mapping, Sequence
+from types import NoneType
+from typing import Any, NamedTuple
+
+Properties = Mapping[str, str]
+Value = Callable[[Properties], Any]
+
+NUMBER_CHARS_MAX = 400
+"""A longer text is no number. The largest double has 309 digits."""
+DOUBLE = re.compile(
+    r"""[\0- ]*+([+-]?)(?: (NaN) | (Infinity)
+      | 0[xX]((?:[0-9a-fA-F]++\.?[0-9a-fA-F]*+|\.[0-9a-fA-F]++)[pP][+-]?[0-9]++)[fFdD]?
+      | ((?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?)[fFdD]? )[\0- ]*+""",
+    re.VERBOSE,
+)
+"""What Java's `Double.valueOf` reads."""
+ORDERS = {">": operator.gt, ">=": operator.ge, "<": operator.lt, "<=": operator.le}
+SEARCHES = {"CONTAINS": str.__contains__, "STARTSWITH": str.startswith, "ENDSWITH": str.endswith}
+
+
+class Term(NamedTuple):
+    kind: type
+    """str, int, float, bool, or NoneType for a term that is always None."""
+    value: Value
+    depth: int = 0
+    is_literal: bool = False
+    name: str | None = None
+    """Set if the term is just a property."""
+
+
+def literal(value: object) -> Term:
+    return Term(bool if value is None else type(value), lambda _: value, is_literal=True)
+
+
+def named(name: str) -> Term:
+    return Term(str, lambda properties: properties.get(name), name=name)
+
+
+def _condition(value: Value, *parts: Term) -> Term:
+    return Term(bool, value, 1 + max(part.depth for part in parts))
+
+
+def as_double(text: str) -> float | None:
+    """Java sorts NaN above all numbers. Against a literal, infinity does the same."""
+    found = DOUBLE.fullmatch(text) if len(text) <= NUMBER_CHARS_MAX else None
+    if found is None:
+        return None
+    sign, nan, infinity, hexadecimal, decimal = found.groups()
+    try:
+        return math.inf if nan else float.fromhex(sign + hexadecimal) if hexadecimal else float(sign + (decimal or infinity))
+    except OverflowError:
+        return float(sign + "inf")
+
+
+def as_number(text: str) -> float | None:
+    """For a comparison with an integer. A double would round away the last digits of a long."""
+    if len(text) <= NUMBER_CHARS_MAX and (text.isdecimal() or (text[1:].isdecimal() and text[0] in "+-")):
+        return int(text)
+    return None if "NaN" in text[:NUMBER_CHARS_MAX] else as_double(text)
+
+
+def _in_javas_order(text: str) -> tuple[float, bool, float] | None:
+    value = as_double(text)
+    return None if value is None else (value, "NaN" in text, math.copysign(1, value))
+
+
+def as_boolean(text: str) -> bool:
+    return len(text) == 4 and text.lower() == "true"
+
+
+READERS: dict[type, Callable[[str], object]] = {int: as_number, float: as_double, bool: as_boolean}
+"""A text is read as the type of the other operand."""
+
+
+def _reader(term: Term, other: Term) -> Callable[[Any], object] | None:
+    if term.kind is int and other.kind is float:
+        return float
+    return READERS.get(other.kind) if term.kind is str else None
+
+
+def _compared(left: Term, right: Term, holds: Callable[[Any, Any], bool], without: Callable[[Any, Any], bool | None]) -> Term:
+    """`without` decides if an operand is None."""
+    first, second, read_first, read_second = left.value, right.value, _reader(left, right), _reader(right, left)
+    if left.kind is right.kind is str and holds is not operator.eq:
+        read_first = read_second = _in_javas_order
+
+    def value(properties: Properties) -> bool | None:
+        one, other = first(properties), second(properties)
+        if one is None or other is None:
+            return without(one, other)
+        if (read_first and (one := read_first(one)) is None) or (read_second and (other := read_second(other)) is None):
+            return None
+        return holds(one, other)
+
+    return _condition(value, left, right)
+
+
+def equal(left: Term, right: Term) -> Term:
+    """As in Apache: `missing = missing` is true, `missing = 1` unknown, and `1 = missing` false."""
+    never = {left.kind, right.kind} in ({bool, int}, {bool, float})
+    return _compared(left, right, (lambda one, other: False) if never else operator.eq, _equal_without)
+
+
+def _equal_without(one: object, other: object) -> bool | None:
+    return False if one is not None else True if other is None else None
+
+
+def ordered(left: Term, sign: str, right: Term) -> Term:
+    return _compared(left, right, ORDERS[sign], lambda one, other: None)
+
+
+def is_null(term: Term) -> Term:
+    value = term.value
+    return _condition(lambda properties: value(properties) is None, term)
+
+
+def among(term: Term, texts: frozenset[str]) -> Term:
+    value = term.value
+    return _condition(lambda properties: None if (text := value(properties)) is None else text in texts, term)
+
+
+def searched(term: Term, keyword: str, pattern: str, wanted: bool) -> Term:
+    """False without a text or without a pattern, also for the forms with NOT."""
+    value, search = term.value, SEARCHES[keyword]
+    if term.kind is not str or not pattern:
+        return _condition(lambda _: False, term)
+    return _condition(lambda properties: (text := value(properties)) is not None and search(text, pattern) is wanted, term)
+
+
+def minus(term: Term) -> Term:
+    """Only literals are numbers, so the result is a constant. A property is a text, and its negative is unknown."""
+    number = -term.value({}) if term.kind in (int, float) else None
+    return Term(NoneType if number is None else term.kind, lambda _: number)
+
+
+def bare(term: Term) -> Term:
+    """A property as a condition is never true."""
+    value = term.value
+    return _condition(lambda properties: None if value(properties) is None else False, term)
+
+
+def negated(term: Term) -> Term:
+    value = term.value
+    return _condition(lambda properties: None if (found := value(properties)) is None else not found, term)
+
+
+def joined(parts: Sequence[Term], decisive: bool) -> Term:
+    """OR if True is `decisive`, else AND."""
+    values = [part.value for part in parts]
+
+    def value(properties: Properties) -> bool | None:
+        result: bool | None = not decisive
+        for each in values:
+            found: bool | None = each(properties)
+            if found is decisive:
+                return decisive
+            if found is None:
+                result = None
+        return result
+
+    return _condition(value, *parts)
