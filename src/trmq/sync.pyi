@@ -389,6 +389,9 @@ class Producer:
     def reply(self, request: Received, body: Body, *, properties: Mapping[str, str] | None = None, timeout: float | None = None) -> bool:
         """Answer a message that was sent with `request`. Returns False if the requester is no longer connected."""
 
+    def recall(self, sent: SendResult | str, *, timeout: float | None = None) -> str:
+        """Cancel a message that was sent with `delay` or `deliver_at`. `sent` is the send's result, or its `recall_handle`."""
+
     def __enter__(self) -> Self: ...
     def __exit__(self, *error: object) -> None: ...
     def close(self) -> None:

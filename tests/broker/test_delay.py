@@ -106,12 +106,7 @@ async def test_a_level_above_the_last_is_the_last_and_zero_is_none(autojump_cloc
 
 @pytest.mark.parametrize(
     ("properties", "code"),
-    [
-        ({"DELAY": "soon"}, ResponseCode.MESSAGE_ILLEGAL),
-        ({"TIMER_DELAY_SEC": "3"}, ResponseCode.SYSTEM_ERROR),
-        ({"TIMER_DELIVER_MS": "1"}, ResponseCode.SYSTEM_ERROR),
-        ({"TIMER_DELAY_MS": "5", "DELAY": "0"}, ResponseCode.SYSTEM_ERROR),
-    ],
+    [({"DELAY": "soon"}, ResponseCode.MESSAGE_ILLEGAL), ({"TIMER_DELAY_MS": "soon", "DELAY": "0"}, ResponseCode.MESSAGE_ILLEGAL)],
 )
 async def test_what_cannot_be_delayed_is_refused(autojump_clock: MockClock, properties: dict[str, str], code: int) -> None:
     async with running() as lab:

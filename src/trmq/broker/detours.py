@@ -92,13 +92,6 @@ def refuse_transactions(broker_ip: str, draft: Draft) -> None:
         raise RemoteProtocolError(f"the broker[{broker_ip}] sending transaction message is forbidden", ResponseCode.NO_PERMISSION)
 
 
-def refuse_timers(draft: Draft) -> None:
-    """Refuse arbitrary delays, as Apache does with timerWheelEnable=false. A message that Apache has delivered may be sent back."""
-    if not draft.again and any(name in draft.properties for name in TIMERS):
-        complaint = "accurate timer message is not enabled, timerWheelEnable is false; use a delay level"
-        raise RemoteProtocolError(complaint, ResponseCode.SYSTEM_ERROR)
-
-
 @attrs.frozen
 class RealTopics:
     """The end of a detour: puts a message of a system queue into the topic that it was sent to."""

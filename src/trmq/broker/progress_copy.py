@@ -12,6 +12,7 @@ from functools import partial
 import trio
 
 from trmq.log.follower import Follower
+from trmq.message import TIMER_TOPIC
 from trmq.wire.bodies import decode_table
 from trmq.wire.bodies.group import OffsetsAndResets
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -21,6 +22,7 @@ from . import delay, offsets
 from .join_protocol import ASK_S
 from .state import BrokerState
 from .table_source import TableSource
+from .timers.wheel import Checkpoint, save_apache_progress
 from .turns import finished
 
 OFFSETS_A_STEP = 2_000
@@ -33,6 +35,7 @@ class ProgressCopy:
         self._follower = follower
         self._early_offsets: list[tuple[int, OffsetsAndResets]] = []
         self._early_delay: list[tuple[int, bytes]] = []
+        self._early_timers: list[tuple[int, bytes]] = []
         """Tables that are ahead of the local log, oldest first, each with the log end that it needs."""
         self._offsets_end = broker.store.max_phy
         """The offsets reflect all deletions below this log offset."""
@@ -52,7 +55,7 @@ class ProgressCopy:
         self._broker.offsets.lose_master()
 
     def forget_early(self) -> None:
-        self._early_offsets, self._early_delay = [], []
+        self._early_offsets, self._early_delay, self._early_timers = [], [], []
 
     def follows_log(self, end: int) -> None:
         """The offsets have the changes and deletions that the log records below `end`."""
@@ -89,6 +92,16 @@ class ProgressCopy:
         if text is not None:
             self._broker.delay.replace(text)
             self._broker.metadata.mark(delay.PATH)
+        if self._source.is_apache and self._broker.store.queue(TIMER_TOPIC, 0) is not None:
+            await self._copy_timer_progress()
+
+    async def _copy_timer_progress(self) -> None:
+        """Apache's progress is not in its log."""
+        answer = await self._source.ask(RequestCode.GET_TIMER_CHECK_POINT)
+        _, data = await self._source.newest_with_log(answer, bytes(answer.body), self._early_timers)
+        if (checkpoint := Checkpoint.decode(data or b"")) is not None:
+            await self._broker.store_service.flush()
+            await save_apache_progress(self._broker.host.disk, checkpoint)
 
     async def copy_offsets(self) -> None:
         broker = self._broker

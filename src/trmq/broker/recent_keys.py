@@ -27,7 +27,18 @@ from trmq.log.cold_reads import loaded
 from trmq.log.flush_schedule import SPACE_RETRY_S
 from trmq.log.results import FRONT_SIZE, record_front
 from trmq.log.scan import HEAD_SIZE, Scanned, parse_record
-from trmq.message import HOSTS_V6, REAL_TOPIC, SCHEDULE_TOPIC, UNIQ_KEY, decode_properties, split_unique
+from trmq.message import (
+    HOSTS_V6,
+    REAL_TOPIC,
+    SCHEDULE_TOPIC,
+    TIMER_DEL_UNIQKEY,
+    TIMER_OUT_MS,
+    TIMER_ROLL_TIMES,
+    TIMER_TOPIC,
+    UNIQ_KEY,
+    decode_properties,
+    split_unique,
+)
 from trmq.record import BLANK_SIZE_MIN, FIXED_SIZE, MAGIC_V1, decode_record
 from trmq.wire.fastjson import Steps
 
@@ -35,6 +46,8 @@ from .turns import finished
 
 PIECE_BYTES = 128 << 10
 RECORDS_A_STEP = 500
+NOT_SENT = (TIMER_ROLL_TIMES, TIMER_DEL_UNIQKEY)
+"""The properties of records in the timer topic that no send has stored."""
 MAGIC_AT, MAGIC_START = 4, MAGIC_V1.to_bytes(4)[:3]
 """Both versions of a record have these three bytes."""
 REAL_MARK = REAL_TOPIC.encode()
@@ -196,7 +209,9 @@ def _key_of(record: Scanned, view: memoryview, base: int) -> tuple[str, str]:
     if REAL_MARK not in record.properties:
         return record.topic, split_unique(text)[0] or decode_properties(text).get(UNIQ_KEY, "")
     properties = decode_properties(text)
-    if record.topic == SCHEDULE_TOPIC:
+    if TIMER_OUT_MS in properties and (record.topic != TIMER_TOPIC or not properties.keys().isdisjoint(NOT_SENT)):
+        return record.topic, ""
+    if record.topic in (SCHEDULE_TOPIC, TIMER_TOPIC):
         return properties.get(REAL_TOPIC, ""), properties.get(UNIQ_KEY, "")
     try:
         delivered = decode_record(view, record.phy - base, check_crc=False).prepared_offset

@@ -39,6 +39,11 @@ SEND_BATCH_MESSAGE                       SendMessageV2               send.send_m
 CONSUMER_SEND_MSG_BACK                   ConsumerSendMsgBack         sendback.send_back                master both Sub:group      now
 SEND_REPLY_MESSAGE,SEND_REPLY_MESSAGE_V2 SendMessage,SendMessageV2   reply.send_reply                  master both Pub:topic      now
 
+RECALL_MESSAGE                           RecallMessage               timer.recall                      master both Pub:topic      now
+GET_TIMER_CHECK_POINT                    -                           timer.checkpoint                  any    both Get:cluster    steps
+GET_TIMER_METRICS                        -                           timer.metrics                     any    both Get:cluster    steps
+SWITCH_TIMER_ENGINE                      -                           timer.switch_engine               any    both Update:cluster steps
+
 PULL_MESSAGE                             PullMessage                 pull.pull_message                 any    main Sub:both       now
 LITE_PULL_MESSAGE                        PullMessage                 pull.pull_message                 any    main Sub:both       now
 

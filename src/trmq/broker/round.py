@@ -30,6 +30,7 @@ from .ports import listen
 from .role_change import apply_change
 from .slave_role import SlaveRole
 from .state import BrokerState
+from .timers.handing_back import hand_back
 from .transitions import STOP_GRACE_S, RoleChange
 from .truncation import note_damage, truncate_log
 
@@ -74,6 +75,8 @@ class Rounds:
                     await nursery.start(broker.store_service.run)
                     await self._serve_all()
                     await broker.metadata.write_last()
+                    if broker.rounds.stopping.is_set():
+                        await hand_back(broker.store_service, broker.config)
         finally:
             if self._role is not None:
                 with trio.move_on_after(STOP_GRACE_S / 2, shield=True):

@@ -30,6 +30,7 @@ from trmq.message import (
     REVIVE_TOPIC_PREFIX,
     SCHEDULE_TOPIC,
     TAGS,
+    TIMER_TOPIC,
     TRACE_ON,
     WRITE,
     encode_properties,
@@ -47,7 +48,7 @@ from .clients import Clients
 from .commits import Commits
 from .deletion import DeletedTopics
 from .departures import Departures
-from .detours import Detour, Draft, RealTopics, refuse_timers, refuse_transactions, take_detour
+from .detours import Detour, Draft, RealTopics, refuse_transactions, take_detour
 from .duplicates import Duplicates
 from .failover.answers import committed_frames
 from .failover.change_writer import ChangeWriter
@@ -72,6 +73,7 @@ from .routes import Routes
 from .settings import store_config
 from .spare_offsets import make_room
 from .stats import BrokerStats
+from .timers.service import TimerService
 from .topics import TopicTable
 from .transitions import Transitions
 
@@ -188,12 +190,20 @@ class BrokerState:
         self.delay: delay.DelayService = delay.DelayService(
             service, real_topics, self.commit, self.metadata.mark, lambda: self.config.flush_delay_offset_interval / 1000
         )
-        self.detours: list[Detour] = [partial(refuse_transactions, self.config.broker_ip1), self.delay.detour, refuse_timers]
+        self.timers: TimerService = TimerService(service, lambda: self.config, real_topics, self.put, self.commit)
+        self.detours: list[Detour] = [partial(refuse_transactions, self.config.broker_ip1), self.delay.detour, self.timers.detour]
         """In this order: a delay level wins over a timer."""
         self.system_queues: dict[str, Callable[[int, int], None]] = {SCHEDULE_TOPIC: self.delay.arrived}
         """System topic -> its worker's `arrived`."""
         self.master_work: list[MasterWork] = [self.delay]
         service.cleaner.needs.append(self.delay.worker.needed_from)
+        self._add_timers(service)
+
+    def _add_timers(self, service: StoreService) -> None:
+        self.system_queues[TIMER_TOPIC] = self.timers.arrived
+        self.master_work.append(self.timers)
+        service.cleaner.needs.append(self.timers.needed_from)
+        service.cleaner.on_pressure = self.timers.disk_is_filling
 
     def _make_pops(self) -> None:
         tables, topic = (self.offsets, self.topics, self.groups, self.deleted), REVIVE_TOPIC_PREFIX + self.config.broker_cluster_name
@@ -262,7 +272,10 @@ class BrokerState:
 
         Raises `MessageIllegal`, `DiskFull`, or the `RemoteProtocolError` of a detour.
         """
-        draft = take_detour(self.detours, draft)
+        return self.put_as_it_is(take_detour(self.detours, draft))
+
+    def put_as_it_is(self, draft: Draft) -> Put:
+        """`put` for a draft that has taken its detour."""
         stored = encode_properties(draft.properties)
         if len(stored) > PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the message's properties have {len(stored)} bytes, at most {PROPERTIES_BYTES_MAX} can be stored")

@@ -6,6 +6,7 @@ import json
 import os
 import sys
 from collections.abc import AsyncIterator
+from datetime import datetime
 from functools import cache
 from typing import TYPE_CHECKING, cast
 
@@ -32,9 +33,11 @@ class Line:
     properties: dict[str, str] | None = None
     sharding_key: str | None = None
     delay_level: int | None = None
+    delay: float | None = None
+    deliver_at: str | None = None
 
 
-EXPECTED = {"keys": "a list of strings", "properties": "an object of strings", "delay_level": "a number"}
+EXPECTED = {"keys": "a list of strings", "properties": "an object of strings", "delay_level": "a number", "delay": "a number of seconds"}
 """For the error message. The other fields are strings."""
 CONSUMED = {
     "message_id",
@@ -93,21 +96,31 @@ async def lines() -> AsyncIterator[bytes]:
         yield rest.rstrip(b"\r")
 
 
-def parse(producer: Producer, topic: str, line: bytes, number: int, jsonl: bool, tag: str | None, keys: tuple[str, ...]) -> Message:
-    """The message of one input line. Raises `MessageIllegal` naming the line."""
+def parse(producer: Producer, topic: str, line: bytes, number: int, jsonl: bool, given: Line) -> Message:
+    """The message of one input line. `given` has the options of the command line. Raises `MessageIllegal` naming the line."""
     found = _read_json(line, number) if jsonl else Line("")
+    timed = given if found.delay is None and found.deliver_at is None and not found.delay_level else found
     try:
         return producer.prepare(
             topic,
             _unhex(found.body) if jsonl else line,
-            tag=tag if found.tag is None else found.tag,
-            keys=keys if found.keys is None else found.keys,
+            tag=given.tag if found.tag is None else found.tag,
+            keys=(given.keys or ()) if found.keys is None else found.keys,
             properties={name: value for name, value in (found.properties or {}).items() if name not in RESERVED},
             sharding_key=found.sharding_key,
             delay_level=found.delay_level or 0,
+            delay=timed.delay,
+            deliver_at=None if timed.deliver_at is None else _time(timed.deliver_at),
         )
     except MessageIllegal as error:
         raise MessageIllegal(f"line {number}: {error}") from None
+
+
+def _time(text: str) -> datetime:
+    try:
+        return datetime.fromisoformat(text)
+    except ValueError:
+        raise MessageIllegal(f"deliver_at {text!r} is no time: write it like 2030-01-31T08:00:00+08:00") from None
 
 
 def _unhex(body: str) -> bytes | str:

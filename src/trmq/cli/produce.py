@@ -1,7 +1,7 @@
 """`trmq produce`: sends each line of standard input as a message.
 
 A text line is a body. A jsonl line is an object: body (text, or "hex:..." as `consume` prints binary), tag, keys, properties,
-delay_level, sharding_key. `consume -o jsonl | produce --jsonl` copies messages.
+delay_level, delay, deliver_at, sharding_key. `consume -o jsonl | produce --jsonl` copies messages.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from trmq.client import Client, Message, Producer, SendResult, SendStatus
 from trmq.client.key_order import KeyOrder, KeyTurn
 from trmq.errors import MessageIllegal, SendFailed, TrmqError
 
-from .input_lines import lines, parse
+from .input_lines import Line, lines, parse
 from .options import Format, NameServer
 from .output import Output, end_output
 from .session import with_client
@@ -30,6 +30,8 @@ def produce(
     *,
     tag: str | None = None,
     key: list[str] | None = None,
+    delay: float | None = None,
+    deliver_at: str | None = None,
     group: str = "trmq_produce",
     jsonl: bool = False,
     quiet: bool = False,
@@ -41,6 +43,7 @@ def produce(
     If a send fails, the command stops reading, waits for the sends in flight, and lists the lines that were not sent.
 
     Example: seq 10 | trmq produce orders --tag test
+    Example: echo remind | trmq produce orders --delay 1800
     Example: trmq produce orders --jsonl < messages.jsonl
 
     Parameters
@@ -49,18 +52,22 @@ def produce(
         Tag of every message, unless a jsonl line has its own.
     key
         Key of every message; may be repeated.
+    delay
+        Deliver each message after so many seconds. The output then has its recall handle.
+    deliver_at
+        Deliver each message at this time, such as 2030-01-31T08:00:00+08:00. Without a zone it is local time.
     jsonl
-        Lines are JSON objects with body, tag, keys, properties, delay_level, sharding_key.
+        Lines are JSON objects with body, tag, keys, properties, delay_level, delay, deliver_at, sharding_key.
     quiet
         Print nothing per message.
     """
-    sent = LineTracker()
+    sent, given = LineTracker(), Line("", tag, key, delay=delay, deliver_at=deliver_at)
 
     async def work(mq: Client) -> int | None:
         try:
             async with mq.producer(group=group) as producer:
                 sender = LineSender(sent, None if quiet else output)
-                problem = await sender.send_all(producer, partial(parse, producer, topic, jsonl=jsonl, tag=tag, keys=tuple(key or ())))
+                problem = await sender.send_all(producer, partial(parse, producer, topic, jsonl=jsonl, given=given))
         finally:
             if sent.problem is None and (sent.missing or sent.unsure):  # Ctrl-C
                 print(f"trmq: {sent.report(topic)}", file=sys.stderr)
@@ -125,6 +132,8 @@ def print_result(result: SendResult, output: Output, sent: LineTracker) -> None:
     place = {"message_id": result.message_id, "broker": queue.broker_name, "queue": queue.queue_id, "offset": result.offset}
     if result.status is not SendStatus.SEND_OK:
         place["status"] = result.status.name
+    if result.recall_handle is not None:
+        place["recall_handle"] = result.recall_handle
     try:
         print(json.dumps(place) if output is not Output.table else " ".join(map(str, place.values())), flush=True)
     except BrokenPipeError:  # this is an error if lines are still unsent

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 from trmq.client.messages import Received, decode_received
 from trmq.errors import ConfigError, CorruptRecord
-from trmq.message import DELAY, REAL_QID, REAL_TOPIC, SCHEDULE_TOPIC, MessageQueue
+from trmq.log.timer_code import KIND_BITS, timer_code
+from trmq.message import DELAY, REAL_QID, REAL_TOPIC, SCHEDULE_TOPIC, TIMER_DEL_UNIQKEY, TIMER_OUT_MS, TIMER_TOPIC, MessageQueue
 from trmq.real_host import RealDisk
 from trmq.record import BLANK_SIZE_MIN, MAGIC_BLANK, decode_record
 
@@ -49,16 +51,21 @@ def tail_store(file: Path, *, topic: str | None = None, output: Format = Output.
 
 
 def _fields(message: Received) -> dict[str, Any]:
-    """The fields for `trmq produce --jsonl`. A delayed message keeps its delay level."""
-    later = {"delay_level": int(message.properties[DELAY])} if message.properties.get(DELAY, "").isdigit() else {}
+    """The fields for `trmq produce --jsonl`. A delayed message keeps its delay level, and a timer its time."""
+    later: dict[str, Any] = {"delay_level": int(message.properties[DELAY])} if message.properties.get(DELAY, "").isdigit() else {}
+    if code := timer_code(message.properties, message.store_ms):
+        later["deliver_at"] = datetime.fromtimestamp((code >> KIND_BITS) / 1000, UTC).isoformat()
     return message.as_dict() | later | {"body": printable(message.body)}
 
 
 def undelivered(path: Path) -> Iterator[Received]:
     """The messages of the file. A delayed message gets its real topic, and is skipped if the file also holds its delivered copy."""
     last = {_identity(message): number for number, message in enumerate(messages_of(path))}
+    recalled = {message.message_id for message in messages_of(path) if TIMER_DEL_UNIQKEY in message.properties}
     for number, message in enumerate(messages_of(path)):
-        if message.queue.topic == SCHEDULE_TOPIC:
+        if message.queue.topic == TIMER_TOPIC and (TIMER_OUT_MS not in message.properties or message.message_id in recalled):
+            continue
+        if message.queue.topic in (SCHEDULE_TOPIC, TIMER_TOPIC):
             queue = message.properties.get(REAL_QID, "")
             message.queue = MessageQueue(message.properties.get(REAL_TOPIC, ""), "", int(queue) if queue.isdigit() else 0)
             if last.get(_identity(message), -1) > number:

@@ -7,7 +7,7 @@ import logging
 import attrs
 
 from trmq.errors import ConnectionLost, RemoteRefused
-from trmq.message import KEYS, SCHEDULE_TOPIC
+from trmq.message import KEYS, SCHEDULE_TOPIC, TIMER_DEL_UNIQKEY, TIMER_TOPIC
 from trmq.wire.codes import RequestCode, ResponseCode
 
 from .broker_groups import BrokerGroups, GroupAnswers, without_master
@@ -31,7 +31,7 @@ class KeyQuery:
 
     async def run(self, groups: BrokerGroups, route: TopicRoute) -> list[Received]:
         """The messages, oldest first. Raises `ConnectionLost` if none was found while a master is away."""
-        for topic in (route.topic, SCHEDULE_TOPIC) if self.unique else (route.topic,):
+        for topic in (route.topic, SCHEDULE_TOPIC, TIMER_TOPIC) if self.unique else (route.topic,):
             result = await groups.collect(route.brokers, RequestCode.QUERY_MESSAGE, self._fields(topic), timeout=QUERY_TIMEOUT)
             if found := self._matches(result):
                 break
@@ -59,5 +59,5 @@ class KeyQuery:
                 raise error
         read = [message for name, answer in result.answers.items() for message in decode_received(answer.body, name, Received)]
         if self.unique:
-            return [message for message in read if message.message_id == self.key]
+            return [message for message in read if message.message_id == self.key and TIMER_DEL_UNIQKEY not in message.properties]
         return [message for message in read if self.key in message.properties.get(KEYS, "").split(" ")]

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime, timedelta
 from enum import IntEnum
 from typing import Any, TypedDict, TypeVar
 
@@ -44,6 +45,7 @@ from trmq.record import CRC_MASK, HEAD_V4, MAGIC_V1, decode_record
 from trmq.wire.names import check_topic
 
 from .packing import decompress
+from .timer_options import with_timer
 
 BODY_BYTES_MAX = 4 << 20
 SENT_PROPERTIES_BYTES_MAX = 30_000
@@ -60,6 +62,8 @@ class MessageOptions(TypedDict, total=False):
     keys          to find the message by: one, or several
     properties    of your own: names and values, both text
     delay_level   1 to 18: delivered after 1 s 5 s 10 s 30 s 1 m 2 m ... 2 h
+    delay         delivered after this time: seconds, or a timedelta; `Producer.recall` can cancel it
+    deliver_at    delivered at this time: a datetime, or seconds since the epoch
     sharding_key  messages with the same key go to the same queue, in order
     flag          a number that RocketMQ only carries
     wait          False: the broker answers before flush and replication
@@ -69,6 +73,8 @@ class MessageOptions(TypedDict, total=False):
     keys: Sequence[str] | str
     properties: Mapping[str, str] | None
     delay_level: int
+    delay: float | timedelta | None
+    deliver_at: datetime | float | None
     sharding_key: str | None
     flag: int
     wait: bool
@@ -92,6 +98,8 @@ class SendResult:
     offset_message_id: str
     queue: MessageQueue
     offset: int
+    recall_handle: str | None = attrs.field(default=None, repr=False)
+    """For `Producer.recall`, if the message waits for its `delay` or `deliver_at`."""
 
 
 @attrs.frozen
@@ -117,6 +125,8 @@ def make_message(
     keys: Sequence[str] | str = (),
     properties: Mapping[str, str] | None = None,
     delay_level: int = 0,
+    delay: float | timedelta | None = None,
+    deliver_at: datetime | float | None = None,
     sharding_key: str | None = None,
     flag: int = 0,
     wait: bool = True,
@@ -137,11 +147,13 @@ def make_message(
     if len(data) > BODY_BYTES_MAX:
         raise MessageIllegal(f"the body has {len(data)} bytes; at most {BODY_BYTES_MAX} are allowed")
     text = f"{UNIQ_KEY}\x01{unique_key}\x02{WAIT}\x01{'true' if wait else 'false'}\x02"
+    if timed := delay is not None or deliver_at is not None:
+        properties = with_timer(properties or {}, delay_level, delay, deliver_at)
     if tag or keys or properties or delay_level or sharding_key is not None:
         text += _encode_extra(tag, keys, properties, delay_level, sharding_key)
         if len(text) > SENT_PROPERTIES_BYTES_MAX // 4 and len(text.encode()) > SENT_PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the properties take {len(text.encode())} bytes; at most {SENT_PROPERTIES_BYTES_MAX} are allowed")
-    return Message(topic, data, unique_key, text, sharding_key, flag, delay_level > 0)
+    return Message(topic, data, unique_key, text, sharding_key, flag, delay_level > 0 or timed)
 
 
 def _utf8(what: str, text: str) -> bytes:

@@ -267,6 +267,10 @@ class Producer:
             """Answer a message that was sent with `request`. Returns False if the requester is no longer connected."""
             ...
 
+        async def recall(self, sent: SendResult | str, *, timeout: float | None = None) -> str:
+            """Cancel a message that was sent with `delay` or `deliver_at`. `sent` is the send's result, or its `recall_handle`."""
+            ...
+
 
 def add_features() -> None:
     """Make each call in `features/` a method of the class, where `help()` and `mock.create_autospec` find it."""

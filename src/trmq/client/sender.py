@@ -336,4 +336,4 @@ def _result(answer: Command, queue: MessageQueue, key: str) -> SendResult:
         raise SendFailed(f"the broker's answer to a send cannot be understood: {error}", key, unknown=True) from error
     if header.queue_id != queue.queue_id:
         queue = MessageQueue(queue.topic, queue.broker_name, header.queue_id)
-    return SendResult(STATUSES[answer.code], key, header.msg_id, queue, header.queue_offset)
+    return SendResult(STATUSES[answer.code], key, header.msg_id, queue, header.queue_offset, header.recall_handle)

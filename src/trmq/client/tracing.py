@@ -26,6 +26,8 @@ from trmq.message import (
     REPLY_TOPIC_SUFFIX,
     SHARDING_KEY,
     TAGS,
+    TIMER_DELAY_MS,
+    TIMER_DELIVER_MS,
     decode_properties,
     encode_properties,
 )
@@ -75,13 +77,14 @@ def _about(message_id: str, properties: Mapping[str, str]) -> dict[str, Any]:
     """The attributes of one message."""
     level = properties.get(DELAY, "")
     delay = int(level) if len(level) < 3 and level.isdecimal() else 0
+    timed = TIMER_DELAY_MS in properties or TIMER_DELIVER_MS in properties
     found = {
         "messaging.message.id": message_id,
         "messaging.rocketmq.message.tag": properties.get(TAGS),
         "messaging.rocketmq.message.keys": properties.get(KEYS, "").split(),
         "messaging.rocketmq.message.group": properties.get(SHARDING_KEY),
         "messaging.rocketmq.message.delay_time_level": delay,
-        "messaging.rocketmq.message.type": "delay" if delay else "fifo" if SHARDING_KEY in properties else "normal",
+        "messaging.rocketmq.message.type": "delay" if delay or timed else "fifo" if SHARDING_KEY in properties else "normal",
     }
     return {name: value for name, value in found.items() if value}
 

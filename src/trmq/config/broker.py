@@ -36,6 +36,8 @@ def is_loopback(ip: str) -> bool:
 
 @attrs.frozen(kw_only=True)
 class BrokerConfig(ServerConfig):
+    """This class is long because it has one line for each key."""
+
     # --- identity and addresses
     broker_cluster_name: str = f.name("DefaultCluster", "cluster the broker belongs to")
     broker_name: str = f.name("", "name of the broker group; empty: the host's name")
@@ -136,6 +138,15 @@ class BrokerConfig(ServerConfig):
     flush_delay_offset_interval: int = f.whole(10_000, "ms between writes of the delay offsets", 1)
     notify_consumer_ids_changed_enable: bool = f.flag(True, "tell a group's members when it changes")
     channel_expired_timeout: int = f.whole(120_000, "ms without a heartbeat after which a client is removed", 1)
+    # --- timers
+    timer_wheel_enable: bool = f.flag(True, "accept messages with any delay or time of delivery")
+    timer_max_delay_sec: int = f.whole(259_200, "longest delay of a timer message, in seconds", 1)
+    timer_precision_ms: int = f.whole(1_000, "ms of a slot of Apache's wheel (100, 200, 500, 1000); no recall in a message's last slot", 1)
+    timer_pending_max: int = f.whole(10_000_000, "new timer messages are refused while so many are pending; each takes 8 bytes", 1)
+    mapped_file_size_timer_log: int = f.whole(100 << 20, "bytes of a file of Apache's timer log, which a clean stop writes", 4096)
+    recall_message_enable: bool = f.flag(True, "a producer may cancel a timer message; Apache's default is false")
+    allow_recall_when_broker_not_writeable: bool = f.flag(True, "accept recalls although brokerPermission lacks write")
+    append_topic_for_timer_delete_key: bool = f.flag(False, "a recall's record names topic and key; Apache's broker needs the same value")
     # --- pulls and queries
     enable_property_filter: bool = f.flag(False, "serve pulls with an SQL92 filter")
     strict_subscriptions: bool = f.flag(False, "refuse a consumer whose topics or filters differ from those of its group's members")
@@ -181,6 +192,11 @@ class BrokerConfig(ServerConfig):
     @property
     def needs_ha_token(self) -> bool:
         return self.ha_token_required or self.enable_dleger_commit_log
+
+    @property
+    def timer_slot_ms(self) -> int:
+        """timerPrecisionMs, rounded down as Apache does."""
+        return next((ms for ms in (1000, 500, 200) if self.timer_precision_ms >= ms), 100)
 
     @property
     def master_heartbeat_s(self) -> float:

@@ -46,6 +46,8 @@ PROMISES: dict[str, Promise] = {
     "useSingleRocksDBForAllConfigs": Promise(("false",), "the store has one format, Apache's default one, without RocksDB"),
     "rocksdbCQDoubleWriteEnable": Promise(("false",), "the store has one format, Apache's default one, without RocksDB"),
     "timerRocksDBEnable": Promise(("false",), "the store has one format, Apache's default one, without RocksDB"),
+    "timerStopEnqueue": Promise(("false",), "timers are always delivered"),
+    "timerStopDequeue": Promise(("false",), "timers are always delivered"),
     "transRocksDBEnable": Promise(("false",), "the store has one format, Apache's default one, without RocksDB"),
     "indexRocksDBEnable": Promise(("false",), "the store has one format, Apache's default one, without RocksDB"),
     "transientStorePoolEnable": Promise(("false",), "a crash of the process would lose acknowledged messages"),
@@ -68,7 +70,6 @@ PROMISES: dict[str, Promise] = {
     "startAcceptSendRequestTimeStamp": Promise(("0",), "sends are accepted from the start"),
     "validateSystemTopicWhenUpdateTopic": Promise(("true",), "system topics are always protected"),
     "useServerSideResetOffset": Promise(("true",), "offsets are reset in the broker"),
-    "recallMessageEnable": Promise(("false",), "recalling a message is not implemented yet"),
     "fetchNameSrvAddrByDnsLookup": Promise(("false",), "list the name servers in namesrvAddr"),
     "fetchNamesrvAddrByAddressServer": Promise(("false",), "list the name servers in namesrvAddr"),
     "metricsExporterType": Promise(("disable", "0"), "metrics are not exported yet, and alerts may depend on them"),
@@ -89,7 +90,7 @@ _CLIENT = """
 """
 _BROKER = """
     accountStatsEnable accountStatsPrintZeroValues ackMessageThreadPoolNums ackThreadPoolQueueCapacity adminBrokerThreadPoolNums
-    adminBrokerThreadPoolQueueCapacity allowRecallWhenBrokerNotWriteable appendAckAsync appendCkAsync asyncSendEnable autoDeleteUnusedStats
+    adminBrokerThreadPoolQueueCapacity appendAckAsync appendCkAsync asyncSendEnable autoDeleteUnusedStats
     broadcastOffsetExpireMaxSecond broadcastOffsetExpireSecond brokerConfigPath brokerFastFailureEnable
     brokerNotActiveTimeoutMillis cgColdReadThreshold checkSyncStateSetPeriod cleanOfflineBrokerInterval
     clearRetryTopicWhenDeleteTopic clientManageThreadPoolNums clientManagerThreadPoolQueueCapacity coldCtrStrategyEnable commercialBaseCount
@@ -125,7 +126,7 @@ _BROKER = """
     waitTimeMillsInTransactionQueue
 """
 _STORE = """
-    accessMessageInMemoryHotRatio appendTopicForTimerDeleteKey autoMessageVersionOnTopicLen
+    accessMessageInMemoryHotRatio autoMessageVersionOnTopicLen
     batchDispatchRequestThreadPoolNums bitMapLengthConsumeQueueExt bottomMostCompressionTypeForConsumeQueueStore checkCRCOnRecover
     cleanRocksDBDirtyCQIntervalMin cleanSwapedMapInterval coldDataFlowControlEnable coldDataScanEnable combineAssignOffsetCQType
     combineCQEnableCheckSelf combineCQLoadingCQTypes combineCQMaxExtraSearchCommitLogFiles combineCQPreferCQType commitCommitLogLeastPages
@@ -139,7 +140,7 @@ _STORE = """
     enableScheduleMessageStats fastFailIfNoBufferInStorePool flushCommitLogLeastPages flushCommitLogThoroughInterval flushCommitLogTimed
     flushConsumeQueueLeastPages flushConsumeQueueThoroughInterval flushIntervalConsumeQueue flushLeastPagesWhenWarmMapedFile
     haFlowControlEnable logicQueueForceSwapMapInterval logicQueueSwapMapInterval logicQueueSwapMapReserveFileNum
-    logicalDiskSpaceCleanForciblyThreshold mappedFileSizeConsumeQueueExt mappedFileSizeTimerLog mappedFileSwapEnable
+    logicalDiskSpaceCleanForciblyThreshold mappedFileSizeConsumeQueueExt mappedFileSwapEnable
     mapperFileSizeBatchConsumeQueue maxAsyncPutMessageRequests maxBatchDeleteFilesNum maxChecksumRange maxConsumeQueueScan
     maxFilterMessageSize maxHaTransferByteInSecond maxLmqConsumeQueueNum maxOffsetMapSize maxRecoveryCommitlogFiles maxRocksDBIndexQueryDays
     maxSlaveResendLength memTableFlushIntervalMs messageIndexSafe offsetCheckInSlave osPageCacheBusyTimeOutMills
@@ -149,11 +150,11 @@ _STORE = """
     scheduleAsyncDeliverMaxResendNum2Blocked searchBcqByCacheEnable sharedByteBufferNum spinLockCollisionRetreatOptimalDegree
     statRocksDBCQIntervalSec storePathBrokerIdentity storePathDLedgerCommitLog storePathEpochFile syncMasterFlushOffsetWhenStartup
     timerCheckMetricsWhen timerColdDataCheckIntervalMs timerCongestNumEachSlot timerEnableCheckMetrics timerEnableDisruptor
-    timerEnableRetryUntilSuccess timerFlushIntervalMs timerGetMessageThreadNum timerInterceptDelayLevel timerMaxDelaySec
-    timerMetricSmallThreshold timerPrecisionMs timerProgressLogIntervalMs timerPutMessageThreadNum timerRecallToTimeWheelEnable
+    timerEnableRetryUntilSuccess timerFlushIntervalMs timerGetMessageThreadNum timerInterceptDelayLevel
+    timerMetricSmallThreshold timerProgressLogIntervalMs timerPutMessageThreadNum timerRecallToTimeWheelEnable
     timerRecallToTimelineEnable timerRocksDBPrecisionMs timerRocksDBRollIntervalHours timerRocksDBRollMaxTps timerRocksDBRollRangeHours
-    timerRocksDBStopScan timerRocksDBTimeExpiredMaxTps timerRollWindowSlot timerSkipUnknownError timerStopDequeue timerStopEnqueue
-    timerWarmEnable timerWheelEnable timerWheelSnapshotFlush timerWheelSnapshotIntervalMs topicQueueLockNum totalReplicas
+    timerRocksDBStopScan timerRocksDBTimeExpiredMaxTps timerRollWindowSlot timerSkipUnknownError
+    timerWarmEnable timerWheelSnapshotFlush timerWheelSnapshotIntervalMs topicQueueLockNum totalReplicas
     transWriteOriginTransHalfEnable transientStorePoolSize travelCqFileNumWhenGetMessage useABSLock useReentrantLockWhenPutMessage
     wakeCommitWhenPutMessage wakeFlushWhenPutMessage warmMapedFileEnable writeWithoutMmap
 """

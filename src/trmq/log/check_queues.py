@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from trmq.host import Disk, File
-from trmq.log.dispatch import UNQUEUED
+from trmq.log.dispatch import TIMED_TOPICS, UNQUEUED
 from trmq.log.index_files import UNIT, UNIT_SIZE
 from trmq.log.queue_ends import REMEDY, topic_names
 from trmq.log.queue_index import DUMMY, valid_prefix
 from trmq.log.report import FINDINGS_PER_KIND_MAX, CheckReport
-from trmq.message import INNER_BATCH, SCHEDULE_TOPIC, TRANSACTION_MASK, java_hash
+from trmq.message import INNER_BATCH, TRANSACTION_MASK, java_hash
 
 _COMPARE_BYTES = 64_000
 _OPEN_MAX = 256
@@ -69,7 +69,7 @@ class _Queue:
 
     def __init__(self, topic: str, files: QueueFiles) -> None:
         self.topic = topic
-        self.schedule = topic == SCHEDULE_TOPIC
+        self.schedule = topic in TIMED_TOPICS
         self.files = files
         self.expected = bytearray()  # units [first, next)
         self.first = self.next = -1

@@ -46,6 +46,8 @@ class Cleaner:
     def __init__(self, host: Host, durability: Durability) -> None:
         self.needs: list[Callable[[], int]] = []
         """Each returns the lowest log offset that is still needed, by a slave or by delayed messages."""
+        self.on_pressure: Callable[[], None] = lambda: None
+        """Called in each round while the disk is so full that files go at any hour."""
         self.needed_by_new_slaves: Callable[[], int] | None = None
         """Returns that offset for slaves that connected during this round. It is called before each removal and must not wait."""
         self.unindexed: tuple[int, str] | None = None
@@ -116,6 +118,8 @@ class Cleaner:
 
     async def _clean(self, now_ms: int, at_once: bool, due: bool) -> int:
         level = self._admit().level
+        if level is not Pressure.NONE:
+            self.on_pressure()
         if not (at_once or due or level is not Pressure.NONE):
             return 0
         truncations, forced = self._durability.truncations, at_once or level is Pressure.FORCE

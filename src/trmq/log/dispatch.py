@@ -1,7 +1,7 @@
 """Decides which indexes get a record, and under which keys. Append, recovery, slaves, queries and `trmq store check` share these rules.
 
 Keys, in the order Apache writes them to its index: UNIQ_KEY, each token of KEYS split on one space, and `T#<TAGS>`.
-The tags code is `String.hashCode` of TAGS, except in the schedule topic, where a unit carries the time of delivery.
+The tags code is `String.hashCode` of TAGS, except in the schedule topic and the timer topic, where a unit carries the time of delivery.
 Source: `IndexService#buildIndex`, `CommitLog#checkMessageAndReturnSize`; ref:store#1.1, #3.
 """
 
@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
+from trmq.log.timer_code import timer_code
 from trmq.message import (
     DELAY,
     HOSTS_V6,
@@ -17,6 +18,7 @@ from trmq.message import (
     KEYS,
     SCHEDULE_TOPIC,
     TAGS,
+    TIMER_TOPIC,
     TRANSACTION_MASK,
     TRANSACTION_PREPARED,
     TRANSACTION_ROLLBACK,
@@ -32,7 +34,7 @@ UNINDEXED = frozenset({TRANSACTION_ROLLBACK})
 """The transaction types of records that the key index leaves out."""
 UNCOMMON = TRANSACTION_MASK | HOSTS_V6
 """The sysFlag bits of records that need the general path: they belong to no queue or have a longer head."""
-TIMED_TOPICS = frozenset({SCHEDULE_TOPIC})
+TIMED_TOPICS = frozenset({SCHEDULE_TOPIC, TIMER_TOPIC})
 """Topics whose queue units hold the time of delivery instead of a tags code. `unit_tags` computes it."""
 
 TAGS_KEY_PREFIX = "T#"
@@ -79,7 +81,7 @@ def delivery_ms(properties: Mapping[str, str], store_ms: int, levels_ms: Sequenc
 def unit_tags(topic: str, properties: Mapping[str, str], store_ms: int, levels_ms: Sequence[int]) -> int:
     """The 8-byte tags code of the record's queue unit."""
     if topic in TIMED_TOPICS:
-        due = delivery_ms(properties, store_ms, levels_ms)
+        due = timer_code(properties, store_ms) if topic == TIMER_TOPIC else delivery_ms(properties, store_ms, levels_ms)
         if due is not None:
             return due
     return tags_code(properties.get(TAGS))

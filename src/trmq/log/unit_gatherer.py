@@ -7,16 +7,16 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from trmq.errors import CorruptRecord, Unreadable
-from trmq.log.dispatch import UNCOMMON, UNINDEXED, UNQUEUED, index_keys, tags_and_other_keys, unit_tags
+from trmq.log.dispatch import TIMED_TOPICS, UNCOMMON, UNINDEXED, UNQUEUED, index_keys, tags_and_other_keys, unit_tags
 from trmq.log.index_files import UNIT, CorruptIndex
 from trmq.log.key_index import Indexed
 from trmq.log.scan import HEAD_SIZE, INDEXED_HEAD, Scanned, parse_record
 from trmq.log.segment import BLANK, Segment
 from trmq.log.store import Queue, Store
-from trmq.message import SCHEDULE_TOPIC, TRANSACTION_MASK, UNIQ_KEY, decode_properties, split_unique
+from trmq.message import TRANSACTION_MASK, UNIQ_KEY, decode_properties, split_unique
 from trmq.record import CRC_MASK, MAGIC_BLANK, MAGIC_V1
 
-SCHEDULE = SCHEDULE_TOPIC.encode()
+TIMED = frozenset(topic.encode() for topic in TIMED_TOPICS)
 UNIQUE_MARK = f"{UNIQ_KEY}\x01".encode()
 SEPARATOR = 2
 PATTERNS_MAX = 64
@@ -133,12 +133,12 @@ class UnitGatherer:
 
     def _read_tail(self, tail: bytes, cut: int, store_ms: int) -> tuple[bytes, int, tuple[str, ...], str]:
         """(topic, tags code, other keys, unique key) of a `tail` whose topic ends at `cut`. A tail with a unique key is cached as a
-        pattern, except in the schedule topic, where each unit has its own time."""
+        pattern, except in a timed topic, where each unit has its own time."""
         topic, properties = tail[1:cut], tail[cut + 2 :]
         unique, rest = split_unique(str(properties, "utf-8", "replace"))
         tags, keys = tags_and_other_keys(rest)
-        if topic == SCHEDULE:
-            tags = unit_tags(SCHEDULE_TOPIC, decode_properties(properties), store_ms, self.store.config.delay_levels_ms)
+        if topic in TIMED:
+            tags = unit_tags(topic.decode(), decode_properties(properties), store_ms, self.store.config.delay_levels_ms)
         elif unique:
             key_at = tail.index(UNIQUE_MARK, cut + 2) + len(UNIQUE_MARK)
             back_at = tail.find(SEPARATOR, key_at)

@@ -19,6 +19,7 @@ from trmq.message import (
     RETRY_TOPIC_BYTES_MAX,
     SCHEDULE_TOPIC,
     SELF_TEST_TOPIC,
+    TIMER_TOPIC,
     TRACE_TOPIC,
 )
 
@@ -40,7 +41,9 @@ SYSTEM_TOPICS = frozenset(
         "CHECKPOINT_TOPIC",
     }
 )
-NOT_SENDABLE_TOPICS = frozenset({SCHEDULE_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, CHECK_MAX_TOPIC, SELF_TEST_TOPIC, OFFSET_MOVED_TOPIC})
+NOT_SENDABLE_TOPICS = frozenset(
+    {SCHEDULE_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, CHECK_MAX_TOPIC, SELF_TEST_TOPIC, OFFSET_MOVED_TOPIC, TIMER_TOPIC}
+)
 """Topics that no client may send to (NO_PERMISSION)."""
 TOOLS_GROUP = "TOOLS_CONSUMER"
 """The consumer group of Apache's tools, and of trmq's readers."""

@@ -25,6 +25,7 @@ from trmq.broker.duplicates import Duplicates
 from trmq.broker.pending_acks import SendAnswer
 from trmq.broker.recent_keys import key_hash
 from trmq.broker.state import BrokerState
+from trmq.broker.timers.admission import recall_field
 from trmq.errors import CorruptRecord, DiskFailed, DiskFull
 from trmq.host import Buffer, Held
 from trmq.key_window import ABSENT
@@ -43,6 +44,8 @@ from trmq.message import (
     REAL_QID,
     RETRY_TOPIC_BYTES_MAX,
     SCHEDULE_TOPIC,
+    TIMER_OUT_MS,
+    TIMER_TOPIC,
     TRACE_ON,
     TRANSACTION_MASK,
     UNIQ_KEY,
@@ -57,7 +60,7 @@ from trmq.wire.batch import PARTS_MAX, batch_parts
 from trmq.wire.command import Command, send_ok
 from trmq.wire.headers.send import SendMessage
 
-NOT_COMPARED = frozenset({MSG_REGION, TRACE_ON, CLUSTER, POP_CK, REAL_QID, WAIT})
+NOT_COMPARED = frozenset({MSG_REGION, TRACE_ON, CLUSTER, POP_CK, REAL_QID, TIMER_OUT_MS, WAIT})
 COMPARED_FLAGS = COMPRESSED | TRANSACTION_MASK
 PARTS_A_STEP, BYTES_A_STEP = 50, 64 << 10
 BESIDE_BODY_MAX = record_size(0, RETRY_TOPIC_BYTES_MAX, PROPERTIES_BYTES_MAX, HOST_V6_SIZE, HOST_V6_SIZE)
@@ -70,11 +73,16 @@ def repeated(broker: BrokerState, duplicates: Duplicates, command: Command, draf
     Raises `Held` while the first copy is not committed or not in memory, and the errors of a detour.
     """
     first = _read(broker, draft, _candidate(duplicates, hashed))
-    if first is None or not _same(first, take_detour(broker.detours, draft)):
+    if first is None or not _same(first, _as_stored(broker, draft, first)):
         duplicates.window.remove(hashed)
         return None
     duplicates.answered += 1
     return _answer(broker, command, first, _id(first), draft.properties[UNIQ_KEY], waits=draft.properties.get(WAIT) != "false")
+
+
+def _as_stored(broker: BrokerState, draft: Draft, first: StoredMessage) -> Draft:
+    """The time of a timer may have passed since the first copy was stored."""
+    return draft.via(TIMER_TOPIC, 0, draft.properties) if first.topic == TIMER_TOPIC else take_detour(broker.detours, draft)
 
 
 def first_key(command: Command) -> str:
@@ -180,7 +188,7 @@ def _read(broker: BrokerState, draft: Draft, phy: int) -> StoredMessage | None:
         if size is None or size > len(draft.body) + BESIDE_BODY_MAX or (view := log.read(phy, size)) is None:
             return None
         stored = decode_record(view, check_crc=False)
-        return stored if stored.topic in (draft.topic, SCHEDULE_TOPIC) and _is_queued(broker.store, stored) else None
+        return stored if stored.topic in (draft.topic, SCHEDULE_TOPIC, TIMER_TOPIC) and _is_queued(broker.store, stored) else None
 
     try:
         return read_nowait(broker.host.disk, record)
@@ -221,7 +229,8 @@ def _id(stored: StoredMessage) -> str:
 
 
 def _answer(broker: BrokerState, command: Command, first: StoredMessage, ids: str, unique: str, *, waits: bool) -> SendAnswer:
-    queue_id = int(first.properties.get(REAL_QID, 0)) if first.topic == SCHEDULE_TOPIC else first.queue_id
-    answer = None if command.is_oneway else send_ok(command, 0, ids, queue_id, first.queue_offset, unique)
+    queue_id = int(first.properties.get(REAL_QID, 0)) if first.topic in (SCHEDULE_TOPIC, TIMER_TOPIC) else first.queue_id
+    more = recall_field(broker.config.broker_name, first.topic, first.properties)
+    answer = None if command.is_oneway else send_ok(command, 0, ids, queue_id, first.queue_offset, unique, more=more)
     end = broker.acks.repeats_end = broker.store.log.next_phy
-    return SendAnswer(command, answer, end, waits, ids, queue_id, first.queue_offset, unique)
+    return SendAnswer(command, answer, end, waits, ids, queue_id, first.queue_offset, unique, more)

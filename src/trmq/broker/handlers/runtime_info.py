@@ -25,7 +25,7 @@ POOL_CAPACITY = {"send": 10_000, "pull": 100_000, "litePull": 100_000, "query": 
 @waits_for_the_disk
 def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     table = _about_broker(broker) | _about_store(broker) | _about_traffic(broker) | _absent_parts() | broker.delay.running_statistics()
-    table |= broker.replication.report() | _about_loop() | broker.clients.conflicts.report()
+    table |= broker.replication.report() | _about_loop() | broker.timers.running_statistics() | broker.clients.conflicts.report()
     if broker.failover is not None:
         table |= broker.failover.report()
     if broker.duplicates is not None:
@@ -109,9 +109,6 @@ def _about_loop() -> dict[str, str]:
 
 def _absent_parts() -> dict[str, str]:
     table = {
-        "timerReadBehind": "0",
-        "timerOffsetBehind": "0",
-        "timerCongestNum": "0",
         "timerEnqueueTps": "0.0",
         "timerDequeueTps": "0.0",
         "EndTransactionQueueSize": "0",

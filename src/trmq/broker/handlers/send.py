@@ -19,11 +19,12 @@ from functools import lru_cache
 
 import msgspec
 
-from trmq.broker.detours import DETOUR_PROPERTIES, Draft
+from trmq.broker.detours import DETOUR_PROPERTIES, Draft, take_detour
 from trmq.broker.handlers.repeats import first_key, repeated, repeated_batch
 from trmq.broker.pending_acks import SendAnswer
 from trmq.broker.recent_keys import has_window, key_hash
 from trmq.broker.state import BrokerState
+from trmq.broker.timers.admission import recall_field
 from trmq.errors import RemoteProtocolError
 from trmq.host import Held
 from trmq.log.batch import Batch, BatchPart
@@ -272,13 +273,15 @@ def _send_rare(
     duplicates, hashed = broker.duplicates if has_window(topic) else None, key_hash((topic, properties[UNIQ_KEY]))
     if duplicates is not None and (again := repeated(broker, duplicates, command, draft, hashed)) is not None:
         return again
-    put = broker.put(draft)
+    moved = take_detour(broker.detours, draft)
+    put = broker.put_as_it_is(moved)
     if duplicates is not None:
         duplicates.window.add(hashed, put.phy_offset)
     message_id = f"{broker.message_id_prefix}{put.phy_offset:016X}"
     unique, waits = properties[UNIQ_KEY], properties.get(WAIT) != "false"
-    answer = None if command.is_oneway else send_ok(command, 0, message_id, queue_id, put.queue_offset, unique)
-    return SendAnswer(command, answer, put.phy_offset + put.size, waits, message_id, queue_id, put.queue_offset, unique)
+    more = recall_field(broker.config.broker_name, moved.topic, moved.properties)
+    answer = None if command.is_oneway else send_ok(command, 0, message_id, queue_id, put.queue_offset, unique, more=more)
+    return SendAnswer(command, answer, put.phy_offset + put.size, waits, message_id, queue_id, put.queue_offset, unique, more)
 
 
 def _by_priority(properties: dict[str, str], config: TopicConfig, queue_id: int) -> int:

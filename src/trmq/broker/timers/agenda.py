@@ -1,0 +1,101 @@
+"""`Agenda`: queue offsets in the order of their times, in 8 bytes each.
+
+The offsets of one block of the queue are a sorted array. A heap has the earliest entry of each block. So no step sorts or moves more than a
+block, even if a million timers have the same time.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import insort
+from collections.abc import Iterator
+from heapq import heapify, heappop, heappush
+from typing import TypeAlias
+
+BLOCK_BITS = 12
+BLOCK = 1 << BLOCK_BITS
+IN_BLOCK = BLOCK - 1
+Entry: TypeAlias = tuple[int, int]
+"""(time in ms, queue offset). Entries leave in this order."""
+
+
+class Agenda:
+    def __init__(self) -> None:
+        self._blocks: dict[int, array[int]] = {}
+        """By offset // BLOCK. The keys are negated, so that the earliest is the last."""
+        self._heads: list[Entry] = []
+        """A heap. It may also have entries that are no longer the earliest of their block."""
+        self._count = 0
+
+    def __len__(self) -> int:
+        return self._count
+
+    def add(self, entries: list[Entry]) -> None:
+        """Add entries of one block."""
+        if not entries:
+            return
+        number = entries[0][1] >> BLOCK_BITS
+        new = [-(at_ms << BLOCK_BITS | offset & IN_BLOCK) for at_ms, offset in entries]
+        keys = self._blocks.get(number) or array("q")
+        if len(new) * 4 < len(keys):
+            for key in new:
+                insort(keys, key)
+        else:
+            keys = array("q", sorted([*keys, *new]))
+        self._count += len(new)
+        self._put(number, keys)
+
+    def first(self) -> Entry | None:
+        heads = self._heads
+        while heads:
+            number = heads[0][1] >> BLOCK_BITS
+            if (keys := self._blocks.get(number)) and _entry(number, keys[-1]) == heads[0]:
+                return heads[0]
+            heappop(heads)
+        return None
+
+    def pop_until(self, at_ms: int) -> Entry | None:
+        """Remove the first entry, if its time is at most `at_ms`."""
+        first = self.first()
+        if first is None or first[0] > at_ms:
+            return None
+        number = heappop(self._heads)[1] >> BLOCK_BITS
+        keys = self._blocks[number]
+        keys.pop()
+        self._count -= 1
+        self._put(number, keys if len(keys) & len(keys) - 1 else keys[:])  # `pop` frees no memory
+        return first
+
+    def oldest_block(self) -> list[int]:
+        """The offsets in the lowest block, in no order."""
+        if not self._blocks:
+            return []
+        number = min(self._blocks)
+        start = number << BLOCK_BITS
+        return [start | -key & IN_BLOCK for key in self._blocks[number]]
+
+    def remove_through(self, offset: int) -> None:
+        """Remove the offsets up to `offset` from its block."""
+        number, last = divmod(offset, BLOCK)
+        if keys := self._blocks.get(number):
+            kept = array("q", [key for key in keys if -key & IN_BLOCK > last])
+            self._count -= len(keys) - len(kept)
+            self._put(number, kept)
+
+    def blocks(self) -> Iterator[list[Entry]]:
+        for number, keys in sorted(self._blocks.items()):
+            yield [_entry(number, key) for key in reversed(keys)]
+
+    def _put(self, number: int, keys: array[int]) -> None:
+        if not keys:
+            del self._blocks[number]
+            return
+        self._blocks[number] = keys
+        heappush(self._heads, _entry(number, keys[-1]))
+        if len(self._heads) > 2 * len(self._blocks) + 64:
+            self._heads = [_entry(one, its[-1]) for one, its in self._blocks.items()]
+            heapify(self._heads)
+
+
+def _entry(number: int, key: int) -> Entry:
+    return -key >> BLOCK_BITS, number << BLOCK_BITS | -key & IN_BLOCK

@@ -1,0 +1,73 @@
+"""`Eras`: the clock that decides when a timer is due.
+
+A timer is due by the wall clock as it was set when the timer was stored (`log.clock`). So each jump of the wall clock begins a new *era*: a
+range of queue offsets with its own clock. A jump ahead makes no timer early, and a large step back makes none late. After a small step back
+the timers wait for the wall clock, so that none is delivered before the time that it names.
+
+The first era has the timers from before this broker became the master. Only their store times tell how the clock was set.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+
+from trmq.log.clock import JUMP_MS, STEP_BACK_MS
+
+ERAS_MAX = 64
+ROUNDING_MS = 2
+"""Both clocks are read in whole milliseconds, and not at the same instant."""
+
+
+@attrs.define(eq=False)
+class Era:
+    """It begins at queue offset `start`. Its clock is `ahead_ms` ahead of the steady clock."""
+
+    start: int
+    ahead_ms: int
+    inherited_ms: int | None = None
+    """For the first era: a store time of its timers. Then `ahead_ms` gives only the time that has certainly passed since."""
+
+
+class Eras:
+    """`slowest_ms(stored_ms)` is `SlowestClock.now_ms`. `steady_ms` is Trio's clock."""
+
+    def __init__(self, slowest_ms: Callable[[int], int]) -> None:
+        self.all = [Era(0, -(1 << 62), inherited_ms=0)]
+        self._slowest_ms = slowest_ms
+
+    def inherit(self, stored_ms: int, steady_ms: int) -> None:
+        first = self.all[0]
+        if first.inherited_ms == 0:
+            first.inherited_ms, first.ahead_ms = stored_ms, stored_ms - steady_ms
+
+    def storing(self, offset: int, wall_ms: int, steady_ms: int) -> None:
+        """A timer is about to get this queue offset."""
+        ahead_ms = wall_ms - steady_ms
+        while len(self.all) > 1 and self.all[-1].start >= offset:  # its records were not stored
+            self.all.pop()
+        last = self.all[-1]
+        if last.inherited_ms is not None or (abs(ahead_ms - last.ahead_ms) > JUMP_MS and len(self.all) < ERAS_MAX):
+            self.all.append(Era(offset, ahead_ms))
+        else:
+            last.ahead_ms = ahead_ms
+
+    def at(self, offset: int, end: int) -> tuple[Era, int]:
+        """The era of an offset, and where it ends, at most at `end`."""
+        for era in reversed(self.all):
+            if era.start <= offset:
+                return era, end
+            end = min(end, era.start)
+        raise AssertionError("the first era begins at 0")
+
+    def forget(self, era: Era) -> None:
+        """All its timers are done. The first and the last era stay."""
+        if era in self.all[1:-1]:
+            self.all.remove(era)
+
+    def now_ms(self, era: Era, wall_ms: int, steady_ms: int) -> int:
+        own_ms = era.ahead_ms + steady_ms - ROUNDING_MS
+        if era.inherited_ms is not None:
+            return max(self._slowest_ms(era.inherited_ms), own_ms - STEP_BACK_MS)
+        return wall_ms if own_ms - STEP_BACK_MS <= wall_ms < own_ms else own_ms

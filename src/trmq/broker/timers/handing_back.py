@@ -1,0 +1,80 @@
+"""Writes the pending timers into Apache's files at a clean stop, so that Apache's broker can use the store."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator
+from contextlib import aclosing
+
+import trio
+
+from trmq.config import BrokerConfig
+from trmq.errors import DiskFull
+from trmq.log import StoreService
+from trmq.log.index_files import UNUSABLE
+from trmq.log.timer_code import CODE_MIN, KIND_MASK, RECALL, SLOT_MS_MAX
+from trmq.message import TIMER_DEL_UNIQKEY
+
+from .admission import slot_ms
+from .agenda import BLOCK, Entry
+from .eras import Eras
+from .queue import TimerQueue
+from .wheel import TimerLog, WheelEntry, write_files
+
+logger = logging.getLogger("trmq.broker")
+
+WRITE_S = 5.0
+"""The rest of a stop needs time too."""
+
+
+async def hand_back(service: StoreService, config: BrokerConfig) -> None:
+    """Call it after the last append, in any role. Raises `DiskFailed`."""
+    queue, problem = TimerQueue(service.store), f"it took more than {WRITE_S:g} s"
+    try:
+        with trio.move_on_after(WRITE_S):
+            if queue.next_offset():
+                await _write(service, config, queue)
+            return
+    except (DiskFull, *UNUSABLE) as error:
+        problem = str(error)
+    logger.warning("Apache's broker would deliver timers of this store again, because its timer log was not written: %s", problem)
+
+
+async def _write(service: StoreService, config: BrokerConfig, queue: TimerQueue) -> None:
+    await service.flush()
+    pending, _ = await queue.load(Eras(lambda stored_ms: stored_ms))
+    now_ms, precision_ms = service.host.wall_ms(), config.timer_slot_ms
+    earliest_ms = slot_ms(int(min(pending.earliest_ms, now_ms)), precision_ms)
+    log = TimerLog(config.mapped_file_size_timer_log, precision_ms, now_ms, earliest_ms)
+
+    async def pieces() -> AsyncIterator[bytes]:
+        for agenda in pending.timers.values():
+            for block in agenda.blocks():
+                yield log.units(_entries(queue, block, precision_ms))
+                await trio.lowlevel.checkpoint()
+        for block in pending.unread.blocks():
+            recalls = [(at_ms + SLOT_MS_MAX, offset) for at_ms, offset in block if _is_recall(queue, offset)]
+            current = [entry for entry in recalls if entry[0] > earliest_ms]
+            yield log.units([entry._replace(is_recall=True) for entry in _entries(queue, current, precision_ms)])
+            await trio.lowlevel.checkpoint()
+        for offset in pending.progress.owed:
+            if offset in queue.span():
+                yield log.units(_entries(queue, [(now_ms, offset)], precision_ms))
+        for phy, size, _ in queue.units(pending.scanned - 1, pending.scanned):
+            yield log.last_unit(phy, size)
+
+    async with aclosing(pieces()) as units:
+        await write_files(service.store.disk, log, units, pending.scanned)
+
+
+def _entries(queue: TimerQueue, block: list[Entry], precision_ms: int) -> list[WheelEntry]:
+    start = min([offset for _, offset in block], default=-1)
+    units = queue.units(start, start + BLOCK)
+    return [WheelEntry(slot_ms(due_ms, precision_ms), *units[offset - start][:2]) for due_ms, offset in block] if units else []
+
+
+def _is_recall(queue: TimerQueue, offset: int) -> bool:
+    if (units := queue.units(offset, offset + 1)) and units[0][2] >= CODE_MIN:
+        return units[0][2] & KIND_MASK == RECALL
+    message = queue.message(offset)
+    return message is not None and TIMER_DEL_UNIQKEY in message.properties

@@ -1,0 +1,128 @@
+"""`Pending`: the timers that are not done, and the records that cancel them. It is built from the codes of the timer queue.
+
+A recall cancels the timers with its key, topic and TIMER_OUT_MS. A rolled copy cancels the record that it was copied from. Both wait in an
+agenda of their own, and their records are read just before their time. So a pending recall takes 8 bytes too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator, Sequence
+from math import inf
+
+from trmq.log.timer_code import CODE_MIN, KIND_BITS, KIND_MASK, RECALL, SLOT_MS_MAX
+from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_OUT_MS, UNIQ_KEY, StoredMessage
+
+from .agenda import BLOCK, Agenda, Entry
+from .eras import Era, Eras
+from .progress import Done, Progress
+
+CANCELS_FOR_MS = 2 * SLOT_MS_MAX
+"""A recall is listed one slot before its own time. Its timers are due within this time from there."""
+
+
+class Pending:
+    """`scanned` is the queue offset up to which it knows the records."""
+
+    def __init__(self, progress: Progress, eras: Eras) -> None:
+        self.progress, self.eras = progress, eras
+        self.scanned = progress.floor
+        self.timers: dict[Era, Agenda] = {}
+        self.unread, self.read = Agenda(), Agenda()
+        """The recalls and rolled copies, before and after `note_cancel`."""
+        self._cancelled: dict[int, dict[Hashable, float]] = {}
+        """TIMER_OUT_MS -> identity -> the timers below this queue offset are cancelled."""
+
+    def __len__(self) -> int:
+        return sum(map(len, self.agendas()))
+
+    def agendas(self) -> Iterator[Agenda]:
+        yield from (*self.timers.values(), self.unread, self.read)
+
+    @property
+    def earliest_ms(self) -> float:
+        return min([first[0] for agenda in self.timers.values() if (first := agenda.first())], default=inf)
+
+    # --- the queue
+
+    def next_end(self, end: int) -> int:
+        """Up to which offset `take` may get the next codes, at most `end`."""
+        end = min(end, self.scanned // BLOCK * BLOCK + BLOCK)
+        return self.eras.at(self.scanned, self.progress.at(self.scanned, end)[1])[1]
+
+    def take(self, codes: Sequence[int]) -> None:
+        """The codes of the next records. A record that is no timer has 0."""
+        start, end = self.scanned, self.scanned + len(codes)
+        (last, _), (era, _), owed = self.progress.at(start, end), self.eras.at(start, end), self.progress.owed
+        found = [
+            entry
+            for offset, code in enumerate(codes, start)
+            if code >= CODE_MIN and code & KIND_MASK != RECALL and (entry := (code >> KIND_BITS, offset)) > last
+        ]
+        if found:
+            self.timers.setdefault(era, Agenda()).add([entry for entry in found if entry[1] not in owed] if owed else found)
+        self.unread.add([((code >> KIND_BITS) - SLOT_MS_MAX, offset) for offset, code in enumerate(codes, start) if code & KIND_MASK])
+        self.scanned = end
+
+    def oldest(self) -> list[int]:
+        """The lowest offsets that are still needed, in order. They are in one block."""
+        offsets = sorted({offset for agenda in self.agendas() for offset in agenda.oldest_block()})
+        return [offset for offset in offsets if offset // BLOCK == offsets[0] // BLOCK]
+
+    def is_timer(self) -> set[int]:
+        """Has those of `oldest` that are pending timers."""
+        return {offset for agenda in self.timers.values() for offset in agenda.oldest_block()}
+
+    def floor(self) -> int:
+        return min([self.scanned, *(min(offsets) for agenda in self.agendas() if (offsets := agenda.oldest_block()))])
+
+    def delivered(self, era: Era, last: Entry) -> None:
+        """The entries of an era up to `last` have left its agenda."""
+        self.progress.add(Done(era.start, self.eras.at(era.start, self.scanned)[1], last))
+
+    def rolled(self, last: int) -> None:
+        """The offsets of `oldest` up to `last` are done."""
+        for agenda in self.agendas():
+            agenda.remove_through(last)
+
+    def forget_eras(self) -> None:
+        """Call it when the progress is in the log."""
+        for era in self.eras.all[1:-1]:
+            if not self.timers.get(era) and self.eras.at(era.start, self.scanned + 1)[1] <= self.scanned:
+                self.timers.pop(era, None)
+                self.eras.forget(era)
+
+    # --- recalls and rolled copies
+
+    def note_cancel(self, entry: Entry, message: StoredMessage) -> None:
+        """`entry` has left `unread`, and `message` is its record."""
+        self.read.add([entry])
+        slot, properties = self._cancelled.setdefault(_out_ms(message), {}), message.properties
+        if (key := properties.get(TIMER_DEL_UNIQKEY)) is not None:
+            topic = properties.get(REAL_TOPIC)
+            slot[topic, key.removeprefix(f"{topic}+")] = inf  # appendTopicForTimerDeleteKey
+        else:
+            slot[_identity(message)] = max(slot.get(_identity(message), 0), message.queue_offset)
+
+    def is_cancelled(self, message: StoredMessage) -> bool:
+        """`unread` must have no entry up to the message's time."""
+        if not self._cancelled or (slot := self._cancelled.get(_out_ms(message))) is None:
+            return False
+        recalled = (message.properties.get(REAL_TOPIC), message.properties.get(UNIQ_KEY)) in slot
+        return recalled or message.queue_offset < slot.get(_identity(message), 0)
+
+    def forget_cancels(self, now_ms: int, count_max: int) -> bool:
+        """Drop some of those whose timers are all done. Returns whether more may be left."""
+        before_ms = int(min(self.earliest_ms, now_ms)) - CANCELS_FOR_MS - 1
+        if self.progress.owed:
+            return False
+        self._cancelled = {out_ms: slot for out_ms, slot in self._cancelled.items() if out_ms > before_ms}
+        return all(self.read.pop_until(before_ms) or self.unread.pop_until(before_ms) for _ in range(count_max))
+
+
+def _out_ms(message: StoredMessage) -> int:
+    return int(message.properties[TIMER_OUT_MS])
+
+
+def _identity(message: StoredMessage) -> Hashable:
+    """The key is not enough: a Java program may change one `Message` and send it again."""
+    return *map(message.properties.get, (REAL_TOPIC, REAL_QID, UNIQ_KEY)), message.born_ms, message.body_crc

@@ -1,0 +1,47 @@
+"""`Progress`: which timers are done. It is the body of the records in queue 1 of the timer topic.
+
+    {"floor": 120, "done": [[0, 900, [1800000000000, 512]]], "owed": []}
+
+Timers are delivered in the order of (time, queue offset). So one `Done` describes all deliveries while the clock is steady. A later timer
+with an earlier time, as after a step back of the clock, lies outside its range of offsets. A `Done` stays true for ever, and forgetting one
+can only cause duplicates.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import msgspec
+
+from .agenda import Entry
+
+DONE_MAX = 128
+NOTHING: Entry = (0, 0)
+
+
+class Done(NamedTuple):
+    """Of the queue offsets from `start` to `end` (exclusive), the entries up to `last` are done."""
+
+    start: int
+    end: int
+    last: Entry
+
+
+class Progress(msgspec.Struct):
+    """All offsets below `floor` are done too. But those in `owed` are not: the disk could not read their records."""
+
+    floor: int = 0
+    done: list[Done] = []
+    owed: list[int] = []
+
+    def add(self, new: Done) -> None:
+        def is_covered(old: Done) -> bool:
+            return new.start <= max(old.start, self.floor) and old.end <= new.end and old.last <= new.last
+
+        kept = [old for old in self.done if old.end > self.floor and not is_covered(old)]
+        self.done = [*kept, new][-DONE_MAX:]
+
+    def at(self, offset: int, end: int) -> tuple[Entry, int]:
+        """The last entry that is done at `offset`, and up to which offset that holds, at most `end`."""
+        last = max([done.last for done in self.done if done.start <= offset < done.end], default=NOTHING)
+        return last, min([end, *(edge for done in self.done for edge in (done.start, done.end) if edge > offset)])

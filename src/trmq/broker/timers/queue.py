@@ -1,0 +1,133 @@
+"""`TimerQueue`: reads the timer topic. It waits for the disk in a thread, and lets other tasks run."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from functools import partial
+
+import msgspec
+import trio
+
+from trmq.errors import CorruptRecord, Unreadable
+from trmq.log import Store
+from trmq.log.cold_reads import loaded
+from trmq.log.index_files import UNIT
+from trmq.log.timer_code import CODE_MIN, timer_code
+from trmq.message import TIMER_TOPIC, StoredMessage
+from trmq.record import decode_record
+
+from .admission import QUEUE
+from .eras import Eras
+from .pending import Pending
+from .progress import Done, Progress
+from .wheel import read_apache_progress
+
+logger = logging.getLogger("trmq.broker")
+
+PROGRESS_QUEUE = 1
+RECORDS_A_STEP = 128
+DAMAGED_PROGRESS_MAX = 100
+OWED_MAX = 1000
+_decode_progress = msgspec.json.Decoder(Progress).decode
+
+
+class TimerQueue:
+    """Each method may raise one of `UNUSABLE`."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+
+    def span(self, queue_id: int = QUEUE) -> range:
+        """The offsets of the dispatched records."""
+        index = self._store.queue(TIMER_TOPIC, queue_id)
+        return range(0) if index is None else range(index.min_offset, index.max_offset)
+
+    def next_offset(self, queue_id: int = QUEUE) -> int:
+        """The offset after all appended records."""
+        queue = self._store.find_queue(TIMER_TOPIC, queue_id)
+        return 0 if queue is None else queue.next_offset
+
+    def units(self, start: int, end: int, queue_id: int = QUEUE) -> list[tuple[int, int, int]]:
+        """(log offset, size, code) of each. Empty if `start` has expired."""
+        index = self._store.queue(TIMER_TOPIC, queue_id)
+        return [] if index is None else list(UNIT.iter_unpack(index.units(start, end - start)))
+
+    def message(self, offset: int, queue_id: int = QUEUE) -> StoredMessage | None:
+        """None if the record has expired or is damaged."""
+        index = self._store.queue(TIMER_TOPIC, queue_id)
+        if index is None or (unit := index.unit(offset)) is None or (view := self._store.stored(unit[0], unit[1])) is None:
+            return None
+        with suppress(CorruptRecord):
+            message = decode_record(view)
+            if message.topic == TIMER_TOPIC and (queue_id != QUEUE or timer_code(message.properties, message.store_ms)):
+                return message
+        return None
+
+    async def read(self, offset: int) -> StoredMessage | None:
+        return await loaded(self._store.disk, partial(self.message, offset))
+
+    async def store_ms(self, offset: int) -> int | None:
+        with suppress(Unreadable):
+            if (message := await self.read(offset)) is not None:
+                return message.store_ms
+        return None
+
+    def last_progress(self) -> tuple[Progress, Done | None]:
+        """trmq's last progress, and Apache's if that is newer. An older record is true too, so it stands in for a damaged one."""
+        progress, written_ms = Progress(), 0
+        for offset in self.span(PROGRESS_QUEUE)[::-1][:DAMAGED_PROGRESS_MAX]:
+            with suppress(Unreadable, msgspec.DecodeError):
+                if (message := self.message(offset, PROGRESS_QUEUE)) is not None:
+                    progress, written_ms = _decode_progress(message.body), message.store_ms
+                    break
+        apache = read_apache_progress(self._store.disk)
+        if apache is None or apache.read_ms <= written_ms:
+            return progress, None
+        end = min(apache.queue_offset, self.span().stop)
+        return progress, Done(0, end, (apache.read_ms, end))
+
+    async def load(self, eras: Eras) -> tuple[Pending, bool]:
+        """All pending timers, and whether Apache's progress was used."""
+        progress, apache = await loaded(self._store.disk, self.last_progress)
+        if apache is not None:
+            progress.add(apache)
+        pending = Pending(progress, eras)
+        await self.scan(pending)
+        return pending, apache is not None
+
+    async def scan(self, pending: Pending) -> None:
+        """Give `pending` the records that it does not know yet."""
+        end = self.span().stop
+        while True:
+            pending.scanned = start = max(pending.scanned, self.span().start)
+            if start >= end:
+                return
+            units = await loaded(self._store.disk, partial(self.units, start, pending.next_end(end)))
+            codes = [code for _, _, code in units]
+            if codes and min(codes) < CODE_MIN:
+                codes = [await self._code(pending, at, code) for at, code in enumerate(codes[:RECORDS_A_STEP], start)]
+            elif not codes and start in self.span():
+                raise Unreadable(f"the queue of {TIMER_TOPIC} lacks unit {start}: run `trmq store check`")
+            pending.take(codes)
+            await trio.lowlevel.checkpoint()
+
+    async def _code(self, pending: Pending, offset: int, code: int) -> int:
+        if code >= CODE_MIN:
+            return code
+        try:
+            message = await self.read(offset)
+        except Unreadable as error:
+            owe(pending, offset, error)
+            return 0
+        return 0 if message is None else timer_code(message.properties, message.store_ms) or 0
+
+
+def owe(pending: Pending, offset: int, error: Unreadable) -> None:
+    """Pass over a record until the disk can read it. Raises `error` if there are too many: then all timers wait."""
+    owed = pending.progress.owed
+    if len(owed) >= OWED_MAX:
+        raise error
+    if offset not in owed:
+        logger.error("a timer message is passed over until the disk can read it: %s", error)
+        owed.append(offset)

@@ -1,0 +1,214 @@
+"""`TimerService`: the detour of timer messages, and the master's task that drives a `Worker`."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from math import inf
+
+import trio
+
+from trmq.broker.detours import Draft, RealTopics
+from trmq.config import BrokerConfig
+from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError
+from trmq.log import StoreService
+from trmq.log.cold_reads import loaded
+from trmq.log.index_files import UNUSABLE
+from trmq.message import HOST_V6_SIZE, PROPERTIES_BYTES_MAX, TIMER_TOPIC, encode_properties
+from trmq.record import record_size
+from trmq.signals import Signal
+from trmq.wire.codes import ResponseCode
+
+from .admission import QUEUE, slot_ms, timer_draft
+from .eras import Eras
+from .pending import Pending
+from .queue import PROGRESS_QUEUE, TimerQueue
+from .wheel import Checkpoint
+from .worker import Outlet, Worker, steady_ms
+
+logger = logging.getLogger("trmq.broker")
+
+TICK_S = 0.02
+"""The worker sleeps at least this long, so that timers with close times share one commit."""
+SLEEP_MAX_S = 60.0
+"""No event reports that the wall clock was corrected."""
+FULL_DISK_PAUSE_S, HELD_UP_PAUSE_S = 2.0, 60.0
+ROLL_BYTES = 32
+"""Room in the properties for TIMER_ROLL_TIMES."""
+
+
+class TimerService:
+    """A `MasterWork`. `config` returns the present configuration."""
+
+    def __init__(
+        self,
+        service: StoreService,
+        config: Callable[[], BrokerConfig],
+        real_topics: RealTopics,
+        put: Callable[[Draft], object],
+        commit: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._service, self._store, self._config = service, service.store, config
+        self._queue = TimerQueue(service.store)
+        self.outlet = Outlet(real_topics, put, commit, self._storing)
+        self.pending: Pending | None = None
+        """None on a slave, and while a master reads the queue."""
+        self._eras = self._new_eras()
+        self._wake = Signal()
+        self._roll_below = 0
+        self._scope = trio.CancelScope()
+        self._ended: trio.Event | None = None
+
+    def _new_eras(self) -> Eras:
+        return Eras(lambda stored_ms: self._service.now_ms(self._config().timer_max_delay_sec, stored_ms))
+
+    # --- into the timer queue
+
+    def detour(self, draft: Draft) -> Draft | None:
+        """The `Detour` of timer messages. Raises `RemoteProtocolError` or `MessageIllegal`."""
+        moved = timer_draft(draft, self._config(), self._service.host.wall_ms())
+        if moved is not None:
+            self.admit(moved, len(draft.topic), 1)
+        return moved
+
+    def admit(self, draft: Draft, topic_size: int, share: int) -> None:
+        """Check a record for the timer queue. It may fill the broker up to `share` times timerPendingMax."""
+        size = len(encode_properties(draft.properties)) + ROLL_BYTES
+        if size > PROPERTIES_BYTES_MAX:
+            raise MessageIllegal(f"the properties of a timer message would have {size} bytes, at most {PROPERTIES_BYTES_MAX} can be stored")
+        self._store.log.must_fit(record_size(len(draft.body), max(topic_size, len(TIMER_TOPIC)), size, HOST_V6_SIZE, HOST_V6_SIZE))
+        config, offset = self._config(), self._store.open_queue_nowait(TIMER_TOPIC, QUEUE).next_offset
+        limit = config.timer_pending_max
+        count = 0 if self.pending is None or offset < limit else len(self.pending) + offset - self.pending.scanned
+        if count >= limit * share and not draft.again:
+            complaint = f"timer message is under flow control, {count} timers are pending: send it later, or raise timerPendingMax"
+            raise RemoteProtocolError(complaint, ResponseCode.SYSTEM_ERROR)
+        self._storing()
+
+    def _storing(self) -> None:
+        self._service.look_at_clock()
+        self._store.look_at_clock()
+        self._eras.storing(self._queue.next_offset(), self._service.host.wall_ms(), steady_ms())
+
+    def arrived(self, queue_id: int, max_offset: int) -> None:
+        if queue_id == QUEUE or self.pending is None:
+            self._wake.set()
+
+    # --- out of it
+
+    async def run(self) -> None:
+        """Deliver until `stop`. It may run again after a role change. Raises `DiskFailed`."""
+        self._scope, self._ended, self._eras = trio.CancelScope(), trio.Event(), self._new_eras()
+        try:
+            with self._scope:
+                while True:
+                    try:
+                        await self._work()
+                    except DiskFull:
+                        pause_s = FULL_DISK_PAUSE_S  # no event reports free space
+                    except UNUSABLE as error:
+                        logger.error("timer messages wait: %s", error)
+                        pause_s = HELD_UP_PAUSE_S
+                    self.pending = None
+                    await trio.sleep(pause_s)
+        finally:
+            self.pending = None
+            self._ended.set()
+
+    def stop(self) -> None:
+        self._scope.cancel()
+
+    async def stopped(self) -> None:
+        self.stop()
+        if self._ended is not None:
+            await self._ended.wait()
+
+    async def _work(self) -> None:
+        await self._dispatched(PROGRESS_QUEUE)
+        await self._dispatched(QUEUE)
+        while not self._queue.next_offset():
+            await self._wake.wait()
+        pending, from_apache = await self._queue.load(self._eras)
+        await self._inherit(pending)
+        worker = Worker(self._service, pending, self.outlet)
+        if from_apache:
+            await worker.write([])  # slaves have only the log
+        self.pending = pending
+        while True:
+            known_at = trio.current_time()
+            await self._dispatched(QUEUE)  # a recall that was accepted by now may still wait for the flush or the slaves
+            self._wake.clear()
+            await self._queue.scan(pending)
+            worker.roll_below = self._roll_below
+            wake_at = await worker.step(known_at) if self._store.writable else known_at + FULL_DISK_PAUSE_S
+            await self._sleep_until(min(wake_at, known_at + SLEEP_MAX_S) if wake_at < inf else inf, known_at)
+
+    async def _sleep_until(self, wake_at: float, known_at: float) -> None:
+        if wake_at <= known_at:
+            await trio.lowlevel.checkpoint()
+            return
+        await trio.sleep(TICK_S)
+        with trio.move_on_at(wake_at):
+            await self._wake.wait()
+
+    async def _dispatched(self, queue_id: int) -> None:
+        """Wait until the queue shows all records that were appended so far."""
+        end = await loaded(self._store.disk, partial(self._queue.next_offset, queue_id))
+        while self._queue.span(queue_id).stop < min(end, self._queue.next_offset(queue_id)):
+            with trio.move_on_after(FULL_DISK_PAUSE_S):  # a full disk takes records back, and then nothing arrives
+                await self._wake.wait()
+
+    async def _inherit(self, pending: Pending) -> None:
+        """Set the clock of the first era. Its first or last timer may have been stored under a wrong clock, so the earlier time counts."""
+        end = self._eras.at(0, pending.scanned)[1]
+        if (floor := pending.floor()) < end:
+            times = [await self._queue.store_ms(offset) for offset in (floor, end - 1)]
+            self._eras.inherit(min(filter(None, times), default=1), steady_ms())
+
+    # --- for retention, Apache's slaves and operators
+
+    def needed_from(self) -> int:
+        """The log offset of the oldest record that is not done, or the log's end. Retention keeps the log from there on."""
+        with suppress(*UNUSABLE):
+            span = self._queue.span()
+            if not span:
+                return self._store.max_phy
+            if self.pending is not None:
+                floor, owed = self.pending.progress.floor, self.pending.progress.owed
+            else:
+                progress, apache = self._queue.last_progress()
+                if apache is not None and self._config().is_slave:
+                    return self._store.max_phy  # Apache's master rolls its timers in time
+                floor, owed = progress.floor, progress.owed
+            offset = max(span.start, min([floor, *owed]))
+            return next((phy for phy, _, _ in self._queue.units(offset, offset + 1)), self._store.max_phy)
+        return 0
+
+    def disk_is_filling(self) -> None:
+        """Roll the timers out of the oldest file of the log, because it may soon be deleted by force."""
+        if len(self._store.log.segments) > 2 and self._roll_below != (end := self._store.log.segments[0].end):
+            self._roll_below = end
+            self._wake.set()
+
+    def checkpoint(self) -> Checkpoint | None:
+        """The progress in Apache's terms. None while it is unknown."""
+        now_ms, pending = self._service.host.wall_ms(), self.pending
+        if pending is None:
+            return None if self._queue.next_offset() else Checkpoint(slot_ms(now_ms, self._config().timer_slot_ms), 0)
+        return Checkpoint(slot_ms(int(min(pending.earliest_ms, now_ms)), self._config().timer_slot_ms), pending.scanned)
+
+    def running_statistics(self) -> dict[str, str]:
+        """For GET_BROKER_RUNTIME_INFO. Apache has the first three keys."""
+        pending, outlet = self.pending, self.outlet
+        numbers = {
+            "timerReadBehind": 0 if pending is None else int(max(0, self._service.host.wall_ms() - pending.earliest_ms)) // 1000,
+            "timerOffsetBehind": 0 if pending is None else self._queue.span().stop - pending.scanned,
+            "timerCongestNum": 0 if pending is None else sum(map(len, pending.timers.values())),
+            "timerDeliveredTotal": outlet.delivered,
+            "timerCancelledTotal": outlet.cancelled,
+            "timerRolledTotal": outlet.rolled,
+            "timerLostTotal": outlet.lost,
+        }
+        return {key: str(number) for key, number in numbers.items()}

@@ -1,0 +1,137 @@
+"""Apache's timer files. trmq reads one of them when it takes a store over, and writes them at a clean stop.
+
+Without them, Apache's broker would deliver every timer of the log again (ref:features#M1).
+
+    config/timercheck   Apache's progress: `Checkpoint`. A copy at byte 64 shows later whether Apache has written since.
+                        At byte 128 trmq keeps the last checkpoint that Apache wrote.
+    timerlog/           one unit for each pending timer. The units of a slot are a linked list.
+    timerwheel          removed: Apache builds it again from the timer log
+
+Source: `TimerMessageStore#recover`, `#doEnqueue`; ref:features#2.2.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import AsyncIterator
+from contextlib import closing, suppress
+from typing import NamedTuple
+
+from trmq.durable_file import replace_file
+from trmq.errors import Unreadable
+from trmq.host import Disk
+from trmq.record import MAGIC_BLANK
+
+CHECK_PATH, LOG_FOLDER, WHEEL_NAME = "config/timercheck", "timerlog", "timerwheel"
+CHECK_FILE_SIZE, COPY_AT, KEPT_AT = 4096, 64, 128
+CHECK = struct.Struct(">7q")
+"""lastReadTimeMs, lastTimerLogFlushPos, lastTimerQueueOffset, masterTimerQueueOffset, and the three numbers of a DataVersion."""
+UNIT = struct.Struct(">iqiqiqiiq")
+"""Size, previous unit of the slot, magic, write time, delay, log offset, record size, hash of the topic, 0."""
+BLANK = struct.Struct(">iqI")
+DEFAULT, ROLL, DELETE = 1, 2, 4
+ROLL_WINDOW_SLOTS = 172_800
+
+
+class Checkpoint(NamedTuple):
+    """Below `queue_offset`, the timers of all slots before `read_ms` are done."""
+
+    read_ms: int
+    queue_offset: int
+
+    def encode(self) -> bytes:
+        """The flush position is 0, so that Apache reads its whole timer log."""
+        return CHECK.pack(self.read_ms, 0, self.queue_offset, self.queue_offset, 0, self.read_ms, 0)
+
+    @classmethod
+    def decode(cls, data: bytes) -> Checkpoint | None:
+        if len(data) < CHECK.size:
+            return None
+        read_ms, _, _, queue_offset, *_ = CHECK.unpack_from(data)
+        return cls(read_ms, queue_offset) if read_ms > 0 and queue_offset >= 0 else None
+
+
+class WheelEntry(NamedTuple):
+    slot_ms: int
+    phy: int
+    size: int
+    is_recall: bool = False
+
+
+def read_apache_progress(disk: Disk) -> Checkpoint | None:
+    """The last checkpoint of Apache's broker. trmq's own is not used: a truncation may have removed the deliveries that it counts."""
+    with suppress(Unreadable):
+        data = disk.head(CHECK_PATH, KEPT_AT + CHECK.size)
+        is_own = data[: CHECK.size] == data[COPY_AT : COPY_AT + CHECK.size]
+        return Checkpoint.decode(data[KEPT_AT:] if is_own else data)
+    return None
+
+
+async def save_apache_progress(disk: Disk, checkpoint: Checkpoint) -> None:
+    """A slave keeps the checkpoint of its Apache master. Raises `DiskFull`, `DiskFailed`."""
+    await replace_file(disk, CHECK_PATH, checkpoint.encode().ljust(CHECK_FILE_SIZE, b"\0"))
+
+
+class TimerLog:
+    """Encodes the units of a new timer log. Apache reads it from the slot `read_ms` on."""
+
+    def __init__(self, file_size: int, precision_ms: int, now_ms: int, earliest_ms: int) -> None:
+        self.file_size = file_size
+        self._window_ms = ROLL_WINDOW_SLOTS * precision_ms
+        self._now_ms = now_ms // precision_ms * precision_ms
+        self.read_ms = max(min(earliest_ms, self._now_ms), self._now_ms - self._window_ms)
+        self._past_ms = self.read_ms - precision_ms
+        self._last: dict[int, int] = {}
+        self._end = 0
+
+    def units(self, entries: list[WheelEntry]) -> bytes:
+        parts = []
+        for slot_ms, phy, size, is_recall in entries:
+            magic = DEFAULT | DELETE * is_recall
+            if slot_ms - self._now_ms >= self._window_ms:
+                slot_ms, magic = self._now_ms + self._window_ms // 2, magic | ROLL
+            parts.append(self._unit(max(slot_ms, self.read_ms), magic, phy, size))
+        return b"".join(parts)
+
+    def last_unit(self, phy: int, size: int) -> bytes:
+        """Apache reads the timer queue on from the record of the last unit. So that unit names the queue's last record, in a past slot."""
+        return self._unit(self._past_ms, DEFAULT, phy, size)
+
+    def _unit(self, slot_ms: int, magic: int, phy: int, size: int) -> bytes:
+        rest = self.file_size - self._end % self.file_size
+        blank = BLANK.pack(rest, 0, MAGIC_BLANK).ljust(rest, b"\0") if rest < UNIT.size + BLANK.size else b""
+        previous, self._last[slot_ms] = self._last.get(slot_ms, -1), self._end + len(blank)
+        self._end += len(blank) + UNIT.size
+        return blank + UNIT.pack(UNIT.size, previous, magic, self._now_ms, slot_ms - self._now_ms, phy, size, 0, 0)
+
+
+async def write_files(disk: Disk, log: TimerLog, pieces: AsyncIterator[bytes], queue_offset: int) -> None:
+    """Replace Apache's files. Until the last step, the checkpoint has Apache read the whole queue. So a crash loses no timer."""
+    kept = read_apache_progress(disk)
+    await _write_check(disk, Checkpoint(log.read_ms, 0), kept)
+    for name in disk.names(""):
+        if name.partition(".")[0] == WHEEL_NAME:
+            disk.remove(name)
+    for name in disk.names(LOG_FOLDER):
+        disk.remove(f"{LOG_FOLDER}/{name}")
+    await _write_log(disk, log.file_size, pieces)
+    await _write_check(disk, Checkpoint(log.read_ms, queue_offset), kept)
+
+
+async def _write_log(disk: Disk, file_size: int, pieces: AsyncIterator[bytes]) -> None:
+    end = 0
+    async for piece in pieces:
+        while piece:
+            part, piece = piece[: file_size - end % file_size], piece[file_size - end % file_size :]
+            with closing(disk.open(f"{LOG_FOLDER}/{end - end % file_size:020d}", file_size)) as file:
+                file.write_at(end % file_size, part)
+            end += len(part)
+    for name in disk.names(LOG_FOLDER):
+        with closing(disk.open(f"{LOG_FOLDER}/{name}")) as file:
+            await file.sync()
+    await disk.sync_all((), (LOG_FOLDER, "") if end else ("",))
+
+
+async def _write_check(disk: Disk, own: Checkpoint, kept: Checkpoint | None) -> None:
+    data = own.encode().ljust(COPY_AT, b"\0") * 2 + (b"" if kept is None else kept.encode())
+    await replace_file(disk, CHECK_PATH, data.ljust(CHECK_FILE_SIZE, b"\0"))

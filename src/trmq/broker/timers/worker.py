@@ -1,0 +1,234 @@
+"""`Worker`: delivers the timers that are due, rolls the old ones, and writes the progress. It lives as long as its `Pending` is true.
+
+It changes `Pending` before the commit. If the commit fails, the service builds a new one from the log.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+from math import inf
+
+import attrs
+import msgspec
+import trio
+
+from trmq.broker.detours import Draft, RealTopics
+from trmq.errors import MessageIllegal, Unreadable
+from trmq.host import Held
+from trmq.log import StoreService
+from trmq.log.clock import STEP_BACK_MS
+from trmq.log.cold_reads import loaded
+from trmq.message import TIMER_DEL_UNIQKEY, TIMER_ROLL_TIMES, TIMER_TOPIC, StoredMessage
+
+from .admission import QUEUE
+from .agenda import Agenda
+from .eras import Era
+from .pending import CANCELS_FOR_MS, Pending
+from .queue import PROGRESS_QUEUE, TimerQueue, owe
+
+logger = logging.getLogger("trmq.broker")
+
+BATCH_MAX, BATCH_BYTES = 128, 256 << 10
+ROLL_AGE_MIN_S, ROLL_AGE_MAX_S = 600.0, 86_000.0
+"""A timer is rolled at half the log's retention, within these limits. An Apache slave expects the copy of a long timer after a day."""
+OWED_RETRY_S = 10.0
+
+
+@attrs.define
+class Outlet:
+    """How timers leave the queue, and how many have left."""
+
+    real_topics: RealTopics
+    put: Callable[[Draft], object]
+    commit: Callable[[], Awaitable[None]]
+    storing: Callable[[], None]
+    """Called before a record is appended to the timer queue."""
+    delivered: int = 0
+    cancelled: int = 0
+    rolled: int = 0
+    lost: int = 0
+    """The record was gone or damaged, or its topic was deleted."""
+
+
+def steady_ms() -> int:
+    return int(trio.current_time() * 1000)
+
+
+class Worker:
+    """Its methods raise `DiskFull`, `DiskFailed`, or one of `UNUSABLE`."""
+
+    def __init__(self, service: StoreService, pending: Pending, outlet: Outlet) -> None:
+        self._service, self._store = service, service.store
+        self._queue = TimerQueue(service.store)
+        self._pending, self._outlet = pending, outlet
+        self.roll_below = 0
+        """Timers below this log offset are rolled at once, because the disk is filling up."""
+        self._oldest = -1, 0, 0
+        """The queue offset, log offset and store time of the record at the floor."""
+        self._retry_at = 0.0
+
+    async def step(self, known_at: float) -> float:
+        """Handle one batch of each kind. All recalls up to Trio time `known_at` are in `Pending`. Returns the time of the next step."""
+        pending, wake_at = self._pending, inf
+        for era, agenda in list(pending.timers.items()):
+            if agenda:
+                now_ms = self._now_ms(era) - (steady_ms() - int(known_at * 1000))
+                await self._deliver(era, agenda, now_ms)
+                if (first := agenda.first()) is not None:
+                    wake_at = min(wake_at, known_at + (first[0] - now_ms) / 1000)
+        wake_at = min(wake_at, await self._forget_cancels(), await self._retry_owed(), await self._roll())
+        pending.forget_eras()
+        return wake_at
+
+    def _now_ms(self, era: Era) -> int:
+        return self._pending.eras.now_ms(era, self._service.host.wall_ms(), steady_ms())
+
+    # --- delivery
+
+    async def _deliver(self, era: Era, agenda: Agenda, now_ms: int) -> None:
+        messages, size, last = [], 0, None
+        for _ in range(BATCH_MAX):
+            first = agenda.first()
+            if first is None or first[0] > now_ms or size >= BATCH_BYTES:
+                break
+            await self._read_cancels(first[0])
+            last = agenda.pop_until(now_ms)
+            if (message := await self._read(first[1])) is not None:
+                messages.append(message)
+                size += message.size
+        if last is not None:
+            self._pending.delivered(era, last)
+            await self.write([partial(self._put_real, message) for message in messages])
+
+    async def _read_cancels(self, until_ms: int) -> None:
+        pending = self._pending
+        while (entry := pending.unread.pop_until(until_ms)) is not None:
+            if entry[0] + CANCELS_FOR_MS >= pending.earliest_ms and (message := await self._read(entry[1])) is not None:
+                pending.note_cancel(entry, message)
+            if not len(pending.unread) % BATCH_MAX:
+                await trio.lowlevel.checkpoint()
+
+    async def _read(self, offset: int) -> StoredMessage | None:
+        try:
+            message = await self._queue.read(offset)
+        except Unreadable as error:
+            owe(self._pending, offset, error)
+            return None
+        if message is None:
+            self._lose(f"offset {offset} of {TIMER_TOPIC} has expired or is damaged")
+        return message
+
+    def _lose(self, why: str) -> None:
+        self._outlet.lost += 1
+        if self._outlet.lost.bit_count() == 1:
+            logger.error("a timer message cannot be delivered: %s (%d so far)", why, self._outlet.lost)
+
+    def _put_real(self, message: StoredMessage) -> None:
+        """The copy keeps all properties, as in Apache. Its TIMER_OUT_MS keeps it from a second detour."""
+        outlet = self._outlet
+        if self._pending.is_cancelled(message):
+            outlet.cancelled += 1
+        elif outlet.real_topics.deliver(message, message.properties):
+            outlet.delivered += 1
+        else:
+            outlet.lost += 1
+
+    async def _forget_cancels(self) -> float:
+        pending = self._pending
+        firsts = [first[0] for agenda in (pending.read, pending.unread) if (first := agenda.first())]
+        if not firsts:
+            return inf
+        now, now_ms = trio.current_time(), self._service.host.wall_ms()
+        if pending.forget_cancels(now_ms, 8 * BATCH_MAX):
+            return now
+        if not pending.earliest_ms < now_ms + CANCELS_FOR_MS and pending.floor() != pending.progress.floor:
+            await self.write([])  # no delivery will say soon that retention may go on
+        return now + max(CANCELS_FOR_MS, min(firsts) + CANCELS_FOR_MS + 1 - now_ms) / 1000
+
+    async def _retry_owed(self) -> float:
+        """A record that can be read again is appended to the timer queue once more."""
+        owed = self._pending.progress.owed
+        if owed and trio.current_time() >= self._retry_at:
+            self._retry_at = trio.current_time() + OWED_RETRY_S
+            for offset in list(owed):
+                try:
+                    message = await self._queue.read(offset)
+                except Unreadable:
+                    continue
+                owed.remove(offset)
+                await self.write([] if message is None else [partial(self._put_again, message)])
+        return self._retry_at if owed else inf
+
+    # --- rolling
+
+    async def _roll(self) -> float:
+        """Copy the oldest records to the queue's end, before retention wants their file. Returns when to look again."""
+        pending, now = self._pending, trio.current_time()
+        if not len(pending):
+            return inf
+        if self._oldest[0] < pending.progress.floor:
+            self._oldest = await self._look_at(pending.floor())
+        if (wait_s := self._rolls_in_s(*self._oldest)) > 0:
+            return now + wait_s
+        messages, size, last, timers = [], 0, None, pending.is_timer()
+        for offset in pending.oldest()[:BATCH_MAX]:
+            self._oldest = await self._look_at(offset)
+            if size >= BATCH_BYTES or self._rolls_in_s(*self._oldest) > 0:
+                break
+            last, message = offset, await self._read(offset)
+            if message is not None and (offset in timers or TIMER_DEL_UNIQKEY in message.properties):
+                messages.append(message)
+                size += message.size
+        if last is not None:
+            pending.rolled(last)
+            await self.write([partial(self._put_again, message) for message in messages])
+        return now
+
+    async def _look_at(self, offset: int) -> tuple[int, int, int]:
+        units = await loaded(self._store.disk, partial(self._queue.units, offset, offset + 1))
+        return offset, units[0][0] if units else 0, await self._queue.store_ms(offset) or 0
+
+    def _rolls_in_s(self, offset: int, phy: int, store_ms: int) -> float:
+        age_s = min(max(self._store.config.reserve_ms / 2000, ROLL_AGE_MIN_S), ROLL_AGE_MAX_S)
+        now_ms = self._now_ms(self._pending.eras.at(offset, offset + 1)[0])
+        if self._service.host.wall_ms() - now_ms > STEP_BACK_MS:
+            return age_s  # the copy would follow the present clock, and be early
+        return 0.0 if phy < self.roll_below else age_s - (now_ms - store_ms) / 1000
+
+    def _put_again(self, message: StoredMessage) -> None:
+        times = message.properties.get(TIMER_ROLL_TIMES, "")
+        properties = {**message.properties, TIMER_ROLL_TIMES: str(int(times) + 1 if times.isdecimal() else 1)}
+        self._outlet.storing()
+        self._outlet.put(Draft.copy_of(message, TIMER_TOPIC, QUEUE, properties))
+        self._outlet.rolled += 1
+
+    # --- the log
+
+    async def write(self, appends: list[Callable[[], None]]) -> None:
+        """Append records, and then the progress that counts them. A stop in between would deliver them again."""
+        with trio.CancelScope(shield=True):
+            for append in (*appends, self._put_progress):
+                while (held := self._try(append)) is not None:
+                    await self._outlet.commit()
+                    await held.over()
+            await self._outlet.commit()
+        if self._store.config.sync_flush:
+            await self._service.flushed.reach(self._store.max_phy)
+        if self._store.keys_behind:
+            await self._service.keys_indexed()
+
+    def _try(self, append: Callable[[], None]) -> Held | None:
+        try:
+            append()
+        except Held as held:
+            return held
+        except MessageIllegal as error:
+            self._lose(str(error))
+        return None
+
+    def _put_progress(self) -> None:
+        progress = self._pending.progress
+        progress.floor = self._pending.floor()
+        self._outlet.put(Draft(TIMER_TOPIC, PROGRESS_QUEUE, msgspec.json.encode(progress), {}))

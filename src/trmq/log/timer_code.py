@@ -1,0 +1,42 @@
+"""The queue unit of a timer message holds its time of delivery. So the timer queue is also the index of all timers.
+
+    code = due_ms << 2 | kind
+
+Apache writes the hash of the tag there, and does not use it. Such a code has 32 bits, and the record must be read instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from trmq.message import TIMER_DEL_UNIQKEY, TIMER_DELAY_MS, TIMER_DELAY_SEC, TIMER_DELIVER_MS, TIMER_OUT_MS, TIMER_ROLL_TIMES
+
+KIND_BITS = 2
+KIND_MASK = (1 << KIND_BITS) - 1
+TIMER, RECALL, ROLLED = 0, 1, 2
+"""A rolled timer is the copy of an earlier one, and replaces it."""
+CODE_MIN = 1 << 31
+DUE_MS_MAX = 1 << 50
+SLOT_MS_MAX = 1000
+"""Every timer is due at most this long after its TIMER_OUT_MS, whatever timerPrecisionMs was."""
+
+
+def asked_ms(properties: Mapping[str, str], now_ms: int) -> int | None:
+    """The time that a message asks for, None if it has no timer property. Raises `ValueError`."""
+    if TIMER_DELAY_SEC in properties:
+        return now_ms + int(properties[TIMER_DELAY_SEC]) * 1000
+    if TIMER_DELAY_MS in properties:
+        return now_ms + int(properties[TIMER_DELAY_MS])
+    return int(properties[TIMER_DELIVER_MS]) if TIMER_DELIVER_MS in properties else None
+
+
+def timer_code(properties: Mapping[str, str], store_ms: int) -> int | None:
+    """The code of a record in the timer topic, None if it is no timer."""
+    try:
+        out_ms, asked = int(properties[TIMER_OUT_MS]), asked_ms(properties, store_ms)
+    except (KeyError, ValueError):
+        return None
+    latest = out_ms + SLOT_MS_MAX  # a rolled copy has a later store time, so its delay ends too late
+    due_ms = latest if asked is None else max(out_ms + 1, min(asked, latest))
+    kind = RECALL if TIMER_DEL_UNIQKEY in properties else ROLLED if TIMER_ROLL_TIMES in properties else TIMER
+    return max(CODE_MIN, min(due_ms, DUE_MS_MAX)) << KIND_BITS | kind

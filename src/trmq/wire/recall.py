@@ -1,0 +1,30 @@
+"""The recall handle: the text with which a producer cancels a timer message.
+
+Source: ref:features#2.4; `RecallMessageHandle`.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode, urlsafe_b64encode
+from typing import NamedTuple
+
+
+class RecallHandle(NamedTuple):
+    """`out_ms` is the message's TIMER_OUT_MS. The text has one millisecond more, which Apache rounds down to the same slot."""
+
+    topic: str
+    broker_name: str
+    out_ms: int
+    unique_key: str
+
+    def encode(self) -> str:
+        return urlsafe_b64encode(f"v1 {self.topic} {self.broker_name} {self.out_ms + 1} {self.unique_key}".encode()).decode()
+
+    @classmethod
+    def decode(cls, text: str) -> RecallHandle | None:
+        """None if the text is no handle."""
+        try:
+            version, topic, broker_name, at_ms, unique_key = b64decode(text + "==", b"-_").decode().split(" ", 4)
+            return cls(topic, broker_name, int(at_ms) - 1, unique_key) if version == "v1" and unique_key else None
+        except ValueError:
+            return None
