@@ -60,6 +60,7 @@ nav:
       - how-to/typed-messages.md
       - how-to/batching.md
       - how-to/filters.md
+      - how-to/pop.md
       - how-to/pause-and-seek.md
       - how-to/tracing.md
       - how-to/errors.md

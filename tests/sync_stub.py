@@ -28,8 +28,9 @@ HIDDEN = {
     "Consumer": "open close detach offer moved reset gained lost acked nacked put_back abandoned after_failure brokers_changed "
     "rebalance_soon heartbeat take_again",
     "Controls": "instance subscriptions assignment ready handled",
-    "Delivery": "again cache owner state",
+    "Delivery": "again cache handle owner state",
     "Reader": "open",
+    "SimpleConsumer": "open finish acked nacked put_back abandoned after_failure brokers_changed rebalance_soon heartbeat",
 }
 """Members that only the client itself uses."""
 ATTRIBUTES = {"Client": "admin: Admin", "Consumer": "group: str; acked_count: int; nacked_count: int"}

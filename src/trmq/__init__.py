@@ -25,6 +25,7 @@ if TYPE_CHECKING:
         Received,
         SendResult,
         SendStatus,
+        SimpleConsumer,
         Sql,
         Topic,
     )
@@ -54,6 +55,7 @@ __all__ = [
     "SendFailed",
     "SendResult",
     "SendStatus",
+    "SimpleConsumer",
     "Sql",
     "Topic",
     "TrmqError",
@@ -72,6 +74,7 @@ _HOME = {
     **dict.fromkeys(("Health", "PendingSend"), "client"),
     "MessageQueue": "message",
     "Sql": "client",
+    "SimpleConsumer": "client",
     "Topic": "client",
     "connect": "entry",
     "make_converter": "structuring",

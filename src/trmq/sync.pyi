@@ -95,6 +95,25 @@ class Client:
     def reader(self, topic: str, *, group: str | None = None, filter: str = "*") -> Reader:
         """Read a topic's queues by offset, without joining a consumer group. `committed` and `commit` need a `group`."""
 
+    def simple_consumer(
+        self,
+        topic: Topics,
+        *,
+        group: str,
+        filter: str = "*",
+        invisible: float = 30.0,
+        orderly: bool = False,
+        from_where: FromWhere | str = ...,
+        batch: int = 1,
+        raise_errors: bool = False,
+    ) -> SimpleConsumer:
+        """A member of `group` that takes single messages from all queues, as workers take jobs. It needs brokers of RocketMQ 5.
+
+        `invisible`: the seconds for which no other member gets a received message. Without an ack it then comes again. `orderly`: a queue
+        gives nothing while one of its messages is invisible. `from_where`: where a new group starts, "last" or "first". `batch`: how many
+        messages a loop fetches at once, up to 32; use more than 1 if a message takes only milliseconds. The other arguments are those of
+        `consumer`."""
+
     @property
     def client_id(self) -> str:
         """The name under which brokers and `trmq group show` know this client."""
@@ -493,6 +512,38 @@ class Reader:
     def put_back(self, messages: Sequence[Received]) -> None:
         """Move the positions back before these messages of the last `getmany`, so that they are read again."""
 
+    def __enter__(self) -> Self: ...
+    def __exit__(self, *error: object) -> None: ...
+    def close(self) -> None:
+        """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
+
+class SimpleConsumer:
+    """Opened by `Client.simple_consumer`. Iterate it like a `Consumer`, or call `receive` and `ack`.
+
+    `message.ack()`, `nack()` and `with message` only record the decision, and it is sent in the background. `consumer.ack(message)`
+    waits for the broker. A message without a decision comes again after its invisible time."""
+
+    def receive(self, max_messages: int = 1, *, timeout: float | None = None) -> list[Delivery]:
+        """Wait for 1 to `max_messages` (at most 32) messages. The list is empty after `timeout` seconds, and after `stop`.
+
+        Raises `RemoteRefused` if a broker cannot serve this consumer, and `ConnectionLost` if the consumer is closed.
+        """
+
+    def ack(self, /, *messages: Delivery, timeout: float = 10.0) -> None:
+        """Acknowledge messages, and wait until their brokers have stored that.
+
+        Raises `RemoteRefused` (code 208) if a message was delivered again meanwhile. Apache's broker does not report that. After
+        `ConnectionLost` or `RequestTimeout` the call may be repeated.
+        """
+
+    def change_invisible_time(self, message: Delivery, /, seconds: float, *, timeout: float = 10.0) -> None:
+        """Keep the message invisible for `seconds` from now: to work longer on it, or to have it come again then. Raises like `ack`."""
+
+    def stop(self) -> None:
+        """Hand out no more messages. Each loop over this consumer ends."""
+
+    def __iter__(self) -> Self: ...
+    def __next__(self) -> Delivery: ...
     def __enter__(self) -> Self: ...
     def __exit__(self, *error: object) -> None: ...
     def close(self) -> None:

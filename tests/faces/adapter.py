@@ -71,6 +71,8 @@ async def held(program: Program, opener: Callable[..., Any], *args: Any, **optio
 
 
 def adapt(program: Program, value: Any) -> Any:
+    if isinstance(value, list) and value and isinstance(value[0], BlockingDelivery):
+        return [Message(program, each) for each in value]
     if isinstance(value, BlockingDelivery):
         return Message(program, value)
     return Adapter(program, value) if isinstance(value, Proxy) else value

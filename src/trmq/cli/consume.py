@@ -10,7 +10,7 @@ from typing import Any
 
 import trio
 
-from trmq.client import Client, Consumer, FromWhere, Reader, Sql
+from trmq.client import Client, Consumer, FromWhere, Reader, SimpleConsumer, Sql
 from trmq.errors import ConfigError
 
 from .bodies import Bodies
@@ -34,6 +34,7 @@ def consume(
     timeout: float | None = None,
     broadcasting: bool = False,
     orderly: bool = False,
+    pop: bool = False,
     peek: bool = False,
     namesrv: NameServer = None,
     output: Format = Output.table,
@@ -62,6 +63,8 @@ def consume(
         Receive every message, independently of the other members.
     orderly
         Consume each queue in order, under a broker lock.
+    pop
+        Take single messages from all queues, as a simple consumer does. Use it for a group that pops, or a priority topic.
     peek
         Read from the beginning, or --from, without being a member of any group; nothing is acknowledged. Stops at the end.
     """
@@ -87,6 +90,12 @@ def consume(
     async def take(mq: Client) -> None:
         """Consume as a group member. A message that could not be printed is not acknowledged, so the group gets it again."""
         await mq.admin.cluster()  # fail now if the cluster is unreachable; the consumer would wait for it
+        if pop:
+            if broadcasting or since_ms is not None:
+                raise ConfigError("--pop goes neither with --broadcasting nor with a time in --from")
+            async with mq.simple_consumer(topic, group=name, filter=filter, from_where=where, orderly=orderly) as popping:
+                await put_arriving(popping, count, timeout, bodies, output)
+            return
         async with mq.consumer(
             topic, group=name, filter=filter, from_where=where, from_ms=since_ms, broadcasting=broadcasting, orderly=orderly
         ) as consumer:
@@ -103,7 +112,9 @@ def consume(
     return with_client(work, namesrv)
 
 
-async def put_arriving(consumer: Consumer, left: int | None, timeout: float | None, bodies: Bodies, output: Output) -> None:
+async def put_arriving(
+    consumer: Consumer | SimpleConsumer, left: int | None, timeout: float | None, bodies: Bodies, output: Output
+) -> None:
     """Print and acknowledge at most `left` messages. Stops after `timeout` seconds without a message."""
     while left is None or left > 0:
         message = None

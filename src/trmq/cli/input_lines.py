@@ -33,11 +33,12 @@ class Line:
     properties: dict[str, str] | None = None
     sharding_key: str | None = None
     delay_level: int | None = None
+    priority: int | None = None
     delay: float | None = None
     deliver_at: str | None = None
 
 
-EXPECTED = {"keys": "a list of strings", "properties": "an object of strings", "delay_level": "a number", "delay": "a number of seconds"}
+EXPECTED = {"keys": "a list of strings", "properties": "an object of strings", "delay_level": "a number", "priority": "a number", "delay": "a number of seconds"}
 """For the error message. The other fields are strings."""
 CONSUMED = {
     "message_id",
@@ -108,6 +109,7 @@ def parse(producer: Producer, topic: str, line: bytes, number: int, jsonl: bool,
             keys=(given.keys or ()) if found.keys is None else found.keys,
             properties={name: value for name, value in (found.properties or {}).items() if name not in RESERVED},
             sharding_key=found.sharding_key,
+            priority=found.priority,
             delay_level=found.delay_level or 0,
             delay=timed.delay,
             deliver_at=None if timed.deliver_at is None else _time(timed.deliver_at),

@@ -57,7 +57,7 @@ def produce(
     deliver_at
         Deliver each message at this time, such as 2030-01-31T08:00:00+08:00. Without a zone it is local time.
     jsonl
-        Lines are JSON objects with body, tag, keys, properties, delay_level, delay, deliver_at, sharding_key.
+        Lines are JSON objects with body, tag, keys, properties, delay_level, delay, deliver_at, sharding_key, priority.
     quiet
         Print nothing per message.
     """

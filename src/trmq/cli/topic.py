@@ -37,6 +37,7 @@ def create_topic(
     queues: int | None = None,
     perm: int | None = None,
     order: bool | None = None,
+    priority: bool = False,
     cluster: str | None = None,
     broker: str | None = None,
     yes: bool = False,
@@ -58,6 +59,8 @@ def create_topic(
         2 write, 4 read, 6 both. [default: unchanged; new topic: 6]
     order
         Mark it as an order topic; --order=false removes the mark. [default: unchanged; new topic: False]
+    priority
+        Make it a priority topic. Each queue is one priority.
     cluster
         Only on this cluster's brokers.
     broker
@@ -73,7 +76,10 @@ def create_topic(
                 f"topic {topic} exists with {before} queues on a broker; with {queues} consumers would not see {messages:,} of its "
                 f"messages: add --yes to do it, or --queues {before}"
             )
-        await mq.admin.create_topic(topic, queues=queues, perm=perm, order=order, cluster=cluster, broker=broker, shrink=True)
+        kind = {"message.type": "PRIORITY"} if priority else None
+        await mq.admin.create_topic(
+            topic, queues=queues, perm=perm, order=order, cluster=cluster, broker=broker, attributes=kind, shrink=True
+        )
         if before and queues is None:
             print(f"topic {topic} is set, and keeps its queues")
             return

@@ -10,6 +10,7 @@ from .options import FromWhere
 from .outbox import PendingSend
 from .producer import Producer
 from .reader import Reader
+from .simple_consumer import SimpleConsumer
 from .topic import Topic
 
 __all__ = [
@@ -25,6 +26,7 @@ __all__ = [
     "Received",
     "SendResult",
     "SendStatus",
+    "SimpleConsumer",
     "Sql",
     "Topic",
     "connect",

@@ -21,7 +21,6 @@ from trmq.errors import CLIENT_CLOSED, ConfigError, ConnectionLost
 from trmq.host import Address, Host
 
 from .admin import Admin
-from .consuming import Consuming
 from .delivery import Delivery
 from .failover import RETRIES
 from .group_retry import GroupSender
@@ -30,6 +29,7 @@ from .instance import Instance
 from .options import check_group_name, subscriptions_of
 from .outbox import Outbox
 from .packing import COMPRESS_OVER
+from .popping import Popping
 from .producer import Producer
 from .reader import Reader
 from .scopes import open_scope
@@ -59,7 +59,7 @@ def parse_name_servers(text: str | Sequence[str]) -> list[Address]:
     return found
 
 
-class Client(Consuming):
+class Client(Popping):
     """Opens producers, consumers and readers, and holds `admin`. `connect` yields it."""
 
     def __init__(self, instance: Instance, drain_timeout: float, tracing: bool | TracerProvider = False) -> None:

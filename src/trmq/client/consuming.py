@@ -25,6 +25,7 @@ from .process_queue import CacheLimits
 from .scopes import open_scope
 from .sender import Sender
 from .serving import check_serving, serve
+from .simple_consumer import SimpleConsumer
 
 Topics = str | Sequence[str] | Mapping[str, str]
 STRATEGIES = {"average": rebalance.average, "circular": rebalance.circular, "consistent_hash": rebalance.consistent_hash}
@@ -40,6 +41,8 @@ class Consuming:
         self._handlers: dict[Consumer, trio.CancelScope] = {}
         """The cancel scope of the handlers, for each consumer that `serve` opened."""
         self._opening: dict[Consumer, trio.CancelScope] = {}
+        self._popping: dict[SimpleConsumer, tuple[trio.CancelScope, trio.Event]] = {}
+        """Each with the scope of its opening, and an event that is set when it has closed."""
         self._opened = Broadcast()
         self._left = self._stopping = False
         instance.feature(ConsumerRequests)
@@ -200,6 +203,7 @@ class Consuming:
         that take longer than `drain_timeout` are cancelled. Producers stay open, so handlers can still send.
         """
         self._stopping = True
+        self._stop_popping()
         for consumer in self._consumers:
             consumer.client_stops = True
             if consumer in self._opening:
@@ -208,6 +212,11 @@ class Consuming:
                 consumer.stop()
         for consumer, scope in self._handlers.items():
             scope.deadline = min(scope.deadline, trio.current_time() + consumer.options.drain_timeout)
+
+    def _stop_popping(self) -> None:
+        for consumer, (opening, _) in self._popping.items():
+            opening.cancel()
+            consumer.stop()
 
     @property
     def stopping(self) -> bool:
@@ -219,12 +228,16 @@ class Consuming:
         Slow `serve` handlers are cancelled while the connections are open; otherwise their queues would stay locked. An application's own
         loop cannot be cancelled from here, so this method hands over its queues."""
         self._left = True
+        self._stop_popping()
         for consumer in self._consumers:
             consumer.stop()
         await self._until_left([consumer for consumer in self._consumers if consumer.opened])
         for scope in self._handlers.values():
             scope.cancel()
         await self._until_left(list(self._handlers))
+        with trio.move_on_after(self._drain_timeout, shield=True):
+            for _, left in list(self._popping.values()):
+                await left.wait()
         with trio.move_on_after(self._drain_timeout, shield=True):
             held = [(consumer.assignment, name) for consumer in self._consumers for name in sorted(consumer.assignment.brokers)]
             await ask_each(held, lambda each: each[0].hand_over(each[1], at_work=True))

@@ -17,6 +17,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self
 
 from trmq.message import DELAY_LEVELS_MS
+from trmq.wire.pop import Handle
 
 from .messages import Received
 from .process_queue import ProcessQueue
@@ -67,9 +68,11 @@ class Delivery(Received, Generic[V]):
     b'good' 0 1 1
     """
 
-    __slots__ = ("cache", "owner", "served_by", "state", "value")
+    __slots__ = ("cache", "handle", "owner", "served_by", "state", "value")
 
     cache: ProcessQueue[Delivery]
+    handle: Handle
+    """In place of `cache`, if a `SimpleConsumer` has received the message."""
     owner: DeliveryOwner
     served_by: str
     """The address of the master or slave from which the message was read."""

@@ -25,6 +25,7 @@ from trmq.message import (
     KEYS,
     NAME_SEPARATOR,
     ORIGIN_MESSAGE_ID,
+    PRIORITY,
     PROPERTY_SEPARATOR,
     RETRY_PREFIX,
     RETRY_TOPIC,
@@ -65,6 +66,7 @@ class MessageOptions(TypedDict, total=False):
     delay         delivered after this time: seconds, or a timedelta; `Producer.recall` can cancel it
     deliver_at    delivered at this time: a datetime, or seconds since the epoch
     sharding_key  messages with the same key go to the same queue, in order
+    priority      0 or more, in a priority topic: simple consumers get higher numbers first
     flag          a number that RocketMQ only carries
     wait          False: the broker answers before flush and replication
     """
@@ -76,6 +78,7 @@ class MessageOptions(TypedDict, total=False):
     delay: float | timedelta | None
     deliver_at: datetime | float | None
     sharding_key: str | None
+    priority: int | None
     flag: int
     wait: bool
 
@@ -128,6 +131,7 @@ def make_message(
     delay: float | timedelta | None = None,
     deliver_at: datetime | float | None = None,
     sharding_key: str | None = None,
+    priority: int | None = None,
     flag: int = 0,
     wait: bool = True,
 ) -> Message:
@@ -149,11 +153,21 @@ def make_message(
     text = f"{UNIQ_KEY}\x01{unique_key}\x02{WAIT}\x01{'true' if wait else 'false'}\x02"
     if timed := delay is not None or deliver_at is not None:
         properties = with_timer(properties or {}, delay_level, delay, deliver_at)
+    if priority is not None:
+        properties = {**(properties or {}), PRIORITY: _priority_text(priority, timed or bool(delay_level) or sharding_key is not None)}
     if tag or keys or properties or delay_level or sharding_key is not None:
         text += _encode_extra(tag, keys, properties, delay_level, sharding_key)
         if len(text) > SENT_PROPERTIES_BYTES_MAX // 4 and len(text.encode()) > SENT_PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the properties take {len(text.encode())} bytes; at most {SENT_PROPERTIES_BYTES_MAX} are allowed")
     return Message(topic, data, unique_key, text, sharding_key, flag, delay_level > 0 or timed)
+
+
+def _priority_text(priority: int, has_own_queue: bool) -> str:
+    if not isinstance(priority, int) or not 0 <= priority < 1 << 31:
+        raise MessageIllegal(f"priority {priority!r} must be a whole number, 0 or more")
+    if has_own_queue:
+        raise MessageIllegal("a broker ignores the priority of a message with a delay or a sharding_key: give only one of them")
+    return f"{priority:d}"
 
 
 def _utf8(what: str, text: str) -> bytes:

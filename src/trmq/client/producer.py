@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Unpack
 import trio
 
 from trmq.errors import MessageIllegal, TrmqError
-from trmq.message import RETRY_PREFIX, MessageQueue
+from trmq.message import PRIORITY, RETRY_PREFIX, MessageQueue
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode
 
@@ -302,6 +302,8 @@ def _check_batch(topic: str, parts: Sequence[Message]) -> None:
     for part in parts:
         if part.topic != topic:
             raise MessageIllegal(f"the batch is for topic {topic!r} but holds a message for {part.topic!r}; send one batch per topic")
+        if f"\x02{PRIORITY}\x01" in part.properties:
+            raise MessageIllegal("a broker ignores priorities in a batch; send those messages one by one")
         if part.delayed:
             raise MessageIllegal("a batch cannot hold delayed messages; send those one by one")
 

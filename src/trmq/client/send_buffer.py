@@ -23,7 +23,7 @@ from typing import Generic, TypeVar
 import attrs
 
 from trmq.errors import ConfigError
-from trmq.message import TRAN_MSG, WAIT, MessageQueue, java_hash
+from trmq.message import PRIORITY, TRAN_MSG, WAIT, MessageQueue, java_hash
 from trmq.wire.batch import FIXED_SIZE
 
 from .messages import Message
@@ -31,7 +31,7 @@ from .retry import shard
 
 BATCH_BYTES, BATCH_BYTES_MAX, BATCH_MESSAGES_MAX = 256 << 10, 1 << 20, 1000
 BUFFER_MESSAGES, BUFFER_BYTES = 10_000, 32 << 20
-DETOUR = re.compile(f"\x02(TIMER_\\w+|{TRAN_MSG})\x01")
+DETOUR = re.compile(f"\x02(TIMER_\\w+|{TRAN_MSG}|{PRIORITY})\x01")
 """Finds the properties that brokers refuse or ignore in a batch."""
 NO_WAIT = f"\x02{WAIT}\x01false\x02"
 

@@ -199,6 +199,8 @@ def _wrapper(kind: Any) -> Callable[[Guest, Any], Any] | None:
 
 def wrap(guest: Guest, value: Any) -> Any:
     kind: Any = type(value)
+    if kind is list and value and isinstance(value[0], Delivery):
+        return [_delivery(guest, each) for each in value]
     wrapper = _wrapper(kind)
     return value if wrapper is None else wrapper(guest, value)
 

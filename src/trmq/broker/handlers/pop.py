@@ -18,6 +18,7 @@ from trmq.broker.holds import ANY_QUEUE, Hold
 from trmq.broker.pop.progress import Place
 from trmq.broker.pop.search import Search, Terms
 from trmq.broker.state import BrokerState
+from trmq.broker.subscription import parse
 from trmq.errors import DiskFailed, RemoteProtocolError
 from trmq.host import Held
 from trmq.log.cold_reads import LOADS_MAX, read_nowait
@@ -129,7 +130,7 @@ class Poll:
         return self.header.invisible_time
 
     def terms(self) -> Terms:
-        """Raises the refusal of the first rule that fails. Permissions and filters are those of a pull."""
+        """Raises the refusal of the first rule that fails. Permissions are those of a pull. As with Apache, SQL92 needs no switch."""
         broker, header = self.broker, self.header
         if not 0 < header.max_msg_nums <= MESSAGES_MAX:
             raise _invalid(f"maxMsgNums is {header.max_msg_nums}: a pop may ask for 1 to {MESSAGES_MAX} messages")
@@ -137,10 +138,9 @@ class Poll:
         if len(header.attempt_id or "") > ATTEMPT_CHARS_MAX:
             raise _invalid(f"attemptId may have {ATTEMPT_CHARS_MAX} characters")
         place = header.consumer_group, header.topic, max(header.queue_id, 0)
-        as_pull = PullMessage(*place, 0, 1, PULL_SUBSCRIPTION, 0, 0, sub_version=0)
-        if header.exp:
-            as_pull.subscription, as_pull.expression_type = header.exp, header.exp_type
-        wanted, size = pull.check(broker, as_pull).filter, broker.config.max_transfer_bytes_on_message_in_memory
+        pull.check(broker, PullMessage(*place, 0, 1, PULL_SUBSCRIPTION, 0, 0, sub_version=0))
+        wanted = parse(header.topic, header.exp, header.exp_type).filter if header.exp else None
+        size = broker.config.max_transfer_bytes_on_message_in_memory
         orderly, from_first = bool(header.order), header.init_mode == FROM_FIRST
         attempt = (header.attempt_id or "") if orderly else ""
         return Terms(header.max_msg_nums, size, wanted, leases_max(broker), self.invisible_ms, from_first, orderly, attempt)

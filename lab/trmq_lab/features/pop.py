@@ -1,0 +1,92 @@
+"""Pop consumption: two groups of simple consumers ack most messages, keep some for longer, and forget others."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import count
+
+import trio
+
+import trmq
+from trmq.wire.bodies import encode_body
+from trmq.wire.bodies.group import SubscriptionGroupConfig
+from trmq.wire.codes import RequestCode
+from trmq_lab.features.play import Feature, Run
+from trmq_specs import pop
+
+TOPIC, INVISIBLE_S, LONGER_S, CALM_S, END_S = "Jobs", 2.0, 4.0, 7.0, 90.0
+RETRIES_MAX = {"workers": 2, "orderly": 16}
+POISON = 11
+"""The workers never ack a message whose id is a multiple of this."""
+
+
+class Story:
+    def __init__(self, run: Run, mq: trmq.Client) -> None:
+        self.run, self.mq, self.calm = run, mq, 1
+        self.acks_last = not (run.plan.manual and "full" in run.plan.kinds)
+
+    async def produce(self) -> None:
+        queues = (await self.mq.admin.route(TOPIC)).publish
+        async with self.mq.producer() as producer:
+            for id in count():
+                if not self.run.striking:
+                    return
+                with suppress(trmq.TrmqError):
+                    sent = await producer.send(TOPIC, str(id), queue=self.run.rng.choice(queues))
+                    if sent.status is trmq.SendStatus.SEND_OK:
+                        self.run.note(pop.JobSent(trio.current_time(), id, sent.queue.queue_id))
+                await trio.sleep(self.run.rng.random() * 0.8)
+
+    async def consume(self, group: str) -> None:
+        """The members share one client. So its answers come in order, and no delivery is older than an ack that came before it."""
+        options = self.mq.simple_consumer(TOPIC, group=group, invisible=INVISIBLE_S, orderly=group == "orderly", from_where="first")
+        async with options as consumer, trio.open_nursery() as nursery:
+            while True:
+                for message in await consumer.receive(1 if group == "orderly" else 4):
+                    place = int(message.body), message.queue.queue_id
+                    self.run.note(pop.JobReceived(trio.current_time(), group, *place, message.reconsume_times, self.calm))
+                    nursery.start_soon(self.work, consumer, message)
+
+    async def work(self, consumer: trmq.SimpleConsumer, message: trmq.Delivery) -> None:
+        run, group, id, dice = self.run, consumer.group, int(message.body), self.run.rng.random()
+        run.note(pop.JobKept(began := trio.current_time(), group, id, INVISIBLE_S))
+        with suppress(trmq.TrmqError):
+            if group == "workers" and not id % POISON:
+                await consumer.change_invisible_time(message, LONGER_S, timeout=1.0)
+                run.note(pop.JobKept(began, group, id, LONGER_S))
+            elif dice > 0.1:
+                await trio.sleep(INVISIBLE_S * 1.2 if dice > 0.95 else dice / 10)
+                run.note(pop.JobDone(trio.current_time(), group, id))
+                await consumer.ack(message)
+                if self.acks_last:
+                    run.note(pop.JobAcked(trio.current_time(), group, id))
+
+    async def dead_letters(self, group: str) -> frozenset[int]:
+        found: set[int] = set()
+        with suppress(trmq.RouteNotFound):
+            async with self.mq.reader(f"%DLQ%{group}") as reader:
+                while messages := await reader.getmany(32):
+                    found.update(int(message.body) for message in messages)
+        return frozenset(found)
+
+
+async def story(run: Run) -> None:
+    for group, retries in RETRIES_MAX.items():
+        body = encode_body(SubscriptionGroupConfig(group, retry_max_times=retries))
+        await run.ask(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, None, body)
+    await run.create_topic(TOPIC, queues=3)
+    told = Story(run, await run.connect())
+    run.nursery.start_soon(told.produce)
+    for group in RETRIES_MAX:
+        run.nursery.start_soon(told.consume, group)
+    await trio.sleep(CALM_S)
+    told.calm = 0
+    await run.strike()
+    await trio.sleep(CALM_S)
+    told.calm = 2
+    await trio.sleep(END_S - CALM_S)
+    for group, retries in RETRIES_MAX.items():
+        run.note(pop.JobsEnded(trio.current_time(), group, group == "orderly", retries, await told.dead_letters(group)))
+
+
+FEATURE = Feature(story, page=pop)

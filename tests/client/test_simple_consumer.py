@@ -1,0 +1,133 @@
+"""`SimpleConsumer`, and the priority of a send."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+import trmq
+from client.lab import running
+
+
+async def test_members_share_one_queue_and_get_what_another_did_not_ack(autojump_clock: MockClock) -> None:
+    async with running() as lab, lab.connect() as mq, lab.connect("other") as other, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        await producer.send_batch("T", [b"1", b"2", b"3"])
+        async with mq.simple_consumer("T", group="g", invisible=20) as one, other.simple_consumer("T", group="g") as two:
+            assert len(await mq.admin.members("g")) == 2
+            slow, kept = await one.receive(2)
+            await one.change_invisible_time(kept, 60)
+            await two.ack(*await two.receive(32))
+            assert await two.receive(timeout=15) == []
+            (again,) = await two.receive(32, timeout=10)
+            assert (again.body, again.reconsume_times) == (b"1", 1)
+            with pytest.raises(trmq.RemoteRefused, match="stale"):
+                await one.ack(slow)
+            await one.ack(kept)
+            await again.ack()
+        assert lab.brokers["a"].offsets.query("g", "T", 0) == 3
+
+
+async def test_a_failed_message_comes_later_and_can_become_a_dead_letter(autojump_clock: MockClock) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await producer.send("T", b"bad")
+        times = []
+        async with mq.simple_consumer("T", group="g", invisible=300) as consumer:
+            async for message in consumer:
+                times.append(trio.current_time())
+                async with message:
+                    if message.reconsume_times < 2:
+                        raise ValueError
+                    await message.nack(delay_level=-1)
+                    consumer.stop()
+        assert [round(at - times[0]) for at in times] == [0, 10, 40]
+        assert lab.brokers["a"].store.pull("%DLQ%g", 0, 0, 9, 9999).count == 1
+        assert lab.brokers["a"].pops.leased == 0
+
+
+async def test_messages_that_nobody_takes_go_back_without_costing_a_try(autojump_clock: MockClock) -> None:
+    """They come for a poll that outlives the call of `receive`, or the consumer."""
+    async with running() as lab, lab.connect() as mq, lab.connect("other") as other, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        async with other.simple_consumer("T", group="g") as second:
+
+            async def reaches_the_second() -> None:
+                await producer.send("T", b"x")
+                (message,) = await second.receive(timeout=5)
+                assert message.reconsume_times == 0
+                await second.ack(message)
+
+            async with mq.simple_consumer("T", group="g") as first:
+                assert await first.receive(timeout=1) == []
+                await reaches_the_second()
+                assert await first.receive(timeout=1) == []
+            await reaches_the_second()
+
+
+async def test_several_topics_and_brokers_are_drained_with_their_filters(autojump_clock: MockClock) -> None:
+    async with running("a", "b") as lab, lab.connect() as mq, mq.producer() as producer:
+        for topic in "T", "U":
+            await mq.admin.create_topic(topic, queues=2)
+            for number in range(40):
+                await producer.send(topic, f"{topic}{number}", tag="Aa" if number % 2 else "BB", properties={"n": str(number)})
+        async with mq.simple_consumer({"T": "Aa", "U": trmq.Sql("n < 10")}, group="g", batch=4) as consumer:  # the tags have one hash
+            found = []
+            with trio.move_on_after(100):
+                async for message in consumer:
+                    async with message:
+                        found.append(message.body.decode())
+        assert sorted(found) == sorted([*(f"T{number}" for number in range(1, 40, 2)), *(f"U{number}" for number in range(10))])
+
+
+async def test_an_orderly_consumer_repeats_a_failed_message_before_the_next(autojump_clock: MockClock) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        for body in b"1", b"2":
+            await producer.send("T", body, sharding_key="k")
+        found = []
+        async with mq.simple_consumer("T", group="g", orderly=True) as consumer:
+            async for message in consumer:
+                found.append((message.body, message.reconsume_times))
+                await (message.nack() if len(found) == 1 else message.ack())
+                if len(found) == 3:
+                    mq.stop()
+        assert found == [(b"1", 0), (b"1", 1), (b"2", 0)]
+
+
+async def test_an_ack_reaches_a_restarted_broker(autojump_clock: MockClock) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await producer.send("T", b"1")
+        async with mq.simple_consumer("T", group="g") as consumer:
+            (message,) = await consumer.receive()
+            await trio.sleep(1)
+            lab.crash()
+            await message.ack()
+            await trio.sleep(3)
+            await lab.start_broker()
+            await producer.send("T", b"2")
+            (message,) = await consumer.receive(timeout=20)
+            await consumer.ack(message)
+            assert (message.body, await consumer.receive(timeout=60)) == (b"2", [])
+
+
+async def test_a_priority_reaches_its_queue_also_through_the_send_buffer(autojump_clock: MockClock) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=4, attributes={"message.type": "PRIORITY"})
+        sent = await producer.send_many("T", [producer.prepare("T", str(priority), priority=priority) for priority in (0, 3, 1, 2)])
+        assert [one.queue.queue_id for one in sent] == [0, 3, 1, 2]
+        async with mq.simple_consumer("T", group="g") as consumer:
+            assert [(await anext(consumer)).body for _ in sent] == [b"3", b"2", b"1", b"0"]
+        with pytest.raises(trmq.MessageIllegal, match="priorit"):
+            await producer.send_batch("T", [producer.prepare("T", "x", priority=1)])
+        with pytest.raises(trmq.MessageIllegal, match="sharding_key"):
+            await producer.send("T", "x", priority=1, sharding_key="k")
+
+
+@pytest.mark.parametrize("wrong", [{"invisible": 0}, {"batch": 33}, {"from_where": "timestamp"}, {"orderly": True, "batch": 2}])
+async def test_wrong_options_are_refused(autojump_clock: MockClock, wrong: dict[str, Any]) -> None:
+    async with running() as lab, lab.connect() as mq:
+        with pytest.raises(trmq.ConfigError, match=list(wrong)[-1]):
+            async with mq.simple_consumer("T", group="g", **wrong):
+                pass

@@ -1,0 +1,71 @@
+"""Pop consumption with the official Java client and with trmq's. The run on Apache's broker shows that the expectations are Apache's."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import trmq.sync
+
+from . import jvm
+from .client_helpers import PATIENCE
+from .cluster import WITH_TIMERS, Cluster
+
+EXPECTED = {
+    "nothing to notify": "false",
+    "notified": "true",
+    "popped": "a/0 b/0 c/0 d/0",
+    "ack": "OK",
+    "batch ack": "OK",
+    "change": "OK",
+    "again": "c/1",
+    "ack after a change": "OK",
+    "same attempt": "a/0 b/0",
+    "locked": "POLLING_NOT_FOUND",
+    "in order": "b/1 c/0",
+    "by tag": "a/0 c/0",
+    "by SQL92": "b/0",
+    "by priority": "9/0 1/0 0/0",
+    "push consumer pops": "true",
+}
+
+
+@pytest.fixture(scope="module", params=["trmq", pytest.param("apache", marks=pytest.mark.long)])
+def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]]:
+    """The kind of broker, and its name server."""
+    running = Cluster(request.param, tmp_path_factory.mktemp(request.param), **WITH_TIMERS[request.param]).start()
+    yield request.param, running.name_server
+    running.stop()
+
+
+def test_the_java_client_pops(served: tuple[str, str], tmp_path: Path) -> None:
+    kind, name_server = served
+    with trmq.sync.connect(name_server) as mq:
+        for topic in "Plain", "Ordered", "Filtered", "Pushed":
+            mq.admin.create_topic(topic, queues=2)
+        mq.admin.create_topic("Urgent", queues=3, attributes={"message.type": "PRIORITY"})
+    output = jvm.run("java", *jvm.QUICK, f"-Duser.home={tmp_path}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*", "Pop", name_server)
+    seen = dict(line[2:].split(": ", 1) for line in output.splitlines() if line.startswith("> "))
+    assert seen == EXPECTED | {"stale ack": "OK" if kind == "apache" else "NO_EXIST"}
+
+
+def test_the_simple_consumer_pops(served: tuple[str, str]) -> None:
+    """An ack that had no effect would bring its message back before the last one."""
+    with trmq.sync.connect(served[1]) as mq, mq.producer() as producer:
+        mq.admin.create_topic("Jobs", queues=1)
+        producer.send_batch("Jobs", ["acked", "again", "dead", "last"])
+        with mq.simple_consumer("Jobs", group="workers", invisible=6) as consumer:
+            acked, again, dead, last = consumer.receive(4, timeout=PATIENCE)
+            consumer.ack(acked)
+            dead.nack(delay_level=-1)
+            consumer.change_invisible_time(again, 0.5)
+            consumer.change_invisible_time(last, 3 if served[0] == "trmq" else 16)
+            for body in b"again", b"last":
+                (message,) = consumer.receive(4, timeout=PATIENCE)
+                assert (message.body, message.topic, message.reconsume_times) == (body, "Jobs", 1)
+                consumer.change_invisible_time(message, 1.5 if served[0] == "trmq" else 3)
+                consumer.ack(message)
+        with mq.reader("%DLQ%workers") as reader:
+            assert [message.body for message in reader.getmany(9)] == [b"dead"]
