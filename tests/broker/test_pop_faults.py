@@ -10,6 +10,7 @@ from trio.testing import MockClock
 
 from broker.harness import Client, running
 from broker.popping import STALE, ack, change, fill, pop, seen
+from broker.test_step_cost import Reader
 from trmq.broker.pop.journal import QUEUE_ID, READER
 from trmq.sim.world import World
 from trmq.wire.bodies.group import SubscriptionGroupConfig
@@ -91,6 +92,20 @@ async def test_a_spent_message_stays_until_its_dead_letter_is_stored(autojump_cl
         lab.broker.store.refuse_writes = None
         await trio.sleep(2)
         assert (lab.broker.offsets.query("g", "T", 0), (await client.pull("%DLQ%g")).ext["maxOffset"]) == (1, "1")
+
+
+async def test_messages_that_left_the_memory_come_again_without_blocking_the_loop(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 3)
+        await pop(client, invisibleTime=50_000)
+        await trio.sleep(40)
+        for path in lab.disk.paths():
+            if path.startswith(("commitlog", "consumequeue/T")):
+                lab.disk.evict(path)
+        trio.lowlevel.add_instrument(reader := Reader(lab.disk))
+        assert seen(await pop(client, pollTime=15_000))[0] == (0, 1)
+        assert reader.count == 0
 
 
 async def reset(client: Client) -> None:

@@ -38,7 +38,13 @@ class Line:
     deliver_at: str | None = None
 
 
-EXPECTED = {"keys": "a list of strings", "properties": "an object of strings", "delay_level": "a number", "priority": "a number", "delay": "a number of seconds"}
+EXPECTED = {
+    "keys": "a list of strings",
+    "properties": "an object of strings",
+    "delay_level": "a number",
+    "priority": "a number",
+    "delay": "a number of seconds",
+}
 """For the error message. The other fields are strings."""
 CONSUMED = {
     "message_id",

@@ -71,7 +71,8 @@ class PopDecisions:
             while (taken := self._waiting[broker]).acks or taken.others:
                 self._waiting[broker] = _Waiting()
                 parts = [taken.acks[first : first + ACKS_MAX] for first in range(0, len(taken.acks), ACKS_MAX)]
-                await ask_together([*(partial(self._requests.ack, part, self._timeout) for part in parts), *taken.others], self._send)
+                acks: list[Request] = [partial(self._requests.ack, part, self._timeout) for part in parts]
+                await ask_together(acks + taken.others, self._send)
         finally:
             del self._waiting[broker]
             self._sent.notify_all()

@@ -71,6 +71,7 @@ SYSTEM_GROUPS = frozenset(
     }
 )
 SYSTEM_GROUP_PREFIX = "CID_RMQ_SYS_"
+REVIVE_GROUP = "CID_RMQ_SYS_REVIVE_GROUP"
 
 _LEGAL = re.compile(r"[%|a-zA-Z0-9_-]+")
 

@@ -6,6 +6,8 @@ SUCCESS and delivers the message again. An ack of a finished message succeeds, s
 The answer waits for the journal's record, as a send waits for its message.
 
 Source: ref:features#3.2, #3.4; `AckMessageProcessor`, `ChangeInvisibleTimeProcessor`.
+
+Upholds P-POP-3.
 """
 
 from __future__ import annotations

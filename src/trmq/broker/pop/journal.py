@@ -6,6 +6,8 @@ possible, and consumers go on when the disk is full.
 
 The records are in a queue of Apache's revive topic that neither Apache's broker nor a client uses. From time to time the master states
 everything again. The consumer offset of `READER` says where the last complete snapshot begins.
+
+Upholds P-POP-3.
 """
 
 from __future__ import annotations
@@ -30,13 +32,14 @@ from trmq.log.cold_reads import loaded
 from trmq.log.index_files import UNUSABLE
 from trmq.record import decode_records
 from trmq.watermark import Watermark
+from trmq.wire.names import REVIVE_GROUP
 
 from .progress import Lease, Place, Progress
 
 logger = logging.getLogger("trmq.broker")
 
 QUEUE_ID = 99
-READER = "CID_RMQ_SYS_REVIVE_GROUP"
+READER = REVIVE_GROUP
 UNWRITABLE = (DiskFull, MessageIllegal, *UNUSABLE)
 SPAN_LEASES = 32
 """The most leases in one span of a snapshot."""

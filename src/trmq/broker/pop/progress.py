@@ -6,7 +6,7 @@ Each offset below `next` is finished or has a lease. A finished message was ackn
                         │           └─────▶ spent (no attempts left) ──▶ dead letter ──▶ finished
                         └── finish (from any state) ──▶ finished
 
-
+Upholds P-POP-1, P-POP-2, P-POP-4, P-POP-5.
 """
 
 from __future__ import annotations

@@ -2,8 +2,6 @@
 
 The consumer offsets stay the authority. If anyone else moves or removes a group's offset (a reset, a tool, a pull consumer, a deletion),
 its `Progress` begins anew from there, and its handles become stale. `progress` checks that at each use.
-
-
 """
 
 from __future__ import annotations
