@@ -52,7 +52,8 @@ async def begin(made: Group) -> tuple[str, Client]:
 def tables(made: Group, name: str) -> list[object]:
     broker = made[name]
     offsets, forbidden = broker.offsets, {key: bits for key, bits in broker.groups.forbidden.items() if bits}
-    return [broker.topics.table, broker.groups.table, forbidden, offsets.table, offsets.resets, offsets.began, broker.deleted.table]
+    modes = broker.modes.table
+    return [broker.topics.table, broker.groups.table, forbidden, offsets.table, offsets.resets, offsets.began, broker.deleted.table, modes]
 
 
 async def change_everything(client: Client) -> None:
@@ -60,6 +61,7 @@ async def change_everything(client: Client) -> None:
     await client.heartbeat("h")
     await done(client, Code.UPDATE_AND_CREATE_TOPIC, CreateTopic("U", "TBW102", 3, 2, 4, "SINGLE_TAG", True))
     await done(client, Code.UPDATE_AND_GET_GROUP_FORBIDDEN, UpdateGroupForbidden("g", "U", False))
+    await done(client, Code.SET_MESSAGE_REQUEST_MODE, None, b'{"topic":"U","consumerGroup":"g","mode":"POP"}')
     assert await commit(client, 2) == OK
     await done(client, Code.CLONE_GROUP_OFFSET, CloneGroupOffset("g", "clone", "T", True))
     await done(client, Code.INVOKE_BROKER_TO_RESET_OFFSET, ResetConsumerClientOffset("T", "h", 0, True, 0, 1))
