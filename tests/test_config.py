@@ -133,7 +133,7 @@ def test_the_name_servers_environment_is_its_own() -> None:
         ("transientStorePoolEnable=true", ["lose acknowledged messages"]),
         ("aclEnable=true", ["access control", "open"]),
         ("authenticationEnabled=TRUE", ["access control"]),
-        ("tls.server.mode=enforcing", ["TLS"]),
+        ("tls.test.mode.enable=true", ["tls.server.certPath"]),
         ("orderMessageEnable=true", ["not a key"]),  # a name server's key in a broker's file
     ],
 )

@@ -60,8 +60,10 @@ ARROWS: dict[str, set[str]] = {
 ARROWS["broker"] |= {"sql92"}
 ARROWS["client"] |= {"sql92"}
 ARROWS["cli"] |= {"testing"}
+ARROWS["tls"] = {"host", "errors", "config"}
+ARROWS |= {room: ARROWS[room] | {"tls"} for room in ("replica", "controller", "route", "broker", "cli", "testing", "entry", "__init__")}
 SHELL_ROOMS = WAITING | {"remoting", "broker", "client", "sim", "verify", "cli", "real_host", "__init__", "__main__", "aio", "faces"}
-SHELL_ROOMS |= {"testing"}
+SHELL_ROOMS |= {"testing", "tls"}
 SHELL_MODULES = {
     "trio_asyncio.py",
     "controller/service.py",
@@ -118,6 +120,7 @@ MACHINE_ALLOWED = {
     "faces": {"os", "threading"},  # the thread of a synchronous client, and the process that owns it
     "host.py": {"random"},  # for a type annotation
     "structuring.py": {"uuid"},  # for the type
+    "tls": {"os"},  # OpenSSL reads certificates from the machine's own files
     "sim": {"random"},  # seeded only
     "verify": {"os", "subprocess"},  # the user's commands that kill and restart
     "testing": {"os", "socket", "threading"},  # it reserves ports, and gives the nodes a thread

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from .errors import ConfigError, ConnectionLost, MessageIllegal, RemoteRefused, RequestTimeout, RouteNotFound, SendFailed, TrmqError
     from .message import MessageQueue
     from .structuring import make_converter
+    from .tls import Tls
 
 __all__ = [
     "Client",
@@ -57,6 +58,7 @@ __all__ = [
     "SendStatus",
     "SimpleConsumer",
     "Sql",
+    "Tls",
     "Topic",
     "TrmqError",
     "connect",
@@ -75,6 +77,7 @@ _HOME = {
     "MessageQueue": "message",
     "Sql": "client",
     "SimpleConsumer": "client",
+    "Tls": "tls",
     "Topic": "client",
     "connect": "entry",
     "make_converter": "structuring",

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
 
     from .client import Client
     from .host import Host
+    from .tls import Tls
 
 DEFAULT_HOST: ContextVar[Host | None] = ContextVar("trmq.default_host", default=None)
 """A simulated cluster of `trmq.testing` sets this, so that the code under test needs no `host` argument."""
@@ -22,6 +23,7 @@ OFFSETS_FOLDERS: dict[str, str] = {}
 def connect(
     namesrv: str | Sequence[str],
     *,
+    tls: Tls | bool = False,
     host: Host | None = None,
     offsets_folder: str | None = None,
     default_topic_queues: int = 4,
@@ -35,9 +37,10 @@ def connect(
     `default_topic_queues`: queues per broker of a topic that a send creates. `drain_timeout`: seconds that each producer and consumer gets
     to close cleanly. `tracing`: make OpenTelemetry spans, with the global tracer provider (True) or with this one; it needs `trmq[otel]`.
     `stop_on_sigterm`: SIGTERM calls `Client.stop`, and does not end the process. Without it, the client touches no signal handler.
+    `tls`: True for TLS with the authorities that the system trusts, or a `Tls`.
     `host`: the network, disk and clock, for simulations.
 
-    Raises `ConfigError` for a malformed address. Connections are opened on first use.
+    Raises `ConfigError` for a malformed address or an unusable TLS file. Connections are opened on first use.
 
     >>> async def main():
     ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
@@ -52,6 +55,10 @@ def connect(
         from .real_host import RealHost
 
         host = RealHost(offsets_folder or _default_offsets_folder(namesrv))
+    if tls is not False:
+        from .tls import client_host
+
+        host = client_host(host, tls)
     opening = open_client(namesrv, host=host, default_topic_queues=default_topic_queues, drain_timeout=drain_timeout, tracing=tracing)
     if not stop_on_sigterm:
         return opening

@@ -187,6 +187,10 @@ class Host(Protocol):
         """Wall clock, ms since the epoch. May jump and drift; durations and deadlines use Trio's clock."""
         ...
 
+    def secret_bits(self, count: int) -> int:
+        """A random number that no peer can predict. `random` can be predicted from its earlier numbers."""
+        ...
+
     async def connect(self, address: Address) -> trio.abc.Stream:
         """Raises `OSError` when refused or unreachable."""
         ...

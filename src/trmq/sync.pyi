@@ -21,11 +21,13 @@ from trmq.client.sender import Selector
 from trmq.client.topic import T
 from trmq.host import Host
 from trmq.message import MessageQueue
+from trmq.tls import Tls
 from trmq.wire.bodies.report import HARuntimeInfo
 
 def connect(
     namesrv: str | Sequence[str],
     *,
+    tls: Tls | bool = False,
     host: Host | None = None,
     offsets_folder: str | None = None,
     default_topic_queues: int = 4,

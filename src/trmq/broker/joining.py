@@ -79,7 +79,7 @@ class Joining:
             answer = await self._ask_to_join(0)
         except (ConnectionLost, RequestTimeout) as error:
             broker.registration.refresh()
-            if not registered:
+            if not registered and (not broker.config.dials_tls or parse_address(ha)[0] in broker.config.ha_trusted_ips):
                 return self._unchecked_master(ha)
             raise CannotFollow(f"the master at {self.master} does not answer: {error}") from None
         self.apache = answer.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED

@@ -37,6 +37,7 @@ from trmq.message import (
     tags_code,
 )
 from trmq.remoting import Answer, Budget, Connection, RemotingClient
+from trmq.tls import server_host
 from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
@@ -94,7 +95,7 @@ class BrokerState:
         """`origins` says where each key of `config` comes from (`Loaded.origins`), as far as that is known."""
         if config.role_problem is not None:
             raise ConfigError(config.role_problem)
-        self.host = host
+        self.host = server_host(host, config, config.ha_trusted_ips)
         self.budget: Budget[Connection] | None = None
         """The limits for connections and buffers, if they are shared with other servers in this process."""
         self.configured = Loaded(config, dict.fromkeys(attributes(BrokerConfig), "default") | dict(origins or {}), ())

@@ -20,8 +20,9 @@ from trmq.errors import ConfigError
 from trmq.host import Address
 from trmq.nursery import first_cause
 from trmq.real_host import RealHost, raise_file_limit
-from trmq.remoting import server_budget
+from trmq.remoting import parse_address, server_budget
 from trmq.route import NameServer
+from trmq.tls import expect_name
 
 from .common import DEFAULT_STORE, folder_of, text_of
 from .garbage import expect_objects, settle_memory
@@ -94,6 +95,8 @@ async def _serve(loaded: Loaded[BrokerConfig], namesrv_port: int | None, stop: t
             config = attrs.evolve(config, namesrv_addr=address_text({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(ip, ip), port))
         broker = Broker(RealHost(folder), config, loaded.origins)
         broker.budget = budget
+        if namesrv_port is not None:  # the certificate need not name loopback
+            expect_name(broker.host, parse_address(config.namesrv_addr), broker.config.broker_ip1)
         async with trio.open_nursery() as inner:
             inner.start_soon(_end_with, stop, inner.cancel_scope)
             _, port = await inner.start(broker.run)
@@ -105,11 +108,11 @@ async def _serve(loaded: Loaded[BrokerConfig], namesrv_port: int | None, stop: t
 
 
 def _name_server(config: BrokerConfig, folder: Path, namesrv_port: int) -> NameServer:
-    """A name server that listens on the same address as the broker."""
+    """A name server with the address and the TLS keys of the broker."""
     host = RealHost(folder / "namesrv")
     bind = config.resolved(host.name, host.local_ip()).bind_address
     ns_config = load_namesrv(flags={"listen_port": namesrv_port, "bind_address": bind})
-    return NameServer(host, ns_config.config, origins=ns_config.origins)
+    return NameServer(host, attrs.evolve(ns_config.config, **config.tls_values), origins=ns_config.origins)
 
 
 def _say_broker(config: BrokerConfig, port: int, folder: Path) -> None:

@@ -11,7 +11,10 @@ from typing import TypeVar
 import trio
 
 from trmq.client import Client, connect
+from trmq.config import load_tls
+from trmq.host import Host
 from trmq.real_host import RealHost
+from trmq.tls import configured_host
 
 from .exit_codes import EXIT_INTERRUPTED
 
@@ -23,11 +26,16 @@ def addresses(namesrv: str | None) -> str:
     return namesrv or os.environ.get("NAMESRV_ADDR") or DEFAULT_NAMESRV
 
 
+def client_machine() -> Host:
+    """This machine, with TLS if the variables `TRMQ_TLS_*` ask for it. Raises `ConfigError`."""
+    return configured_host(RealHost(os.path.expanduser("~/.trmq/client")), load_tls(os.environ))
+
+
 def with_client(work: Callable[[Client], Awaitable[int | None]], namesrv: str | None) -> int:
     """Run `work(client)` and return its result as the exit code (None is 0). Ctrl-C or SIGTERM cancels it, and the client closes
     cleanly."""
 
-    host = RealHost(os.path.expanduser("~/.trmq/client"))
+    host = client_machine()
 
     async def main() -> int:
         interrupted = False

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 import signal
 import sys
 from pathlib import Path
@@ -13,14 +12,14 @@ from typing import Literal
 import trio
 
 from trmq.errors import ConfigError
-from trmq.real_host import RealHost
+from trmq.host import Host
 from trmq.verify import Expect, Plan, Result, to_dict, to_text
 from trmq.verify import verify as run_verify
 from trmq.verify.plan import check
 
 from .exit_codes import EXIT_INTERRUPTED
 from .options import NameServer, TextOrJson
-from .session import addresses
+from .session import addresses, client_machine
 
 Fault = Literal["kill", "close", "os", "power", "disk", "machine"]
 
@@ -106,7 +105,7 @@ def verify(
     if report is not None and not report.absolute().parent.is_dir():
         raise ConfigError(f"--report {report}: there is no folder {report.absolute().parent}")
     logging.getLogger("trmq").setLevel(logging.CRITICAL)  # the report lists lost brokers, so the client need not log them
-    result = trio.run(_main, plan, RealHost(os.path.expanduser("~/.trmq/client")))
+    result = trio.run(_main, plan, client_machine())
     if result is None:
         print("trmq: interrupted before anything was sent", file=sys.stderr)
         return EXIT_INTERRUPTED
@@ -117,7 +116,7 @@ def verify(
     return result.exit_code
 
 
-async def _main(plan: Plan, host: RealHost) -> Result | None:
+async def _main(plan: Plan, host: Host) -> Result | None:
     """The first signal stops the sending. The second signal cancels the run."""
     interrupt = trio.Event()
     begun = trio.current_time()

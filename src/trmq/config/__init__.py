@@ -2,7 +2,7 @@
 
 from .broker import BrokerConfig
 from .controller import ControllerConfig
-from .load import KeyBarred, Loaded, changed, load_broker, load_controller, load_namesrv, pairs, properties_text
+from .load import KeyBarred, Loaded, changed, load_broker, load_controller, load_namesrv, load_tls, pairs, properties_text
 from .namesrv import NamesrvConfig
 from .properties import format_properties, parse_properties
 from .updates import noted, read_updates, updated
@@ -18,6 +18,7 @@ __all__ = [
     "load_broker",
     "load_controller",
     "load_namesrv",
+    "load_tls",
     "noted",
     "pairs",
     "parse_properties",

@@ -82,7 +82,8 @@ class BrokerConfig(ServerConfig):
     ha_send_heartbeat_interval: int = f.whole(5_000, "ms without traffic after which an HA peer sends a heartbeat", 1)
     ha_housekeeping_interval: int = f.whole(20_000, "ms of silence after which an HA connection is closed", 1)
     ha_transfer_batch_size: int = f.whole(32_768, "bytes an Apache slave gets at once", 1024, 64 << 20)
-    ha_token_required: bool = f.flag(False, "only slaves that this master admitted may copy its log; Apache's slaves cannot be admitted")
+    ha_token_required: bool = f.flag(False, "only slaves that this master admitted may copy its log, and those in haTrustedAddresses")
+    ha_trusted_addresses: str = f.ips("IP addresses of Apache's brokers in this group: they replicate without a token and without TLS")
     ha_max_gap_not_in_sync: int = f.whole(256 << 20, "bytes a slave may be behind and still count as in sync", 1)
     sync_from_last_file: bool = f.flag(False, "an empty slave begins with the last file of the master's log, not with the first")
     # --- automatic failover by a controller
@@ -190,8 +191,12 @@ class BrokerConfig(ServerConfig):
         return self.enable_dleger_commit_log or (self.enable_controller_mode and self.all_ack_in_sync_state_set)
 
     @property
-    def needs_ha_token(self) -> bool:
-        return self.ha_token_required or self.enable_dleger_commit_log
+    def ha_trusted_ips(self) -> frozenset[str]:
+        return f.parse_ips(self.ha_trusted_addresses)
+
+    def needs_ha_token(self, ip: str) -> bool:
+        """Whether a peer at this address must show a token at the HA port."""
+        return self.enable_dleger_commit_log or (self.ha_token_required and ip not in self.ha_trusted_ips)
 
     @property
     def timer_slot_ms(self) -> int:

@@ -10,6 +10,7 @@ import json
 import re
 from collections.abc import Callable
 from functools import cache
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, NewType
 
 import attrs
@@ -90,14 +91,23 @@ def text(default: str, doc: str, *, key: str | None = None) -> Any:
     return _field(default, doc, str, "a text", key=key)
 
 
+def password(doc: str, *, key: str) -> Any:
+    return _field("", doc, str, "a text", key=key, secret=True)
+
+
+def several(default: str, form: str, expects: str, doc: str, *, key: str) -> Any:
+    """One or more texts that match the pattern `form`."""
+    return _field(default, doc, str, f"{expects}, separated by ','", form=rf"{form}(\s*,\s*{form})*", key=key)
+
+
 def name(default: str, doc: str, *, length_max: int = 127) -> Any:
     """A cluster or broker name: it becomes a topic name too, so a topic's rules hold."""
     expects = f"at most {length_max} letters, digits, '-', '_', '%' or '|'"
     return _field(default, doc, str, expects, max_len(length_max), form="[%|a-zA-Z0-9_-]*")
 
 
-def choice(default: str, options: tuple[str, ...], doc: str) -> Any:
-    return _field(default, doc, str, " or ".join(options), in_(options))
+def choice(default: str, options: tuple[str, ...], doc: str, *, key: str | None = None) -> Any:
+    return _field(default, doc, str, " or ".join(options), in_(options), key=key)
 
 
 def path(default: str, doc: str) -> Any:
@@ -126,6 +136,15 @@ def endpoints(default: str, doc: str) -> Any:
 
 def endpoint(default: str, doc: str) -> Any:
     return _field(default, doc, Endpoints, "one host:port", _gives(lambda value: ";" not in value))
+
+
+def parse_ips(value: str) -> frozenset[str]:
+    """The addresses in a list separated by ";" (or ","), spelled as a socket does. Raises `ValueError`."""
+    return frozenset(str(ip_address(part.strip())) for part in re.split("[;,]", value) if part.strip())
+
+
+def ips(doc: str) -> Any:
+    return _field("", doc, str, "IP addresses without a port, separated by ';'", lambda _, __, value: parse_ips(value))
 
 
 def parse_delay_levels(value: str) -> tuple[int, ...]:

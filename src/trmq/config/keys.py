@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 class Promise(NamedTuple):
     harmless: tuple[str, ...]
-    """The accepted values, in lower case. Apache's default is one of them."""
+    """The accepted values, in lower case. Apache's default is one of them, unless it is unsafe."""
     why: str
 
 
@@ -37,9 +37,7 @@ PROMISES: dict[str, Promise] = {
     "migrateAuthFromV1Enabled": Promise(
         ("false",), "access control is not implemented yet, and running without it would leave the broker open"
     ),
-    "useTLS": Promise(("false",), "TLS is not implemented yet, and traffic would be unencrypted"),
-    "tls.server.mode": Promise(("permissive", "disabled"), "TLS is not implemented yet, and traffic would be unencrypted"),
-    "tls.enable": Promise(("false",), "TLS is not implemented yet, and traffic would be unencrypted"),
+    "tls.test.mode.enable": Promise(("false",), "trmq makes no certificate itself; set it to false, and set tls.server.certPath"),
     "socksProxyConfig": Promise(("", "{}"), "connections are made directly"),
     "storeType": Promise(("default",), "the store has one format, Apache's default one, without RocksDB"),
     "configManagerVersion": Promise(("v1",), "the store has one format, Apache's default one, without RocksDB"),
@@ -173,14 +171,9 @@ _CONTROLLER = """
     controllerRequestThreadPoolQueueCapacity controllerThreadPoolNums electMasterMaxRetryCount jraftConfig mappedFileSize
     isProcessReadEvent processReadEvent scanInactiveMasterInterval
 """
-_TLS = """
-    tls.config.file tls.test.mode.enable tls.server.need.client.auth tls.server.keyPath tls.server.keyPassword tls.server.certPath
-    tls.server.authClient tls.server.trustCertPath tls.client.keyPath tls.client.keyPassword tls.client.certPath tls.client.authServer
-    tls.client.trustCertPath
-"""
 _SYSTEM = "rmqAddressServerDomain rmqAddressServerSubGroup"
 
 BROKER_OTHERS = frozenset(
-    (*PROMISES, *_SERVER.split(), *_CLIENT.split(), *_BROKER.split(), *_STORE.split(), *_AUTH.split(), *_TLS.split(), *_SYSTEM.split())
+    (*PROMISES, *_SERVER.split(), *_CLIENT.split(), *_BROKER.split(), *_STORE.split(), *_AUTH.split(), *_SYSTEM.split())
 )
-NAMESRV_OTHERS = frozenset((*PROMISES, *_SERVER.split(), *_CLIENT.split(), *_NAMESRV.split(), *_CONTROLLER.split(), *_TLS.split()))
+NAMESRV_OTHERS = frozenset((*PROMISES, *_SERVER.split(), *_CLIENT.split(), *_NAMESRV.split(), *_CONTROLLER.split()))

@@ -25,6 +25,7 @@ from .fields import in_java, key_of, read, shown
 from .namesrv import NamesrvConfig
 from .properties import format_properties, parse_properties
 from .server import ServerConfig
+from .tls import TlsConfig
 
 C = TypeVar("C", BrokerConfig, NamesrvConfig, ControllerConfig)
 Running = TypeVar("Running", BrokerConfig, NamesrvConfig)
@@ -54,8 +55,9 @@ class Setting(NamedTuple):
     origin: str
 
 
+_BASES = (ServerConfig, TlsConfig)
 _BROKER, _NAMESRV, _CONTROLLER = (
-    {key_of(a): a for a in sorted(attrs.fields(kind), key=lambda a: (a.inherited, a.name in attrs.fields_dict(ServerConfig)))}
+    {key_of(a): a for a in sorted(attrs.fields(kind), key=lambda a: (a.inherited, *(a.name in attrs.fields_dict(base) for base in _BASES)))}
     for kind in (BrokerConfig, NamesrvConfig, ControllerConfig)
 )
 _CONTROLLER_OTHERS = keys.NAMESRV_OTHERS | (_NAMESRV.keys() - _CONTROLLER.keys())
@@ -63,7 +65,7 @@ _CONTROLLER_OTHERS = keys.NAMESRV_OTHERS | (_NAMESRV.keys() - _CONTROLLER.keys()
 
 
 def attributes(kind: Kind) -> dict[str, attrs.Attribute[Any]]:
-    """camelCase key -> attribute, in the order of the class. The shared limits come last."""
+    """camelCase key -> attribute, in the order of the class. The shared keys come last."""
     return _BROKER if kind is BrokerConfig else _NAMESRV if kind is NamesrvConfig else _CONTROLLER
 
 
@@ -72,7 +74,7 @@ def _others(kind: Kind) -> frozenset[str]:
 
 
 def _folded(kind: Kind) -> dict[str, str]:
-    return {key.lower(): key for key in (*attributes(kind), *ALIASES, *_others(kind))}
+    return {key.lower().replace(".", ""): key for key in (*attributes(kind), *ALIASES, *_others(kind))}
 
 
 def load_broker(
@@ -107,11 +109,27 @@ def load_controller(
     return _load(ControllerConfig, text, file, environment or {}, flags or {}, "TRMQ_NAMESRV_")
 
 
+def load_tls(environment: Mapping[str, str]) -> TlsConfig:
+    """The keys for TLS in a broker's environment variables, for the command line. Raises `ConfigError`."""
+    own = {name: value for name, value in environment.items() if name.upper().startswith("TRMQ_TLS_")}
+    return _load(BrokerConfig, "", "", own, {}, "TRMQ_").config if own else TlsConfig()
+
+
 def _load(kind: type[C], text: str, file: str, environment: Mapping[str, str], flags: Mapping[str, object], prefix: str) -> Loaded[C]:
+    settings = [*_from_file(text, file), *_from_environment(kind, environment, prefix), *_from_flags(kind, flags)]
+    loaded = _from_settings(kind, settings)
+    config: TlsConfig = loaded.config
+    path = config.tls_config_file
+    if path:  # all other sources override that file
+        return _from_settings(kind, [*_from_tls_file(path, loaded.origins["tls.config.file"]), *settings])
+    return loaded
+
+
+def _from_settings(kind: type[C], settings: list[Setting]) -> Loaded[C]:
     values: dict[str, Any] = {}
     origins = dict.fromkeys(attributes(kind), "default")
     unneeded: dict[str, None] = {}
-    for setting in (*_from_file(text, file), *_from_environment(kind, environment, prefix), *_from_flags(kind, flags)):
+    for setting in settings:
         key = ALIASES.get(setting.key, setting.key)
         attribute = attributes(kind).get(key)
         if attribute is not None:
@@ -132,6 +150,14 @@ def _from_file(text: str, file: str) -> Iterator[Setting]:
         yield Setting(entry.key, entry.value, f"{file} line {entry.line}")
 
 
+def _from_tls_file(path: str, origin: str) -> Iterator[Setting]:
+    try:
+        with open(path, encoding="utf-8", errors="replace") as file:
+            return _from_file(file.read(), path)
+    except OSError as error:
+        raise ConfigError(f"{origin}: tls.config.file names {path}, which cannot be read: {error.strerror}") from None
+
+
 def _from_environment(kind: type[C], environment: Mapping[str, str], prefix: str) -> Iterator[Setting]:
     if kind is BrokerConfig and environment.get("NAMESRV_ADDR"):
         yield Setting("namesrvAddr", environment["NAMESRV_ADDR"], "environment NAMESRV_ADDR")
@@ -145,7 +171,7 @@ def _from_environment(kind: type[C], environment: Mapping[str, str], prefix: str
             continue  # a variable for the name server
         if key is not None:
             yield Setting(key, environment[name], f"environment {name}")
-        elif near := difflib.get_close_matches(plain, [k.lower() for k in attributes(kind)], 1, 0.85):
+        elif near := difflib.get_close_matches(plain, [k.lower().replace(".", "") for k in attributes(kind)], 1, 0.85):
             raise ConfigError(f"environment {name}: there is no such key; did you mean {folded[near[0]]}?")
 
 
@@ -198,7 +224,7 @@ def changed(config: Running, text: str, origin: str) -> tuple[Running, dict[str,
     for entry in parse_properties(text):
         key = ALIASES.get(entry.key, entry.key)
         setting = Setting(key, entry.value, origin)
-        if key in barred:
+        if key in barred or key.startswith("tls.") or key == "useTLS":
             raise KeyBarred(f"{key} may not be changed by an admin command; change it in the file and restart")
         if key in attributes(kind):
             attribute = attributes(kind)[key]

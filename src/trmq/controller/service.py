@@ -22,6 +22,7 @@ from trmq.raft.election import Timeouts
 from trmq.raft.group import parse_group
 from trmq.raft.node import CannotVoteYet, Node, NotLeader
 from trmq.remoting import Answer, Budget, Connection, Job, Limits, Steps, serve_remoting, server_budget
+from trmq.tls import server_host
 from trmq.wire.bodies import decode_in_steps, encode_body
 from trmq.wire.bodies.controller import SyncStateSet
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -57,8 +58,8 @@ class Controller:
     _watch: MasterWatch
 
     def __init__(self, host: Host, config: ControllerConfig | None = None) -> None:
-        self._host = host
         self.config = config = config or ControllerConfig()
+        self._host = server_host(host, config)
         self.group = parse_group(config.controller_group, config.controller_peers, config.controller_self_id, "controllerDLeger")
         self.state = State()
         self.budget: Budget[Connection] | None = None

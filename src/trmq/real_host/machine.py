@@ -43,6 +43,9 @@ class RealHost:
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
 
+    def secret_bits(self, count: int) -> int:
+        return random.SystemRandom().getrandbits(count)
+
     async def connect(self, address: Address) -> RealStream | trio.SocketStream:
         """Connect over TCP, IPv4 or IPv6, without Nagle's delay. Raises `OSError`."""
         ip, port = address

@@ -173,7 +173,7 @@ class Master:
         answered: Callable[[int], Awaitable[None]],
     ) -> None:
         self._on_ack, self._acked = on_ack, Broadcast()
-        log, clock, bits = service.store.log, trio.lowlevel.current_clock().current_time, host.random.getrandbits
+        log, clock, bits = service.store.log, trio.lowlevel.current_clock().current_time, host.secret_bits
         self.sessions = MasterSessions(config, log, replicas, clock, bits, self._disconnect, self._ack, on_lag, on_members)
         self.refused, self.last_refusal = 0, ""
         self._host, self._service, self._answered = host, service, answered

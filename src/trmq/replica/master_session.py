@@ -170,13 +170,14 @@ class MasterSessions:
             raise PeerRefused(self.dismissed)
         now, unidentified = self.clock(), sum(session.identity is None for session in self._sessions)
         if unidentified >= UNIDENTIFIED_MAX + (LATECOMERS_MAX if self._tokens.expected(now) else 0):
-            raise PeerRefused(self._why_token())
+            raise PeerRefused(self._why_token(peer[0]))
         self._accepted += 1
-        needs_token = self.config.needs_ha_token or unidentified >= UNIDENTIFIED_MAX
+        needs_token = self.config.needs_ha_token(peer[0]) or unidentified >= UNIDENTIFIED_MAX
         end = self.new_end(self.config.ha_transfer_batch_size)
         session = MasterSession(self.config, self.log, end, peer, self._accepted, now, needs_token=needs_token)
         self._sessions[session] = None
-        self.replicas.report(None, peer[0], session.number, -1)
+        if not needs_token:  # else any peer could raise the number of replicas that a send waits for
+            self.replicas.report(None, peer[0], session.number, -1)
         return session
 
     def receive(self, session: MasterSession, data: Buffer) -> bool:
@@ -256,7 +257,7 @@ class MasterSessions:
         """The identity in the handshake of an Apache slave. It has no store id, and it cannot replace a slave that showed a token."""
         handshake = session.end.handshake
         if handshake is None or session.needs_token:
-            raise PeerRefused(self._why_token())
+            raise PeerRefused(self._why_token(session.peer[0]))
         other = self.connected(handshake.broker_id)
         if other is not None and other.store_id:
             raise PeerRefused(f"it names brokerId={handshake.broker_id}, which the slave at {other.address} has")
@@ -268,11 +269,12 @@ class MasterSessions:
         """The ids of the connected slaves that never count."""
         return {one.broker_id for one in self._sessions if one.broker_id and one.end.handshake and one.end.handshake.learner}
 
-    def _why_token(self) -> str:
+    def _why_token(self, ip: str) -> str:
         if self.config.enable_dleger_commit_log:
             return "enableDLegerCommitLog=true: only the trmq brokers in dLegerPeers may copy the log"
-        if self.config.ha_token_required:
-            return "haTokenRequired=true: only trmq slaves of this group may copy the log, and they ask the master for a token first"
+        if self.config.needs_ha_token(ip):
+            key = "haTokenRequired" if self.config.ha_token_required else "authenticationEnabled"
+            return f"{key}=true: only a trmq slave with a token may copy the log; list an Apache slave in haTrustedAddresses"
         return f"{UNIDENTIFIED_MAX} peers without a token are connected, which is the limit; trmq slaves can still connect"
 
     # --- retention

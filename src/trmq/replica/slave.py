@@ -25,6 +25,7 @@ from trmq.log.cold_reads import loaded
 from trmq.log.follower import Follower, UnreadLog
 from trmq.nursery import first_cause
 from trmq.signals import Signal
+from trmq.tls import without_tls
 
 from .dispatcher import Dispatcher
 from .rate import Rate
@@ -33,6 +34,10 @@ from .slave_session import PAUSE_MIN_S, Backoff, CannotFollow, MasterAddress, Sl
 
 logger = logging.getLogger("trmq.replica")
 
+NO_TLS = (
+    "this slave uses TLS, but the master at {} gave it no token: if that is Apache's broker, whose HA port has no TLS, allow plain "
+    "replication with haTrustedAddresses={}"
+)
 CONNECT_S = 3.0
 READ_AGAIN_MAX_S = 30.0
 READ_BYTES = 1 << 20
@@ -203,9 +208,13 @@ class Slave:
             await trio.aclose_forcefully(stream)
 
     async def _connect(self, master: MasterAddress) -> trio.abc.Stream:
-        address = master.ha_address
+        address, host = master.ha_address, self._host
+        if master.token is None and self._config.dials_tls:
+            if address[0] not in self._config.ha_trusted_ips:
+                raise CannotFollow(NO_TLS.format(master.name, address[0]))
+            host = without_tls(host)
         with trio.move_on_after(CONNECT_S) as self._link:
-            return await self._host.connect(address)
+            return await host.connect(address)
         raise CannotFollow(f"no connection to {address[0]}:{address[1]} within {CONNECT_S:g} s")
 
     def _new_session(self, master: MasterAddress) -> SlaveSession:

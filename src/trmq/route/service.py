@@ -21,6 +21,7 @@ from trmq.config import NamesrvConfig
 from trmq.errors import DiskFailed, RemoteProtocolError
 from trmq.host import Address, Host
 from trmq.remoting import Answer, Budget, Connection, Deferred, Limits, Steps, serve_remoting, server_budget
+from trmq.tls import server_host
 from trmq.wire import fastjson
 from trmq.wire.bodies import encode_in_steps
 from trmq.wire.bodies.route import TopicList
@@ -51,7 +52,7 @@ class NameServer:
     known (`Loaded.origins`)."""
 
     def __init__(self, host: Host, config: NamesrvConfig | None = None, folder: str = "", origins: Mapping[str, str] | None = None) -> None:
-        self._host = host
+        self._host = host = server_host(host, config or NamesrvConfig())
         self.budget: Budget[Connection] | None = None
         """Set this to share one budget with other servers of the process."""
         self.registry: Registry = Registry(config or NamesrvConfig(), lambda topic: self.kv.get(ORDER_TOPICS, topic))

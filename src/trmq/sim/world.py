@@ -186,6 +186,9 @@ class SimHost(Endpoint):
     def wall_ms(self) -> int:
         return self.clock.now_ms()
 
+    def secret_bits(self, count: int) -> int:
+        return self.random.getrandbits(count)
+
     async def connect(self, address: Address) -> SimStream:
         return await self.world.net.connect(self, address)
 

@@ -16,12 +16,14 @@ from trmq.broker.ports import VIP_PORT_STEP
 from trmq.broker.service import Broker
 from trmq.config import ControllerConfig, NamesrvConfig, load_broker, updates
 from trmq.config.shape import ClusterShape
+from trmq.config.tls import TlsConfig
 from trmq.controller.service import Controller
 from trmq.entry import connect
 from trmq.errors import ConfigError, TrmqError
 from trmq.host import Address, Host
 from trmq.nursery import first_cause, unless
 from trmq.route import NameServer
+from trmq.tls import configured_host
 
 if TYPE_CHECKING:
     from trmq.sim.world import World
@@ -151,12 +153,17 @@ class Cluster:
 
     async def create_topics(self, topics: Topics) -> None:
         """Create topics on every group. A topic without a number has 4 queues in each group."""
-        await create_topics(self.namesrv, self._network.host("admin"), topics)
+        await create_topics(self.namesrv, configured_host(self._network.host("admin"), self._tls), topics)
 
     def check(self) -> None:
         """Raises `BrokerCrashed` if a node has ended by itself. The end of the `with` block checks this too."""
         if self._crash is not None:
             raise self._crash
+
+    @property
+    def _tls(self) -> TlsConfig:
+        """All nodes have the brokers' keys for TLS."""
+        return load_broker(flags=self._nodes[self.brokers[0]].keys).config
 
     def _node(self, name: str) -> Node:
         if name not in self._nodes:
@@ -220,10 +227,11 @@ class Cluster:
 
     def _new_server(self, node: Node, host: Host) -> Broker | NameServer | Controller:
         ip, port = node.address
+        tls = self._tls.tls_values
         if node.name == "namesrv":
-            return NameServer(host, NamesrvConfig(bind_address=ip, listen_port=port))
+            return NameServer(host, NamesrvConfig(bind_address=ip, listen_port=port, **tls))
         if node.name == "controller":
-            return Controller(host, ControllerConfig(controller_peers=f"n0-{ip}:{port}"))
+            return Controller(host, ControllerConfig(controller_peers=f"n0-{ip}:{port}", **tls))
         for path in (updates.PATH, f"{updates.PATH}.bak"):  # `keys` has the present role; the store may remember an older promotion
             host.disk.remove(path)
         loaded = load_broker(flags={**node.keys, "bindAddress": ip})

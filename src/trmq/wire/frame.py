@@ -142,7 +142,9 @@ class FrameDecoder:
         length = int.from_bytes(start[:4], "big", signed=True)
         header_size = int.from_bytes(start[5:8], "big")
         if start[:2] == b"\x16\x03":
-            text = "this is a TLS handshake on a plain-text port: switch TLS off in the client"
+            text = "this is a TLS handshake on a plain-text port: switch TLS off in the client, or set tls.server.certPath"
+        elif start[:2] == b"\x15\x03":
+            text = "the server accepts only TLS: use tls= in trmq.connect, TRMQ_TLS_ENABLE for commands, or tls.enable in a server"
         elif length < 4:
             text = f"frame length {length} is below 4, the size of the header length field"
         elif length > self.frame_bytes_max:

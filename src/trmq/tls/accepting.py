@@ -1,0 +1,165 @@
+"""The server's side: the first byte of a connection says whether it is TLS.
+
+The handshake runs in the connection's first read. So the limits of its port apply to it, like those for the number of connections. More
+limits keep handshakes from harming the connections that are open:
+
+* A handshake has `HANDSHAKE_S` from its first byte.
+* Its steps take turns, one in each round of the event loop. Handshakes that have begun go first, so a crowd of clients makes progress.
+* At most `HANDSHAKES_MAX` hold OpenSSL's memory. At the limit, the ip with the most loses its oldest.
+
+Source: ref:features#5.3; `NettyRemotingServer.TlsModeHandler`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Collection
+from contextlib import suppress
+
+import trio
+
+from trmq.host import Buffer, Host
+
+from .contexts import Contexts
+from .stream import HandshakeFailed, TlsStream
+
+log = logging.getLogger("trmq.tls")
+
+HANDSHAKE_RECORD = 0x16
+"""No frame, offset or token begins with this byte."""
+TLS_ONLY = b"\x15\x03\x03\x00\x02\x02\x46\x00"
+"""An alert of TLS, for a peer without TLS. It is filled up to the prefix of a frame, so that trmq's client can explain it."""
+NOT_TLS = "it does not use TLS, and tls.server.mode is enforcing: switch TLS on there, or list an Apache slave in haTrustedAddresses"
+FIRST_READ_BYTES = 2048
+HANDSHAKE_S = 10.0
+HANDSHAKES_MAX = 512
+LINGER_S = 1.0
+"""A refused peer has this time to read the alert. A close with unread data is a reset, which may overtake it."""
+LOG_EVERY_S = 60.0
+
+
+class Acceptor:
+    """The handshakes at all ports of one server."""
+
+    def __init__(self, host: Host, contexts: Contexts, *, enforcing: bool) -> None:
+        self.host = host
+        self.refused = 0
+        self._contexts, self._enforcing = contexts, enforcing
+        self._begun: dict[trio.CancelScope, str] = {}  # with the peer's ip, the oldest first
+        self._newcomers, self._steps = trio.Lock(), trio.Lock()
+        self._logged_at: dict[str, float] = {}  # by reason; no reason has text from the peer
+
+    async def open(self, below: trio.abc.Stream, first: bytes, plain_ips: Collection[str]) -> TlsStream | None:
+        """The TLS stream, or None for a plain connection. Raises `trio.BrokenResourceError` for a refused one."""
+        if first[0] != HANDSHAKE_RECORD and not self._enforcing:
+            return None
+        try:
+            (_, port), (ip, _) = self.host.ends(below)
+        except OSError as error:
+            raise trio.BrokenResourceError(str(error)) from None
+        if first[0] == HANDSHAKE_RECORD:
+            try:
+                return await self._shake_hands(below, first, ip)
+            except HandshakeFailed as error:
+                reason = str(error)
+        elif ip in plain_ips:
+            return None
+        else:
+            self.host.send_now(below, TLS_ONLY)
+            reason = NOT_TLS
+        self._refuse(ip, port, reason)
+        with trio.move_on_after(LINGER_S), suppress(trio.BrokenResourceError):
+            while await below.receive_some(FIRST_READ_BYTES):
+                pass
+        raise trio.BrokenResourceError(reason)
+
+    async def _shake_hands(self, below: trio.abc.Stream, first: bytes, ip: str) -> TlsStream:
+        stream = TlsStream(self.host, below)
+        with trio.move_on_after(HANDSHAKE_S) as limit:
+            async with self._newcomers:
+                await self._turn()
+            self._make_room()
+            self._begun[limit] = ip
+            try:
+                stream.begin(self._contexts.current(), self._contexts.names, None)
+                await stream.shake_hands(first, self._turn)
+                return stream
+            finally:
+                self._begun.pop(limit, None)
+        if trio.current_time() < limit.deadline:
+            raise HandshakeFailed(f"{HANDSHAKES_MAX} TLS handshakes are unfinished, the limit, and most are from its address")
+        raise HandshakeFailed(f"its TLS handshake was not complete after {HANDSHAKE_S:g} s")
+
+    async def _turn(self) -> None:
+        async with self._steps:
+            await trio.lowlevel.checkpoint()
+
+    def _make_room(self) -> None:
+        if len(self._begun) >= HANDSHAKES_MAX:
+            ((most, _),) = Counter(self._begun.values()).most_common(1)
+            oldest = next(scope for scope, ip in self._begun.items() if ip == most)
+            del self._begun[oldest]
+            oldest.cancel()
+
+    def _refuse(self, ip: str, port: int, reason: str) -> None:
+        self.refused += 1
+        now = trio.current_time()
+        if now - self._logged_at.get(reason, now - LOG_EVERY_S) >= LOG_EVERY_S:
+            self._logged_at[reason] = now
+            log.warning("port %d refuses a connection from %s (%d refused so far), because %s", port, ip, self.refused, reason)
+
+
+class Accepted(trio.abc.Stream):
+    """A connection that may turn out to be TLS or plain. Servers read first, so nothing can be sent before that is known."""
+
+    def __init__(self, acceptor: Acceptor, below: trio.abc.Stream, plain_ips: Collection[str]) -> None:
+        self.below = below
+        self.tls: TlsStream | None = None
+        self._acceptor, self._plain_ips = acceptor, plain_ips
+        self._chosen: trio.abc.Stream | None = None
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
+        if self._chosen is None:
+            first = bytes(await self.below.receive_some(min(max_bytes or FIRST_READ_BYTES, FIRST_READ_BYTES)))
+            if not first:
+                return first
+            self.tls = await self._acceptor.open(self.below, first, self._plain_ips)
+            self._chosen = self.tls or self.below
+            self.receive_some = self._chosen.receive_some  # type: ignore[method-assign]  # later reads skip this class
+            if self.tls is None:
+                return first
+        return await self._chosen.receive_some(max_bytes)
+
+    def send_now(self, data: Buffer) -> int:
+        if self.tls is not None:
+            return self.tls.send_now(data)
+        return self._acceptor.host.send_now(self._writable(), data)
+
+    def _writable(self) -> trio.abc.Stream:
+        if self._chosen is None:
+            raise trio.BrokenResourceError("the peer has not spoken yet")
+        return self._chosen
+
+    async def send_all(self, data: Buffer) -> None:
+        await self._writable().send_all(data)
+
+    async def wait_send_all_might_not_block(self) -> None:
+        await self.below.wait_send_all_might_not_block()
+
+    async def aclose(self) -> None:
+        await self.below.aclose()
+
+
+class Listener(trio.abc.Listener[trio.abc.Stream]):
+    """A port for both kinds of connection. The ips in `plain_ips` need no TLS."""
+
+    def __init__(self, acceptor: Acceptor, below: trio.abc.Listener[trio.abc.Stream], plain_ips: Collection[str]) -> None:
+        self.below = below
+        self._acceptor, self._plain_ips = acceptor, plain_ips
+
+    async def accept(self) -> trio.abc.Stream:
+        return Accepted(self._acceptor, await self.below.accept(), self._plain_ips)
+
+    async def aclose(self) -> None:
+        await self.below.aclose()

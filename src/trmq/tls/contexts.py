@@ -1,0 +1,183 @@
+"""`Contexts`: makes an `ssl.SSLContext` from PEM files, and a new one when they change.
+
+Each handshake looks at the files, so nothing polls. Open connections keep their context. If the new files cannot be used, the old context
+stays: a certificate and its key are not replaced in the same instant.
+
+OpenSSL reads files and the date from the machine, not from a `Host`. So this module does too, also in a simulation.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import ssl
+from base64 import b64decode
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import NamedTuple
+
+import trio
+
+from trmq.errors import ConfigError
+
+from .settings import Tls
+
+log = logging.getLogger("trmq.tls")
+
+RETRY_S = 10.0
+"""Files that could not be used are tried again after this time, even if they are the same."""
+VERSIONS = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
+_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----(.*?)-----END", re.DOTALL)
+
+
+class Names(NamedTuple):
+    """The names under which the user knows the settings, for error texts."""
+
+    trust: str
+    certificate: str
+    key: str
+    key_password: str
+    check_hostname: str = ""
+
+
+ARGUMENTS = Names("Tls(trust=)", "Tls(certificate=)", "Tls(key=)", "Tls(key_password=)", "Tls(check_hostname=)")
+CLIENT_KEYS = Names(*(f"tls.client.{key}" for key in ("trustCertPath", "certPath", "keyPath", "keyPassword", "checkHostname")))
+SERVER_KEYS = Names(*(f"tls.server.{key}" for key in ("trustCertPath", "certPath", "keyPath", "keyPassword")))
+
+
+class Contexts:
+    """For one side of connections. With `optional`, a server also accepts a client without a certificate. Raises `ConfigError`."""
+
+    def __init__(self, tls: Tls, names: Names, protocols: str = "TLSv1.2,TLSv1.3", ciphers: str = "", *, optional: bool = False) -> None:
+        self.names = names
+        self._tls, self._protocols, self._ciphers, self._optional = tls, protocols, ciphers, optional
+        self._paths = [os.fspath(path) for path in (tls.trust, tls.certificate, tls.key) if path]
+        self._seen = self._look()
+        self._context = self._load()
+        self._problem, self._retry_at = "", 0.0
+
+    def current(self) -> ssl.SSLContext:
+        seen = self._look()
+        if seen != self._seen or (self._problem and trio.current_time() >= self._retry_at):
+            self._seen = seen
+            try:
+                self._context, self._problem = self._load(), ""
+                log.info("new connections use the changed TLS files %s", ", ".join(self._paths))
+            except ConfigError as error:
+                if str(error) != self._problem:
+                    log.error("the former TLS files stay in use, because %s", error)
+                self._problem, self._retry_at = str(error), trio.current_time() + RETRY_S
+        return self._context
+
+    def _look(self) -> list[object]:
+        try:
+            return [(found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns) for found in map(os.stat, self._paths)]
+        except OSError:
+            return []
+
+    def _load(self) -> ssl.SSLContext:
+        tls, names, server = self._tls, self.names, self.names is SERVER_KEYS
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
+        context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
+        if server:
+            context.num_tickets = 0  # connections live long, and a resumed session would skip a changed trust
+        context.check_hostname = not server and tls.verify and tls.check_hostname
+        context.verify_mode = ssl.CERT_NONE if not tls.verify else ssl.CERT_OPTIONAL if self._optional else ssl.CERT_REQUIRED
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in Java, any certificate in the file is an anchor
+        _choose_algorithms(context, self._protocols, self._ciphers)
+        if tls.verify and tls.trust:
+            _read(names.trust, tls.trust)
+            try:
+                context.load_verify_locations(tls.trust)
+            except OSError:
+                raise ConfigError(f"{names.trust} names {tls.trust}, which has no certificate: give a PEM file") from None
+        elif tls.verify:
+            context.load_default_certs()
+        if tls.certificate:
+            self._load_own(context, tls.certificate, tls.key or tls.certificate)
+        elif tls.key:
+            raise ConfigError(f"{names.key} needs a certificate: set {names.certificate}")
+        return context
+
+    def _load_own(self, context: ssl.SSLContext, certificate: str | os.PathLike[str], key: str | os.PathLike[str]) -> None:
+        names, password = self.names, self._tls.key_password
+        _check_dates(names.certificate, certificate)
+        key_text = _read(names.key, key)
+        if b"PRIVATE KEY-----" not in key_text:
+            raise ConfigError(f"{key} has no private key: set {names.key} to the PEM file with the key of {certificate}")
+        try:
+            context.load_cert_chain(certificate, key, lambda: password or "")  # without a function, OpenSSL asks at the terminal
+        except (OSError, ValueError) as error:
+            reason = getattr(error, "reason", None)
+            if reason in ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
+                problem = f"the key in {key} does not belong to the certificate in {certificate}: correct {names.key}"
+            elif b"ENCRYPTED" in key_text:
+                problem = f"the password of the key in {key} is {'wrong' if password else 'missing'}: set {names.key_password}"
+            else:
+                problem = f"OpenSSL refuses {certificate} with the key in {key} ({reason or 'damaged PEM'}): replace them"
+            raise ConfigError(problem) from None
+
+
+def _read(name: str, path: str | os.PathLike[str]) -> bytes:
+    try:
+        return Path(path).read_bytes()
+    except OSError as error:
+        raise ConfigError(f"{name} names {path}, which cannot be read: {error.strerror}") from None
+
+
+def _choose_algorithms(context: ssl.SSLContext, protocols: str, ciphers: str) -> None:
+    """Python cannot restrict the suites of TLS 1.3. A list that has only such suites switches TLS 1.2 off."""
+    versions = [VERSIONS[name.strip()] for name in protocols.split(",")]
+    suites = [name.strip() for name in ciphers.split(",") if name.strip()]
+    older = [_openssl_name(name) for name in suites if not name.startswith(("TLS_AES_", "TLS_CHACHA20_"))]
+    context.minimum_version = ssl.TLSVersion.TLSv1_3 if suites and not older else min(versions)
+    context.maximum_version = max(versions)
+    if context.minimum_version > context.maximum_version:
+        raise ConfigError("tls.ciphers has only suites of TLS 1.3: add TLSv1.3 to tls.protocols")
+    try:
+        if older:
+            context.set_ciphers(":".join(older))
+    except ssl.SSLError:
+        raise ConfigError(f"tls.ciphers={ciphers} has no suite that OpenSSL offers: correct the names, or leave the key out") from None
+
+
+def _openssl_name(suite: str) -> str:
+    """TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 becomes ECDHE-RSA-AES128-GCM-SHA256."""
+    return re.sub(r"^TLS_(RSA_)?|WITH_|CBC_|(?<=AES)_|(?<=POLY1305)_SHA256", "", suite).replace("_", "-")
+
+
+def _check_dates(name: str, path: str | os.PathLike[str]) -> None:
+    """OpenSSL loads an expired certificate without an error, and then each peer refuses it."""
+    text = _read(name, path)
+    try:
+        begins, ends = _validity(b64decode(_CERTIFICATE.findall(text)[0]))
+    except (ValueError, IndexError):
+        raise ConfigError(f"{name} names {path}, which has no certificate: give a PEM file") from None
+    now = datetime.now(UTC)
+    if now > ends:
+        raise ConfigError(f"the certificate in {path} ({name}) expired on {ends:%Y-%m-%d %H:%M} UTC: renew it")
+    if now < begins:
+        raise ConfigError(f"the certificate in {path} ({name}) is valid only from {begins:%Y-%m-%d %H:%M} UTC: check this machine's clock")
+
+
+def _validity(der: bytes) -> list[datetime]:
+    """The two dates of a certificate. Source: RFC 5280, 4.1."""
+    signed = _elements(_elements(der)[0])[0]
+    has_version = signed[0] == 0xA0
+    times = [time.decode() for time in _elements(_elements(signed)[3 + has_version])]
+    century = ["" if len(time) > 13 else "19" if time >= "50" else "20" for time in times]
+    return [datetime.strptime(first + time, "%Y%m%d%H%M%S%z") for first, time in zip(century, times, strict=True)]
+
+
+def _elements(der: bytes) -> list[bytes]:
+    """The contents of consecutive DER elements."""
+    found = []
+    while der:
+        start, size = 2, der[1]
+        if size > 0x7F:
+            start += size & 0x7F
+            size = int.from_bytes(der[2:start])
+        found.append(der[start : start + size])
+        der = der[start + size :]
+    return found

@@ -1,0 +1,84 @@
+"""Puts the TLS layer around a host, if the settings ask for it. Each function raises `ConfigError` for settings that cannot work."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+from typing import TYPE_CHECKING
+
+from trmq.errors import ConfigError
+from trmq.host import Address, Host
+
+from .settings import Tls
+
+if TYPE_CHECKING:
+    from trmq.config.tls import TlsConfig
+
+    from .contexts import Contexts
+
+log = logging.getLogger("trmq.tls")
+
+
+def client_host(host: Host, tls: Tls | bool) -> Host:
+    """For `trmq.connect`."""
+    if not tls:
+        return host
+    if not isinstance(tls, Tls | bool):
+        raise ConfigError(f"tls={tls!r}: give True, or trmq.Tls(trust=...)")
+    from .contexts import ARGUMENTS, Contexts
+    from .layer import TlsHost
+
+    return TlsHost(host, Contexts(Tls() if tls is True else tls, ARGUMENTS))
+
+
+def configured_host(host: Host, config: TlsConfig) -> Host:
+    """For a client that has the keys of a server."""
+    if not config.dials_tls:
+        return host
+    from .layer import TlsHost
+
+    return TlsHost(host, _dialling(config))
+
+
+def server_host(host: Host, config: TlsConfig, plain_slaves: Collection[str] = ()) -> Host:
+    """For a server. The ips in `plain_slaves` need no TLS at the HA port."""
+    if config.tls_problem is not None:
+        raise ConfigError(config.tls_problem)
+    for warning in config.tls_warnings:
+        log.warning("%s", warning)
+    if not config.accepts_tls:
+        return configured_host(host, config)
+    from .accepting import Acceptor
+    from .contexts import SERVER_KEYS, Contexts
+    from .layer import TlsHost
+
+    asks = config.tls_client_auth != "none"
+    trust = config.tls_trust_path if asks else None
+    own = Tls(trust=trust, certificate=config.tls_cert_path, key=config.tls_key_path, key_password=config.tls_key_password, verify=asks)
+    contexts = Contexts(own, SERVER_KEYS, config.tls_protocols, config.tls_ciphers, optional=config.tls_client_auth == "optional")
+    acceptor = Acceptor(host, contexts, enforcing=config.tls_mode == "enforcing")
+    return TlsHost(host, _dialling(config) if config.dials_tls else None, acceptor, plain_slaves)
+
+
+def without_tls(host: Host) -> Host:
+    """The host below the layer. The layer can use its streams too."""
+    return getattr(host, "below", host)
+
+
+def expect_name(host: Host, address: Address, name: str) -> None:
+    """The certificate of the server at `address` must have this name, and not the address."""
+    getattr(host, "server_names", {})[address] = name
+
+
+def _dialling(config: TlsConfig) -> Contexts:
+    from .contexts import CLIENT_KEYS, Contexts
+
+    tls = Tls(
+        trust=config.tls_client_trust_path,
+        certificate=config.tls_client_cert_path,
+        key=config.tls_client_key_path,
+        key_password=config.tls_client_key_password,
+        check_hostname=config.tls_check_hostname,
+        verify=config.tls_auth_server,
+    )
+    return Contexts(tls, CLIENT_KEYS, config.tls_protocols, config.tls_ciphers)

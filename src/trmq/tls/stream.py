@@ -1,0 +1,163 @@
+"""`TlsStream`: TLS on a stream of any host.
+
+Rejected: `trio.SSLStream`. It cannot send without waiting, so each answer would need a task, and it takes locks for each call.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import trio
+
+from trmq.host import Buffer, Host
+
+from .contexts import Names
+from .problems import explain
+
+RECORD_BYTES = 16 * 1024
+"""OpenSSL gets at most this much at a time, because its buffers never shrink."""
+CHUNK_BYTES = 64 * 1024
+"""The size of one read or write. It limits the memory that no budget counts, and the time for a flood of tiny records."""
+HANDSHAKE_BYTES_MAX = 64 * 1024
+
+
+class HandshakeFailed(OSError):
+    """The text says why, and what helps."""
+
+
+class TlsStream(trio.abc.Stream):
+    """Call `begin` and `shake_hands` first. `aclose` sends no close_notify: a frame has a length, so a reader notices a cut."""
+
+    _tls: ssl.SSLObject
+    _names: Names
+
+    def __init__(self, host: Host, below: trio.abc.Stream) -> None:
+        self.below = below
+        self._host = host
+        self._received = b""  # decrypted, but not returned yet
+        self._ended = False
+        self._unsent: Buffer = b""  # encrypted, but not taken by the transport
+        self._owed = 0
+
+    def begin(self, context: ssl.SSLContext, names: Names, server_name: str | None) -> None:
+        """`server_name` is None on the server's side."""
+        self._in, self._out, self._names = ssl.MemoryBIO(), ssl.MemoryBIO(), names
+        self._tls = context.wrap_bio(self._in, self._out, server_side=server_name is None, server_hostname=server_name)
+
+    async def shake_hands(self, data: bytes = b"", turn: Callable[[], Awaitable[None]] | None = None) -> None:
+        """`data` has been read already. `turn` is awaited before each later step. Raises `HandshakeFailed`, `trio.BrokenResourceError`."""
+        total = 0
+        while True:
+            total += self._in.write(data)
+            if total > HANDSHAKE_BYTES_MAX:
+                raise HandshakeFailed(f"its TLS handshake has more than {HANDSHAKE_BYTES_MAX} bytes")
+            done = self._step()
+            if self._out.pending:
+                await self.below.send_all(self._out.read())
+            if done:
+                return
+            data = bytes(await self.below.receive_some(RECORD_BYTES))
+            if not data:
+                raise trio.BrokenResourceError("closed by the peer")
+            if turn is not None:
+                await turn()
+
+    def _step(self) -> bool:
+        try:
+            self._tls.do_handshake()
+        except ssl.SSLWantReadError:
+            return False
+        except ssl.SSLError as error:
+            with suppress(trio.BrokenResourceError):
+                self._host.send_now(self.below, self._out.read())  # the alert tells the peer why
+            raise HandshakeFailed(self._explain(error)) from None
+        return True
+
+    def _explain(self, error: ssl.SSLError) -> str:
+        return explain(error, self._names, self._tls.server_hostname)
+
+    # --- receiving
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        size = CHUNK_BYTES if max_bytes is None else max_bytes
+        if size < 1:
+            raise ValueError("max_bytes must be at least 1")
+        if self._received or self._ended or self._in.pending:
+            await trio.lowlevel.checkpoint()
+            self._received += self._decrypt(b"")  # records may have come with the end of the handshake
+        while not (self._received or self._ended):
+            data = await self.below.receive_some(min(max(size, RECORD_BYTES), CHUNK_BYTES))
+            self._ended = not data
+            self._received = self._decrypt(data)
+        plain, self._received = self._received[:size], self._received[size:]
+        return plain
+
+    def _decrypt(self, data: Buffer) -> bytes:
+        """The content of all complete records. OpenSSL keeps an incomplete one."""
+        if len(data) > RECORD_BYTES:
+            view = memoryview(data)
+            return b"".join([self._decrypt(view[at : at + RECORD_BYTES]) for at in range(0, len(view), RECORD_BYTES)])
+        incoming, records = self._in, []
+        incoming.write(data)
+        try:
+            while incoming.pending and not self._ended:  # an `SSLWantReadError` would cost as much as the rest
+                records.append(self._tls.read(RECORD_BYTES))
+                self._ended = not records[-1]
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLZeroReturnError:
+            self._ended = True
+        except ssl.SSLError as error:
+            raise trio.BrokenResourceError(self._explain(error)) from None
+        return b"".join(records)
+
+    # --- sending
+
+    def send_now(self, data: Buffer) -> int:
+        """As `Host.send_now`. The next call must begin with the first byte that was not sent.
+
+        The transport may take a part of a record. Then the last encrypted byte counts as not sent (`_owed`), so the caller comes back.
+        """
+        done, size = 0, len(data)
+        if self._owed:
+            if not size or not self._write(self._unsent):
+                return 0
+            done, self._owed = 1, 0
+        while done < size:
+            chunk = data if not done and size <= CHUNK_BYTES else memoryview(data)[done : done + CHUNK_BYTES]
+            done += len(chunk)
+            if not self._write(self._encrypt(chunk)):
+                self._owed = 1
+                return done - 1
+        return size
+
+    def _write(self, records: Buffer) -> bool:
+        sent = self._host.send_now(self.below, records) if records else 0
+        self._unsent = memoryview(records)[sent:] if sent < len(records) else b""
+        return not self._unsent
+
+    def _encrypt(self, data: Buffer) -> bytes:
+        if len(data) > RECORD_BYTES:
+            view = memoryview(data)
+            return b"".join([self._encrypt(view[at : at + RECORD_BYTES]) for at in range(0, len(view), RECORD_BYTES)])
+        try:
+            self._tls.write(data)
+        except ssl.SSLError as error:
+            raise trio.BrokenResourceError(self._explain(error)) from None
+        return self._out.read()
+
+    async def send_all(self, data: Buffer) -> None:
+        rest = memoryview(data)[self._owed :]
+        records, self._unsent, self._owed = self._unsent, b"", 0
+        if records or not rest:
+            await self.below.send_all(records)
+        for at in range(0, len(rest), CHUNK_BYTES):
+            await self.below.send_all(self._encrypt(rest[at : at + CHUNK_BYTES]))
+
+    async def wait_send_all_might_not_block(self) -> None:
+        await self.below.wait_send_all_might_not_block()
+
+    async def aclose(self) -> None:
+        await self.below.aclose()

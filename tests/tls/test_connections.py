@@ -1,0 +1,220 @@
+"""One port with TLS on the simulated network: modes, certificates, reloading, hostile peers, and the stream itself."""
+
+from __future__ import annotations
+
+import random
+import shutil
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+
+import attrs
+import pytest
+import trio
+
+from tls.certificates import PAST
+from trmq import ConnectionLost, Tls
+from trmq.config import NamesrvConfig
+from trmq.remoting import RemotingClient
+from trmq.route.service import NameServer
+from trmq.sim.world import World
+from trmq.tls import accepting, client_host, contexts, server_host
+from trmq.wire.codes import RequestCode
+
+IP = "10.9.0.1"
+ADDRESS = (IP, 9876)
+
+
+@attrs.define
+class Port:
+    world: World
+    nursery: trio.Nursery
+
+    def client(self, tls: Tls | bool, name: str = "client") -> RemotingClient:
+        return RemotingClient(client_host(self.world.host(name), tls), self.nursery)
+
+    async def ask(self, tls: Tls | bool | RemotingClient) -> str:
+        """ "ok", or the text of the error."""
+        client = tls if isinstance(tls, RemotingClient) else self.client(tls)
+        try:
+            assert (await client.request(ADDRESS, RequestCode.GET_BROKER_CLUSTER_INFO)).code == 0
+        except ConnectionLost as error:
+            return str(error)
+        return "ok"
+
+    async def raw(self, data: bytes, name: str = "attacker") -> trio.abc.Stream:
+        stream = await self.world.host(name).connect(ADDRESS)
+        await stream.send_all(data)
+        return stream
+
+
+@asynccontextmanager
+async def serving(**config) -> AsyncIterator[Port]:
+    world = World(1)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(NameServer(world.host("names", IP), NamesrvConfig(bind_address=IP, **config)).run)
+        yield Port(world, nursery)
+        nursery.cancel_scope.cancel()
+
+
+async def is_closed(stream: trio.abc.Stream, within: float) -> bool:
+    with trio.move_on_after(within) as limit, suppress(trio.BrokenResourceError):
+        while await stream.receive_some():
+            pass
+    return not limit.cancelled_caught
+
+
+def client_hello() -> bytes:
+    out = ssl.MemoryBIO()
+    with suppress(ssl.SSLWantReadError):
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), out, server_hostname=IP).do_handshake()
+    return out.read()
+
+
+@pytest.mark.parametrize(
+    ("mode", "plain", "secure"),
+    [("disabled", "ok", "give it tls.server.certPath"), ("permissive", "ok", "ok"), ("enforcing", "the server accepts only TLS", "ok")],
+)
+async def test_the_mode_says_which_connections_a_port_accepts(autojump_clock, ca, mode, plain, secure):
+    async with serving(**ca.server(IP, tls_mode=mode)) as port:
+        assert plain in await port.ask(False)
+        assert secure in await port.ask(Tls(trust=ca.path))
+
+
+async def test_a_client_verifies_the_chain_and_the_name_unless_told_otherwise(autojump_clock, ca, other_ca):
+    async with serving(**ca.server("mq.example")) as port:
+        for tls in True, Tls(trust=other_ca.path, check_hostname=False):
+            assert "not signed by a trusted authority: give that authority in Tls(trust=)" in await port.ask(tls)
+        assert f"its certificate does not name {IP}" in await port.ask(Tls(trust=ca.path))
+        assert await port.ask(Tls(trust=ca.path, check_hostname=False)) == await port.ask(Tls(verify=False)) == "ok"
+
+
+async def test_both_sides_name_a_certificate_that_has_expired_meanwhile(autojump_clock, ca, monkeypatch, caplog):
+    monkeypatch.setattr(contexts, "_check_dates", lambda name, path: None)
+    certificate, key = ca.issue(IP, **PAST)
+    async with serving(**ca.server(IP, tls_cert_path=certificate, tls_key_path=key)) as port:
+        assert "its certificate has expired: renew it" in await port.ask(Tls(trust=ca.path))
+        await trio.sleep(1)
+    assert "the certificate in tls.server.certPath has expired" in caplog.text
+    async with serving(**ca.mutual(IP)) as port:
+        assert "the certificate in Tls(certificate=) has expired" in await port.ask(ca.client(**PAST))
+
+
+@pytest.mark.parametrize(("need", "without"), [("require", "it demands a client certificate: set Tls(certificate=)"), ("optional", "ok")])
+async def test_a_client_certificate_must_come_from_the_trusted_authority(autojump_clock, ca, other_ca, need, without):
+    async with serving(**ca.mutual(IP, tls_client_auth=need)) as port:
+        assert await port.ask(ca.client()) == "ok"
+        assert without in await port.ask(Tls(trust=ca.path))
+        assert "it refuses the certificate in Tls(certificate=)" in await port.ask(attrs.evolve(other_ca.client(), trust=ca.path))
+
+
+@pytest.mark.parametrize(
+    ("keys", "chosen"),
+    [
+        ({}, "TLSv1.3"),
+        ({"tls_protocols": "TLSv1.2", "tls_ciphers": "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"}, "ECDHE-ECDSA-AES128-GCM-SHA256"),
+    ],
+)
+async def test_another_implementation_gets_the_configured_version_and_cipher(autojump_clock, ca, keys, chosen):
+    async with serving(**ca.server(IP, **keys)) as port:
+        stream = trio.SSLStream(await port.raw(b""), ssl.create_default_context(cafile=ca.path), server_hostname=IP)
+        await stream.do_handshake()
+        assert chosen in stream.cipher()
+
+
+async def test_new_connections_use_replaced_files_and_open_ones_go_on(autojump_clock, ca, other_ca, caplog):
+    keys = ca.server(IP)
+    certificate, key = other_ca.issue(IP)
+    async with serving(**keys) as port:
+        early = port.client(Tls(trust=ca.path))
+        assert await port.ask(early) == "ok"
+        shutil.copy(certificate, keys["tls_cert_path"])
+        assert [await port.ask(Tls(trust=ca.path)) for _ in range(2)] == ["ok", "ok"]
+        assert caplog.text.count("the former TLS files stay in use, because the key in") == 1
+        shutil.copy(key, keys["tls_key_path"])
+        assert await port.ask(Tls(trust=other_ca.path)) == await port.ask(early) == "ok"
+        await early.close(ADDRESS)
+        assert "not signed by a trusted authority" in await port.ask(early)
+        shutil.copy(other_ca.path, ca.path)
+        assert await port.ask(early) == "ok"
+
+
+async def test_a_slow_handshake_ends_at_its_deadline(autojump_clock, ca, caplog):
+    async with serving(**ca.server(IP)) as port:
+        hello = client_hello()
+        stream = await port.raw(hello[:1])
+        for at in range(1, int(accepting.HANDSHAKE_S)):
+            assert not await is_closed(stream, 1)
+            await stream.send_all(hello[at : at + 1])
+        assert await is_closed(stream, 2 + accepting.LINGER_S)
+    assert "not complete after 10 s" in caplog.text
+
+
+async def test_a_huge_handshake_is_cut_off(autojump_clock, ca, caplog):
+    message = b"\x01" + (130_000).to_bytes(3) + bytes(80_000 - 4)
+    records = b"".join(b"\x16\x03\x01" + (16_000).to_bytes(2) + message[at : at + 16_000] for at in range(0, 80_000, 16_000))
+    async with serving(**ca.server(IP)) as port:
+        assert await is_closed(await port.raw(records), 1 + accepting.LINGER_S)
+    assert "more than 65536 bytes" in caplog.text
+
+
+async def test_unfinished_handshakes_displace_only_those_of_their_own_address(autojump_clock, ca, monkeypatch, caplog):
+    monkeypatch.setattr(accepting, "HANDSHAKES_MAX", 4)
+    hello = client_hello()
+    async with serving(**ca.server(IP)) as port:
+        slow = await port.raw(hello, "client")
+        flood = [await port.raw(hello) for _ in range(10)]
+        assert await port.ask(Tls(trust=ca.path)) == "ok"
+        await trio.sleep(accepting.LINGER_S)
+        assert [await is_closed(stream, 0.1) for stream in (slow, *flood)] == [False, *[True] * 8, False, False]
+    assert caplog.text.count("handshakes are unfinished") == 1
+
+
+async def test_garbage_ends_only_its_connection_and_is_logged_once(autojump_clock, ca, seed, caplog):
+    dice, hello = random.Random(seed), client_hello()
+    async with serving(**ca.server(IP)) as port:
+        for _ in range(30):
+            at = dice.randrange(1, len(hello))
+            stream = await port.raw(hello[:at] + dice.randbytes(dice.randrange(600)))
+            assert await is_closed(stream, 1 + accepting.HANDSHAKE_S + accepting.LINGER_S)
+        caplog.clear()
+        for _ in range(3):
+            assert await is_closed(await port.raw(b"GET / HTTP/1.1\r\n\r\n"), 2)
+        assert caplog.text.count("does not use TLS") == 1
+        assert await port.ask(Tls(trust=ca.path)) == "ok"
+
+
+async def test_an_altered_record_breaks_the_connection(autojump_clock, ca):
+    async with serving(**ca.server(IP)) as port:
+        stream = await client_host(port.world.host("client"), Tls(trust=ca.path)).connect(ADDRESS)
+        await stream.below.send_all(b"\x17\x03\x03\x00\x20" + bytes(32))
+        assert await is_closed(stream, 1)
+
+
+async def test_all_bytes_arrive_in_order_when_the_transport_is_often_full(autojump_clock, ca, seed):
+    dice, world = random.Random(seed), World(seed)
+    server = server_host(world.host("names", IP), NamesrvConfig(**ca.server(IP)))
+    (listener,) = await server.listen(ADDRESS)
+    host = client_host(world.host("client"), Tls(trust=ca.path))
+    pieces = [dice.randbytes(dice.choice((1, 100, 16_384, 16_385, 70_000, 400_000))) for _ in range(40)] + [bytes(3_000_000)]
+    received, partial = bytearray(), 0
+
+    async def read() -> None:
+        stream = await listener.accept()
+        while data := await stream.receive_some(size := dice.choice((7, 5000, 1 << 20))):
+            assert len(data) <= size
+            received.extend(data)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(read)
+        async with await host.connect(ADDRESS) as stream:
+            for piece in pieces:
+                rest = memoryview(piece)
+                while rest := rest[host.send_now(stream, rest) :]:
+                    partial += 1
+                    await trio.sleep(dice.choice((0, 0.01)))
+                    if dice.random() < 0.3:
+                        await stream.send_all(rest)
+                        break
+    assert partial
+    assert received == b"".join(pieces)
