@@ -118,11 +118,8 @@ def load_tls(environment: Mapping[str, str]) -> TlsConfig:
 def _load(kind: type[C], text: str, file: str, environment: Mapping[str, str], flags: Mapping[str, object], prefix: str) -> Loaded[C]:
     settings = [*_from_file(text, file), *_from_environment(kind, environment, prefix), *_from_flags(kind, flags)]
     loaded = _from_settings(kind, settings)
-    config: TlsConfig = loaded.config
-    path = config.tls_config_file
-    if path:  # all other sources override that file
-        return _from_settings(kind, [*_from_tls_file(path, loaded.origins["tls.config.file"]), *settings])
-    return loaded
+    more = _from_tls_file(loaded.config, loaded.origins)
+    return _from_settings(kind, more + settings) if more else loaded
 
 
 def _from_settings(kind: type[C], settings: list[Setting]) -> Loaded[C]:
@@ -150,12 +147,15 @@ def _from_file(text: str, file: str) -> Iterator[Setting]:
         yield Setting(entry.key, entry.value, f"{file} line {entry.line}")
 
 
-def _from_tls_file(path: str, origin: str) -> Iterator[Setting]:
+def _from_tls_file(config: TlsConfig, origins: Mapping[str, str]) -> list[Setting]:
+    """All other sources override this one."""
+    if not (path := config.tls_config_file):
+        return []
     try:
         with open(path, encoding="utf-8", errors="replace") as file:
-            return _from_file(file.read(), path)
+            return list(_from_file(file.read(), path))
     except OSError as error:
-        raise ConfigError(f"{origin}: tls.config.file names {path}, which cannot be read: {error.strerror}") from None
+        raise ConfigError(f"{origins['tls.config.file']}: tls.config.file names {path}, which cannot be read: {error.strerror}") from None
 
 
 def _from_environment(kind: type[C], environment: Mapping[str, str], prefix: str) -> Iterator[Setting]:
