@@ -32,6 +32,7 @@ from . import (
     route,
     selection,
     slave_read,
+    transactions,
 )
 from .clause import REGISTRY
 
@@ -56,7 +57,7 @@ CLUSTER_PAGES = (
     bad_input,
 )
 """The pages about brokers, name servers and clients together."""
-FEATURE_PAGES: tuple[ModuleType, ...] = (pop,)
+FEATURE_PAGES: tuple[ModuleType, ...] = (transactions, pop)
 """Each of these pages has its own events and its own story."""
 PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections, raft, controller, *FEATURE_PAGES)
 STORE = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in STORE_PAGES})

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
         SimpleConsumer,
         Sql,
         Topic,
+        Transaction,
     )
     from .entry import connect
     from .errors import ConfigError, ConnectionLost, MessageIllegal, RemoteRefused, RequestTimeout, RouteNotFound, SendFailed, TrmqError
@@ -60,6 +61,7 @@ __all__ = [
     "Sql",
     "Tls",
     "Topic",
+    "Transaction",
     "TrmqError",
     "connect",
     "make_converter",
@@ -79,6 +81,7 @@ _HOME = {
     "SimpleConsumer": "client",
     "Tls": "tls",
     "Topic": "client",
+    "Transaction": "client",
     "connect": "entry",
     "make_converter": "structuring",
 }

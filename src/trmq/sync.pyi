@@ -71,6 +71,8 @@ class Client:
         max_batch_size: int = ...,
         buffer_messages: int = ...,
         buffer_bytes: int = ...,
+        checker: Callable[[Received], bool | None] | None = None,
+        check_topics: Sequence[str] = ...,
     ) -> Producer:
         """A producer of `group`.
 
@@ -83,6 +85,8 @@ class Client:
         (duplicateWindowKeys). Then the send fails, or with `then_other_groups` it goes on at other groups and may be stored twice.
         `linger`: seconds for which a message waits for others, so that they go in one batch of up to `max_batch_size` bytes. While
         `buffer_messages` or `buffer_bytes` are unanswered, further calls wait. Closing sends the buffer, and raises as `flush` does.
+        `checker(message)` tells a broker the outcome of a transaction of `group`: True (commit), False (roll back) or None (not known yet).
+        The brokers of the topics that this client has used can ask it, and those of `check_topics`.
         """
 
     @overload
@@ -194,6 +198,11 @@ class Admin:
 
     def message_by_id(self, offset_message_id: str) -> Received:
         """Fetch a message from the broker that its id names. Raises `MessageIllegal` for a bad id, `RemoteRefused` if it is deleted."""
+
+    def resume_transaction(self, offset_message_id: str) -> None:
+        """Let the broker ask again about a transaction that had too many checks. The id names its message in TRANS_CHECK_MAX_TIME_TOPIC.
+
+        Resume a transaction only once: if it has committed since, it would commit again. Raises `RemoteRefused` for any other message."""
 
     def messages_by_key(self, topic: str, key: str, *, max_count: int = 64, begin_ms: int = 0, end_ms: int = ...) -> list[Received]:
         """The messages that have this key, oldest first. The store times `begin_ms` and `end_ms` are inclusive.
@@ -313,7 +322,9 @@ class Delivery(Received, Generic[V]):
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool: ...
 
 class Producer:
-    """Made by `Client.producer`. Any number of tasks may use it; they share one connection per broker."""
+    """Made by `Client.producer`. Any number of tasks may use it; they share one connection per broker.
+
+    This class is long because each call has its example."""
 
     @property
     def group(self) -> str:
@@ -391,6 +402,23 @@ class Producer:
 
         Give bodies, or prepared messages (for tags, keys, properties) without a delay. The batch may have at most 4 MiB. It may have only
         one sharding key, unless you choose the queue. With a broker's window, a failover can leave a gap between the offsets."""
+
+    def transaction(
+        self,
+        topic: str | Message,
+        body: Body = b"",
+        *,
+        check_after: int | None = None,
+        queue: MessageQueue | None = None,
+        selector: Selector | None = None,
+        timeout: float | None = None,
+        **options: Unpack[MessageOptions],
+    ) -> Transaction:
+        """Send a message that consumers get only if the block's work succeeds. The producer needs a `checker`.
+
+        The block begins when the broker has stored the message, and its end commits. After an exception, a cancellation or a crash, the
+        work may be done or not. So the broker asks the checker: first after `check_after` seconds, by default after its
+        transactionTimeOut. A delay begins at the commit. Raises the errors of `send`; then the block has not run."""
 
     def queues(self, topic: str) -> tuple[MessageQueue, ...]:
         """The queues a send may choose from now. Raises `RouteNotFound`."""
@@ -642,3 +670,31 @@ class PendingSend:
 
         A cancellation ends only this wait. The message is still sent.
         """
+
+class Transaction:
+    """Made by `Producer.transaction`. The broker has the message, but consumers do not get it before the commit."""
+
+    @property
+    def message_id(self) -> str:
+        """The message's UNIQ_KEY. Save it with your own work, so that the checker can find the outcome."""
+
+    @property
+    def result(self) -> SendResult:
+        """The broker's answer to the half message. Its offsets are not those that consumers will see."""
+
+    def commit(self) -> bool:
+        """Let consumers have the message. False: the broker has not confirmed that, and will ask the checker if it must.
+
+        Raises `RemoteRefused` if the broker has rolled the transaction back or has given up on it.
+        """
+
+    def rollback(self) -> bool:
+        """Drop the message. Returns and raises like `commit`."""
+
+    def leave_open(self) -> None:
+        """The end of the block will not commit. The broker asks the checker later."""
+
+    def __enter__(self) -> Self: ...
+    def __exit__(self, *error: object) -> None: ...
+    def close(self) -> None:
+        """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""

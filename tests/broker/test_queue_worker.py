@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-import pytest
 import trio
 from trio.testing import MockClock
 
@@ -14,7 +13,7 @@ from trmq.broker.detours import Draft, RealTopics
 from trmq.broker.queue_cursor import Cursor, QueueUnit
 from trmq.broker.queue_worker import BATCH_MAX, QueueWork, QueueWorker
 from trmq.broker.state import BrokerState
-from trmq.errors import DiskFull, RemoteProtocolError
+from trmq.errors import DiskFull
 from trmq.message import DELAY, HALF_TOPIC, OP_HALF_TOPIC, TIMER_DELAY_SEC, TRAN_MSG, StoredMessage
 from trmq.record import decode_records
 
@@ -30,6 +29,7 @@ class Halves(QueueWork[Cursor]):
         self.disk_is_full = False
         self.worker = QueueWorker(self, broker.store_service, self.commit, lambda: self.saved.append(self.cursor.offset), lambda: 5)
         self.worker.cursors[0] = self.cursor
+        broker.transactions.stop()
         broker.detours.insert(0, self.detour)
         broker.system_queues[HALF_TOPIC] = self.worker.arrived
 
@@ -111,8 +111,7 @@ async def test_a_message_without_a_real_topic_is_counted_and_passed_over(autojum
 
 async def test_the_first_detour_decides(autojump_clock: MockClock) -> None:
     async with running() as lab:
-        with pytest.raises(RemoteProtocolError, match="transaction"):
-            lab.broker.put(Draft("T", 0, b"half", {TRAN_MSG: "true", DELAY: "1"}))
+        lab.broker.put(Draft("T", 0, b"half", {TRAN_MSG: "true", DELAY: "1", "PGROUP": "p"}))
         lab.broker.put(Draft("T", 0, b"level", {TIMER_DELAY_SEC: "500", DELAY: "1"}))
         lab.broker.put(Draft("T", 0, b"retry of a committed one", {TRAN_MSG: "true", DELAY: "1"}, again=True))
         await lab.broker.commit()

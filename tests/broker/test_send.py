@@ -170,7 +170,7 @@ REFUSALS = [
     ({"body": b""}, ResponseCode.MESSAGE_ILLEGAL, "no body"),
     ({"body": b"x" * ((4 << 20) + 1)}, ResponseCode.MESSAGE_ILLEGAL, "maxMessageSize"),
     ({"properties": "p\x01" + "é" * 16_400}, ResponseCode.MESSAGE_ILLEGAL, "32767"),
-    ({"properties": {"TRAN_MSG": "true"}}, ResponseCode.NO_PERMISSION, "transaction"),
+    ({"properties": {"TRAN_MSG": "true"}}, ResponseCode.MESSAGE_ILLEGAL, "PGROUP"),
     ({"properties": {"TIMER_DELAY_SEC": "999999"}}, ResponseCode.MESSAGE_ILLEGAL, "timer"),
     ({"properties": {"DELAY": "soon"}}, ResponseCode.MESSAGE_ILLEGAL, "DELAY"),
     ({"properties": {"KEYS": "k " * 1000 + "k"}}, ResponseCode.MESSAGE_ILLEGAL, "1000 keys"),

@@ -66,6 +66,8 @@ async def outcome_of(outcomes: list[Outcome[Any]], ended: trio.Event, interrupt:
 
 @asynccontextmanager
 async def held(program: Program, opener: Callable[..., Any], *args: Any, **options: Any) -> AsyncIterator[Any]:
+    if inspect.iscoroutinefunction(options.get("checker")):
+        options["checker"] = getattr(program, "checker", program.handler)(options["checker"])
     async with program.hold(partial(opener, *args, **options)) as value:
         yield adapt(program, value)
 

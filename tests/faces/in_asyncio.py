@@ -69,13 +69,19 @@ class InAsyncio:
                 values.append(value)
                 entered.set()
                 await leave.wait()
+                if failed:
+                    raise asyncio.CancelledError
 
+        failed = False
         task, outcomes, ended = start(keep)
         task.add_done_callback(lambda _: leave.is_set() or body.cancel())
         try:
             with body:
                 await entered.wait()
                 yield values[0]
+        except BaseException:
+            failed = bool(values) and type(values[0]).__name__ == "Transaction"  # its end depends on that of the block
+            raise
         finally:
             leave.set()
             if not values:
@@ -87,10 +93,18 @@ class InAsyncio:
             except asyncio.CancelledError:
                 pass
 
+    def checker(self, checker: Callable[..., Any]) -> Callable[..., Any]:
+        handler = self.handler(checker)
+
+        async def check(message: object) -> Any:
+            return await handler(message)
+
+        return check
+
     def handler(self, handler: Callable[..., Any]) -> Callable[..., Any]:
         guest = guests._guests[asyncio.get_running_loop()]
 
-        async def wait(answer: Awaitable[Any]) -> None:
+        async def wait(answer: Awaitable[Any]) -> Any:
             """A handler that ignores its cancellation must do so in asyncio too."""
             finished = []
 
@@ -102,6 +116,7 @@ class InAsyncio:
             except asyncio.CancelledError:
                 if not finished:
                     raise
+            return finished[0]
 
         def call(*args: Any) -> Any:
             answer = handler(*args)

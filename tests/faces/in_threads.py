@@ -139,11 +139,15 @@ class InThreads:
     @asynccontextmanager
     async def hold(self, opener: Callable[[], Any]) -> AsyncIterator[Any]:
         value = await self.call(lambda: opener().__enter__())
+        ending: tuple[object, ...] = None, None, None
         try:
             yield value
+        except BaseException as error:
+            ending = type(error), error, error.__traceback__
+            raise
         finally:
             with trio.CancelScope(shield=True):
-                await self.call(partial(value.__exit__, None, None, None))
+                await self.call(partial(value.__exit__, *ending))
 
     def handler(self, handler: Callable[..., Any]) -> Callable[..., Any]:
         """The test's handler runs in Trio while the thread waits. It plays a handler that looks whether the service is stopping."""

@@ -1,6 +1,6 @@
 """Transaction records, in every path that builds the indexes: consumers get no half message and no rolled-back message.
 
-The broker does not accept transactions yet, but Apache's stores contain them, and later support will build on this behaviour.
+A broker keeps half messages in a system topic. These flags appear if a client sets them itself, and in old stores.
 """
 
 from __future__ import annotations

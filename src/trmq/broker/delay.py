@@ -28,7 +28,7 @@ from msgspec import UNSET
 from trmq.errors import RemoteProtocolError
 from trmq.log import StoreService
 from trmq.log.dispatch import level_of
-from trmq.message import DELAY, HOST_V6_SIZE, SCHEDULE_TOPIC, StoredMessage, encode_properties
+from trmq.message import DELAY, HOST_V6_SIZE, SCHEDULE_TOPIC, TRANSACTION_MASK, StoredMessage, encode_properties
 from trmq.record import record_size
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.group import DelayOffsetWrapper
@@ -149,7 +149,8 @@ class DelayService(QueueWork[Level]):
 
     def handle(self, cursor: Level, unit: QueueUnit, message: StoredMessage) -> bool:
         source = source_field(cursor.number, unit.offset)
-        return self._real_topics.deliver(message, delivered_properties(message.properties), prepared_offset=source)
+        sys_flag = message.sys_flag & ~TRANSACTION_MASK  # or `source` would be read as the place of a half message
+        return self._real_topics.deliver(message, delivered_properties(message.properties), prepared_offset=source, sys_flag=sys_flag)
 
     # --- the file
 

@@ -15,7 +15,6 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
-from trmq.errors import RemoteProtocolError
 from trmq.host import Buffer
 from trmq.message import (
     DELAY,
@@ -31,7 +30,6 @@ from trmq.message import (
     StoredMessage,
     encode_host,
 )
-from trmq.wire.codes import ResponseCode
 
 from .deletion import DeletedTopics
 from .topics import TopicTable
@@ -81,15 +79,6 @@ def take_detour(detours: Iterable[Detour], draft: Draft) -> Draft:
             if (moved := detour(draft)) is not None:
                 return moved
     return draft
-
-
-def refuse_transactions(broker_ip: str, draft: Draft) -> None:
-    """Refuse half messages, as Apache does with rejectTransactionMessage=true.
-
-    A message that Apache's broker has committed keeps TRAN_MSG, and may be retried.
-    """
-    if not draft.again and draft.properties.get(TRAN_MSG, "").lower() == "true":
-        raise RemoteProtocolError(f"the broker[{broker_ip}] sending transaction message is forbidden", ResponseCode.NO_PERMISSION)
 
 
 @attrs.frozen

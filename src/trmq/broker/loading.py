@@ -26,7 +26,7 @@ from trmq.log import Store
 from trmq.log.config_file import load_json_text
 from trmq.log.deleted_topics import read_deleted_topics
 from trmq.log.index_files import UNUSABLE
-from trmq.message import HALF_TOPIC, REVIVE_TOPIC_PREFIX
+from trmq.message import REVIVE_TOPIC_PREFIX
 
 from . import delay, groups, offsets, topics
 from .deletion import remove_deleted_queues
@@ -37,8 +37,8 @@ from .topic_removal import end_with_log
 from .turns import finished
 
 logger = logging.getLogger("trmq.broker")
-UNSERVED = (HALF_TOPIC, REVIVE_TOPIC_PREFIX)
-"""Prefixes of the topics in which Apache's broker keeps transactions and unacknowledged pop messages."""
+UNSERVED = (REVIVE_TOPIC_PREFIX,)
+"""Prefixes of the topics in which Apache's broker keeps unacknowledged pop messages."""
 
 
 async def load_tables(broker: BrokerState) -> None:
@@ -165,8 +165,8 @@ def _warn_of_unserved(broker: BrokerState) -> None:
     found = sorted({topic for topic, queue_id in broker.store.queues() if topic.startswith(UNSERVED) and queue_id != journal.QUEUE_ID})
     if found and broker.store_service.report.how.startswith("apache"):
         logger.warning(
-            "Apache's broker may have left undelivered messages in %s. trmq does not deliver them, because transactions and "
-            "pop consumption are not supported yet. If you need them, start Apache's broker again and let it finish",
+            "Apache's broker may have left undelivered messages in %s. trmq does not deliver them, because "
+            "pop consumption is not supported yet. If you need them, start Apache's broker again and let it finish",
             ", ".join(found),
         )
 

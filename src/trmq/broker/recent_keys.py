@@ -28,6 +28,7 @@ from trmq.log.flush_schedule import SPACE_RETRY_S
 from trmq.log.results import FRONT_SIZE, record_front
 from trmq.log.scan import HEAD_SIZE, Scanned, parse_record
 from trmq.message import (
+    HALF_TOPIC,
     HOSTS_V6,
     REAL_TOPIC,
     SCHEDULE_TOPIC,
@@ -35,13 +36,16 @@ from trmq.message import (
     TIMER_OUT_MS,
     TIMER_ROLL_TIMES,
     TIMER_TOPIC,
+    TRANSACTION_MASK,
     UNIQ_KEY,
     decode_properties,
     split_unique,
 )
 from trmq.record import BLANK_SIZE_MIN, FIXED_SIZE, MAGIC_V1, decode_record
 from trmq.wire.fastjson import Steps
+from trmq.wire.transaction import TRANSACTION_ID
 
+from .transactions.half import OF_A_COPY
 from .turns import finished
 
 PIECE_BYTES = 128 << 10
@@ -189,7 +193,7 @@ def _plain_keys(data: bytes, text: str, base: int, at: int, piece: Piece) -> int
             break
         total, magic, phy, sys_flag, store_ms, body_size = unpack(data, at)
         end, topic_at = at + total, at + HEAD_SIZE + 1 + body_size
-        if magic != MAGIC_V1 or phy != base + at or sys_flag & HOSTS_V6 or not topic_at < end <= size:
+        if magic != MAGIC_V1 or phy != base + at or sys_flag & (HOSTS_V6 | TRANSACTION_MASK) or not topic_at < end <= size:
             break
         cut = topic_at + data[topic_at - 1]
         topic, properties = text[topic_at:cut], text[cut + 2 : end]
@@ -206,6 +210,12 @@ def _plain_keys(data: bytes, text: str, base: int, at: int, piece: Piece) -> int
 def _key_of(record: Scanned, view: memoryview, base: int) -> tuple[str, str]:
     """The topic that the producer named, and the UNIQ_KEY. The delivered copy of a delayed message has none: its original counts."""
     text = record.properties.decode("utf-8", "replace")
+    if TRANSACTION_ID in text:  # the half message counts, not its copies or its committed message
+        properties = decode_properties(text)
+        if record.topic == HALF_TOPIC and OF_A_COPY.isdisjoint(properties):
+            return properties.get(REAL_TOPIC, ""), properties.get(UNIQ_KEY, "")
+        if record.topic == HALF_TOPIC or record.sys_flag & TRANSACTION_MASK:
+            return "", ""
     if REAL_MARK not in record.properties:
         return record.topic, split_unique(text)[0] or decode_properties(text).get(UNIQ_KEY, "")
     properties = decode_properties(text)

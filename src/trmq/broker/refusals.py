@@ -14,6 +14,8 @@ def as_slave(request: Request) -> Handler:
     """Producers and consumers get the response codes that Apache's slaves give them."""
     if request.code == RequestCode.CONSUMER_SEND_MSG_BACK:
         return _refuse_send_back
+    if request.code == RequestCode.END_TRANSACTION:
+        return _refuse_end
     return _refuse_write if request.action == "Pub" else _refuse_change
 
 
@@ -38,6 +40,10 @@ def _refuse_write(broker: BrokerState, conn: Connection, command: Command) -> An
 def _refuse_send_back(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     remark = f"no master available along with {broker.config.broker_ip1}"
     return _refused(broker, command, ResponseCode.SYSTEM_ERROR, remark)
+
+
+def _refuse_end(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    return _refused(broker, command, ResponseCode.SLAVE_NOT_AVAILABLE, "this broker is a slave: end the transaction at its master")
 
 
 def _refuse_change(broker: BrokerState, conn: Connection, command: Command) -> Answer:

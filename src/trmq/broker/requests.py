@@ -38,6 +38,8 @@ SEND_MESSAGE_V2                          SendMessageV2               send.send_m
 SEND_BATCH_MESSAGE                       SendMessageV2               send.send_message_v2              master both Pub:topic      now
 CONSUMER_SEND_MSG_BACK                   ConsumerSendMsgBack         sendback.send_back                master both Sub:group      now
 SEND_REPLY_MESSAGE,SEND_REPLY_MESSAGE_V2 SendMessage,SendMessageV2   reply.send_reply                  master both Pub:topic      now
+END_TRANSACTION                          EndTransaction              transaction.end_transaction       master both Pub:topic      now
+RESUME_CHECK_HALF_MESSAGE                ResumeCheckHalfMessage      transaction.resume_check          master both Pub:topic      now
 
 RECALL_MESSAGE                           RecallMessage               timer.recall                      master both Pub:topic      now
 GET_TIMER_CHECK_POINT                    -                           timer.checkpoint                  any    both Get:cluster    steps

@@ -24,6 +24,7 @@ from trmq.log import Put, Store, StoreService, index_keys
 from trmq.log.config_file import load_json_text
 from trmq.message import (
     CLUSTER,
+    HALF_TOPIC,
     MSG_REGION,
     PROPERTIES_BYTES_MAX,
     READ,
@@ -49,7 +50,7 @@ from .clients import Clients
 from .commits import Commits
 from .deletion import DeletedTopics
 from .departures import Departures
-from .detours import Detour, Draft, RealTopics, refuse_transactions, take_detour
+from .detours import Detour, Draft, RealTopics, take_detour
 from .duplicates import Duplicates
 from .failover.answers import committed_frames
 from .failover.change_writer import ChangeWriter
@@ -76,6 +77,7 @@ from .spare_offsets import make_room
 from .stats import BrokerStats
 from .timers.service import TimerService
 from .topics import TopicTable
+from .transactions.service import Transactions
 from .transitions import Transitions
 
 ROLE_FROM_UPDATE = f"A role change set one of the two: set both in the configuration, or remove {updates.PATH} and its .bak from the store"
@@ -83,7 +85,10 @@ Handler: TypeAlias = Callable[["BrokerState", Connection, Command], Answer]
 
 
 class BrokerState:
-    """The tables live as long as the process. `attach` adds the open store, and `begin_round` the parts that one role uses."""
+    """The tables live as long as the process. `attach` adds the open store, and `begin_round` the parts that one role uses.
+
+    This class is long because it is the one place that connects the tables and services to each other.
+    """
 
     remoting: RemotingClient
     """For requests to name servers and other brokers."""
@@ -179,6 +184,7 @@ class BrokerState:
         self.store.on_arrival = self._arrived
         self.duplicates = Duplicates(self.config, service) if self.config.duplicate_window_keys else None
         self._make_detours(service)
+        self._make_transactions(service)
         self._make_pops()
 
     def use_store_host(self, store_host: bytes) -> None:
@@ -192,7 +198,7 @@ class BrokerState:
             service, real_topics, self.commit, self.metadata.mark, lambda: self.config.flush_delay_offset_interval / 1000
         )
         self.timers: TimerService = TimerService(service, lambda: self.config, real_topics, self.put, self.commit)
-        self.detours: list[Detour] = [partial(refuse_transactions, self.config.broker_ip1), self.delay.detour, self.timers.detour]
+        self.detours: list[Detour] = [self.delay.detour, self.timers.detour]
         """In this order: a delay level wins over a timer."""
         self.system_queues: dict[str, Callable[[int, int], None]] = {SCHEDULE_TOPIC: self.delay.arrived}
         """System topic -> its worker's `arrived`."""
@@ -211,6 +217,14 @@ class BrokerState:
         self.pops: Pops = Pops(self.store, *tables, self.holds, self.commits, self.put, self.now_ms, topic)
         self.system_queues[topic] = self.pops.arrived
         self.master_work.append(self.pops)
+
+    def _make_transactions(self, service: StoreService) -> None:
+        tables = self.offsets, self.topics, self.deleted, self.clients
+        self.transactions: Transactions = Transactions(self.store, lambda: self.config, *tables, self.commits, self.put, self.detours)
+        self.detours.insert(0, self.transactions.detour)  # a delay begins at the commit
+        self.system_queues[HALF_TOPIC] = self.transactions.arrived
+        self.master_work.append(self.transactions)
+        service.cleaner.needs.append(self.transactions.position.needed_from)
 
     def begin_round(self) -> None:
         """Replace the parts that must not outlive a role."""
@@ -305,6 +319,7 @@ class BrokerState:
         except DiskFull:
             if self.duplicates is not None:
                 self.duplicates.refused()
+            self.transactions.refused()
             raise
         finally:
             self.holds.quiet = False

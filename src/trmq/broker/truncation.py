@@ -85,6 +85,7 @@ async def end_tables(broker: BrokerState, at: int) -> None:
         except UNUSABLE:
             return first_offsets.get((topic, queue_id))
 
+    await broker.transactions.position.end_with(at)
     await finished(broker.offsets.end_with(end_of))
     broker.delay.take_back(undone)
     broker.metadata.mark(offsets.PATH)

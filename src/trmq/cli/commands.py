@@ -50,7 +50,11 @@ NOUNS: dict[str, dict[str, str]] = {
         "reset": "Set the group's offsets of a topic: earliest, latest or a time.",
         "delete": "Delete a consumer group.",
     },
-    "message": {"get": "One message by its id (offset id or unique key).", "query": "Messages of a topic by key."},
+    "message": {
+        "get": "One message by its id (offset id or unique key).",
+        "query": "Messages of a topic by key.",
+        "resume": "Ask the producers again about a transaction that had too many checks.",
+    },
     "cluster": {"list": "Brokers, addresses, versions and rates."},
     "ha": {
         "status": "Members, offsets, lag and links of every broker group.",

@@ -78,6 +78,23 @@ def query_message(
     return with_client(work, namesrv)
 
 
+def resume_message(id: str, *, namesrv: NameServer = None) -> int:
+    """Ask the producers again about a transaction that had too many checks. Do this once for each transaction.
+
+    Parameters
+    ----------
+    id
+        The offset message id of its message in the topic TRANS_CHECK_MAX_TIME_TOPIC.
+    """
+
+    async def work(mq: Client) -> int:
+        await mq.admin.resume_transaction(id)
+        print("the transaction is open again")
+        return 0
+
+    return with_client(work, namesrv)
+
+
 def fields(message: Received, bodies: Bodies, output: Output) -> dict[str, Any]:
     """The message's fields by name. Tables get readable times. The body is None if it cannot be decompressed."""
     found = message.without_body()

@@ -12,6 +12,7 @@ from .producer import Producer
 from .reader import Reader
 from .simple_consumer import SimpleConsumer
 from .topic import Topic
+from .transaction import Transaction
 
 __all__ = [
     "Client",
@@ -29,6 +30,7 @@ __all__ = [
     "SimpleConsumer",
     "Sql",
     "Topic",
+    "Transaction",
     "connect",
     "parse_name_servers",
 ]

@@ -11,7 +11,7 @@ Source: `DefaultMQAdminExtImpl`, `MQClientAPIImpl`; ref:protocol#11.1, #11.6.
 from __future__ import annotations
 
 from trmq.errors import MessageIllegal
-from trmq.message import decode_message_id
+from trmq.message import CHECK_MAX_TOPIC, decode_message_id
 from trmq.wire.codes import RequestCode
 
 from .admin_cluster import BrokerInfo
@@ -45,6 +45,26 @@ class Admin(GroupAdmin):
         if not found:
             raise MessageIllegal(f"no message has the id {offset_message_id}")
         return found[0]
+
+    async def resume_transaction(self, offset_message_id: str) -> None:
+        """Let the broker ask again about a transaction that had too many checks. The id names its message in TRANS_CHECK_MAX_TIME_TOPIC.
+
+        Resume a transaction only once: if it has committed since, it would commit again. Raises `RemoteRefused` for any other message.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         try:
+        ...             await mq.admin.resume_transaction((await producer.send("orders", b"paid")).offset_message_id)
+        ...         except trmq.RemoteRefused as error:
+        ...             print(error.code)
+        >>> trio.run(main)
+        1
+        """
+        (ip, port), _ = decode_message_id(offset_message_id)
+        brokers, stored_at = await self.cluster(), f"{ip}:{port}"
+        group = {info.broker_name for info in brokers if info.address == stored_at}
+        master = next((info.address for info in brokers if info.broker_name in group and not info.broker_id), (ip, port))
+        await self._instance.ask(master, RequestCode.RESUME_CHECK_HALF_MESSAGE, {"topic": CHECK_MAX_TOPIC, "msgId": offset_message_id})
 
     async def _broker_at(self, address: str) -> str:
         return next((info.broker_name for info in await self.cluster() if info.address == address), address)

@@ -21,6 +21,7 @@ from trmq.errors import CLIENT_CLOSED, ConfigError, ConnectionLost
 from trmq.host import Address, Host
 
 from .admin import Admin
+from .checkers import Checker, Checkers, refuse_plain
 from .delivery import Delivery
 from .failover import RETRIES
 from .group_retry import GroupSender
@@ -87,6 +88,8 @@ class Client(Popping):
         max_batch_size: int = BATCH_BYTES,
         buffer_messages: int = BUFFER_MESSAGES,
         buffer_bytes: int = BUFFER_BYTES,
+        checker: Checker | None = None,
+        check_topics: Sequence[str] = (),
     ) -> AsyncIterator[Producer]:
         """A producer of `group`.
 
@@ -99,11 +102,15 @@ class Client(Popping):
         (duplicateWindowKeys). Then the send fails, or with `then_other_groups` it goes on at other groups and may be stored twice.
         `linger`: seconds for which a message waits for others, so that they go in one batch of up to `max_batch_size` bytes. While
         `buffer_messages` or `buffer_bytes` are unanswered, further calls wait. Closing sends the buffer, and raises as `flush` does.
+        `checker(message)` tells a broker the outcome of a transaction of `group`: True (commit), False (roll back) or None (not known yet).
+        The brokers of the topics that this client has used can ask it, and those of `check_topics`.
         """
         if self._instance.remoting.closed:
             raise ConnectionLost(CLIENT_CLOSED, definite=True)
         if then_other_groups and retry_in_group is None:
             raise ConfigError("then_other_groups needs retry_in_group: without it, every retry goes to another broker group")
+        if checker is not None:
+            refuse_plain(checker)
         limits = BufferLimits(linger, max_batch_size, buffer_messages, buffer_bytes, compress_over)
         make = Sender if retry_in_group is None else partial(GroupSender, stay_s=retry_in_group, then_elsewhere=then_other_groups)
         sender = make(
@@ -121,9 +128,14 @@ class Client(Popping):
         outbox = Outbox(sender, limits)
         self._outboxes[outbox] = None
         try:
+            checking = trio.CancelScope()
             try:
+                if checker is not None:
+                    topics = [check_topics] if isinstance(check_topics, str) else check_topics
+                    checking = await self._instance.nursery.start(self._instance.feature(Checkers).serve, group, checker, topics)
                 yield self._producer_class(sender, outbox)
             finally:
+                checking.cancel()
                 await self._close_producer(sender, outbox)
         except BaseException:
             outbox.log_unseen()

@@ -8,6 +8,7 @@ certainly not stored. With `unknown=True` it may be stored, and `unique_key` fin
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Unpack
 
@@ -23,6 +24,7 @@ from .key_order import KeyOrder
 from .messages import BODY_BYTES_MAX, Body, Message, MessageOptions, Received, SendResult, make_message
 from .outbox import Outbox, PendingSend
 from .sender import Selector, Sender
+from .transaction import Transaction, as_half, begin
 
 MANY = 256
 """The most sends that one `send_many` has in flight."""
@@ -37,6 +39,8 @@ class NotYet:
 
 class Producer:
     """Made by `Client.producer`. Any number of tasks may use it; they share one connection per broker.
+
+    This class is long because each call has its example.
 
     >>> async def main():
     ...     async with trmq.connect(namesrv) as mq, mq.producer(group="shop") as producer:
@@ -239,6 +243,37 @@ class Producer:
         parts = [part if isinstance(part, Message) else self.prepare(topic, part) for part in bodies]
         whole = _pack_batch(topic, parts, queue_chosen=queue is not None or selector is not None)
         return await self._sender.send(whole, timeout=timeout, queue=queue, selector=selector, code=RequestCode.SEND_BATCH_MESSAGE)
+
+    def transaction(
+        self,
+        topic: str | Message,
+        body: Body = b"",
+        *,
+        check_after: int | None = None,
+        queue: MessageQueue | None = None,
+        selector: Selector | None = None,
+        timeout: float | None = None,
+        **options: Unpack[MessageOptions],
+    ) -> AbstractAsyncContextManager[Transaction]:
+        """Send a message that consumers get only if the block's work succeeds. The producer needs a `checker`.
+
+        The block begins when the broker has stored the message, and its end commits. After an exception, a cancellation or a crash, the
+        work may be done or not. So the broker asks the checker: first after `check_after` seconds, by default after its
+        transactionTimeOut. A delay begins at the commit. Raises the errors of `send`; then the block has not run.
+
+        >>> paid = set()
+        >>> async def checker(message):
+        ...     return message.message_id in paid
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer(group="shop", checker=checker) as producer:
+        ...         async with producer.transaction("orders", b"paid") as transaction:
+        ...             paid.add(transaction.message_id)
+        ...         async with mq.consumer("orders", group="billing", from_where="first") as consumer:
+        ...             print((await anext(consumer)).body)
+        >>> trio.run(main)
+        b'paid'
+        """
+        return begin(self._sender, as_half(self._message(topic, body, options), self.group, check_after), queue, selector, timeout)
 
     async def queues(self, topic: str) -> tuple[MessageQueue, ...]:
         """The queues a send may choose from now. Raises `RouteNotFound`."""

@@ -113,6 +113,11 @@ class BrokerConfig(ServerConfig):
     inner_client_authentication_credentials: str = f.credentials(
         INNER_USER, 'the user that signs requests between brokers: {"accessKey":"...","secretKey":"..."}'
     )
+    # --- transactions
+    transaction_time_out: int = f.whole(6_000, "ms after which the broker first asks a producer about an open transaction", 1)
+    transaction_check_interval: int = f.whole(30_000, "ms between two such checks", 1)
+    transaction_check_max: int = f.whole(15, "checks after which a transaction is moved to TRANS_CHECK_MAX_TIME_TOPIC", 1)
+    reject_transaction_message: bool = f.flag(False, "refuse half messages")
     # --- retention
     file_reserved_time: int = f.whole(72, "hours a file is kept")
     delete_when: str = f.hours("04", "hours of the day at which old files are deleted, separated by ';'")

@@ -21,6 +21,7 @@ from trmq.client.ready_queues import YIELD_EVERY, YIELD_S
 from trmq.client.serving import RUN_WORKER
 
 from .calls import Closed, at_once, is_settled, until_closed
+from .checkers import in_asyncio
 from .guest import Guest
 from .proxies import Decisions, Method, Proxy, is_live, is_manager, proxy_class
 
@@ -170,6 +171,8 @@ def _method(name: str, method: Method) -> Method:
     def plain(self: Awaited, *args: Any, **options: Any) -> Any:
         if name not in STATELESS:
             self._guest.check_thread(name)
+        if options.get("checker") is not None:
+            options["checker"] = in_asyncio(self._guest.loop, options["checker"])
         return wrap(self._guest, getattr(self._target, name)(*args, **options))
 
     async def call(self: Awaited, *args: Any, **options: Any) -> Any:

@@ -12,6 +12,7 @@ from trmq.client.delivery import OPEN
 from trmq.errors import ConfigError
 
 from .calls import Block, Closed, at_once, give_back, is_settled, until_closed
+from .checkers import in_thread
 from .feed import SEVERAL, Feed, drawn, is_lazy
 from .handlers import InThreads
 from .loans import Loan
@@ -47,6 +48,7 @@ class Opened(Blocking):
     def __exit__(self, *error: object) -> None:
         if self._block is not None:
             self._block.body_failed = any(each is not None for each in error)
+            self._block.finished = not self._block.body_failed
         self.close()
 
     def close(self) -> None:
@@ -152,6 +154,8 @@ def _method(name: str, method: Method) -> Method:
         args = tuple(drawn(arg) if at in several_at else _unwrap(arg) for at, arg in enumerate(args))
         for each in SEVERAL.intersection(options):
             options[each] = drawn(options[each])
+        if options.get("checker") is not None:
+            options["checker"] = in_thread(thread.in_thread, options["checker"])
         if takes_handler:
             bound = inspect.signature(function).bind(*args, **options)
             serving = InThreads(thread, bound.arguments["handler"], partial(wrap, thread))

@@ -14,7 +14,7 @@ from typing import Any
 import trio
 from outcome import Value
 
-from trmq.client import Delivery, PendingSend, Received, SendResult
+from trmq.client import Delivery, PendingSend, Received, SendResult, Transaction
 from trmq.errors import CLIENT_CLOSED, ConnectionLost
 
 logger = logging.getLogger("trmq.client")
@@ -149,6 +149,8 @@ class Block:
         self.leave = trio.Event()
         self.body_failed = False
         """The caller's block ends with an error. An error of closing must not replace that one, so it is logged."""
+        self.finished = False
+        """The caller's block has run to its end. Only then may leaving commit a transaction."""
         self._manager, self._workers = manager, workers
         self._call: Call | None = None
         self._entered = self._logged = False
@@ -168,6 +170,8 @@ class Block:
             self._entered = True
             self._settled.set()
             await self.leave.wait()
+            if isinstance(self.value, Transaction) and not self.finished:
+                self.value.leave_open()
 
     def _end(self) -> None:
         assert self._call is not None

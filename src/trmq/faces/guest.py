@@ -131,6 +131,7 @@ class Guest:
                 raise Closed
             block.on_end = interrupt
             yield value
+            block.finished = True
         except BaseException as error:
             block.body_failed = block.value is not None
             if not isinstance(error, asyncio.CancelledError) or not failed or body.uncancel() > cancelled_before:

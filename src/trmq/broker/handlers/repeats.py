@@ -37,6 +37,7 @@ from trmq.log.results import FRONT_SIZE, record_front
 from trmq.message import (
     CLUSTER,
     COMPRESSED,
+    HALF_TOPIC,
     HOST_V6_SIZE,
     MSG_REGION,
     POP_CK,
@@ -61,6 +62,7 @@ from trmq.wire.command import Command, send_ok
 from trmq.wire.headers.send import SendMessage
 
 NOT_COMPARED = frozenset({MSG_REGION, TRACE_ON, CLUSTER, POP_CK, REAL_QID, TIMER_OUT_MS, WAIT})
+WAITING_TOPICS = SCHEDULE_TOPIC, TIMER_TOPIC, HALF_TOPIC
 COMPARED_FLAGS = COMPRESSED | TRANSACTION_MASK
 PARTS_A_STEP, BYTES_A_STEP = 50, 64 << 10
 BESIDE_BODY_MAX = record_size(0, RETRY_TOPIC_BYTES_MAX, PROPERTIES_BYTES_MAX, HOST_V6_SIZE, HOST_V6_SIZE)
@@ -188,7 +190,7 @@ def _read(broker: BrokerState, draft: Draft, phy: int) -> StoredMessage | None:
         if size is None or size > len(draft.body) + BESIDE_BODY_MAX or (view := log.read(phy, size)) is None:
             return None
         stored = decode_record(view, check_crc=False)
-        return stored if stored.topic in (draft.topic, SCHEDULE_TOPIC, TIMER_TOPIC) and _is_queued(broker.store, stored) else None
+        return stored if stored.topic in (draft.topic, *WAITING_TOPICS) and _is_queued(broker.store, stored) else None
 
     try:
         return read_nowait(broker.host.disk, record)
@@ -229,7 +231,7 @@ def _id(stored: StoredMessage) -> str:
 
 
 def _answer(broker: BrokerState, command: Command, first: StoredMessage, ids: str, unique: str, *, waits: bool) -> SendAnswer:
-    queue_id = int(first.properties.get(REAL_QID, 0)) if first.topic in (SCHEDULE_TOPIC, TIMER_TOPIC) else first.queue_id
+    queue_id = int(first.properties.get(REAL_QID, 0)) if first.topic in WAITING_TOPICS else first.queue_id
     more = recall_field(broker.config.broker_name, first.topic, first.properties)
     answer = None if command.is_oneway else send_ok(command, 0, ids, queue_id, first.queue_offset, unique, more=more)
     end = broker.acks.repeats_end = broker.store.log.next_phy

@@ -26,6 +26,7 @@ POOL_CAPACITY = {"send": 10_000, "pull": 100_000, "litePull": 100_000, "query": 
 def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     table = _about_broker(broker) | _about_store(broker) | _about_traffic(broker) | _absent_parts() | broker.delay.running_statistics()
     table |= broker.replication.report() | _about_loop() | broker.timers.running_statistics() | broker.clients.conflicts.report()
+    table |= broker.transactions.running_statistics()
     if broker.failover is not None:
         table |= broker.failover.report()
     if broker.duplicates is not None:

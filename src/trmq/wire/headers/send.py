@@ -115,6 +115,13 @@ class CheckTransactionState(Header):
     bname: str | None = None
 
 
+class ResumeCheckHalfMessage(Header):
+    """323: opens a transaction again that had too many checks. `msg_id` is the offset message id of its discarded copy."""
+
+    topic: str | None = None
+    msg_id: str | None = None
+
+
 class RecallMessage(Header):
     """370: take a delayed message back before it is delivered."""
 

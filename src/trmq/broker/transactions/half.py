@@ -1,0 +1,123 @@
+"""The records of a transaction: the half message, its copies, the committed message and the op record."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from trmq.broker.detours import Draft
+from trmq.broker.queue_cursor import unit_at
+from trmq.errors import CorruptRecord, MessageIllegal
+from trmq.log import Store
+from trmq.log.queue_index import QueueIndex
+from trmq.message import (
+    HALF_TOPIC,
+    OP_HALF_TOPIC,
+    PRODUCER_GROUP,
+    REAL_QID,
+    REAL_TOPIC,
+    TAGS,
+    TRAN_MSG,
+    TRANSACTION_MASK,
+    UNIQ_KEY,
+    StoredMessage,
+    encode_host,
+    encode_properties,
+)
+from trmq.record import decode_record, encode_record
+from trmq.wire.transaction import CHECK_IMMUNITY, CHECK_TIMES, HELD, RELEASED, TRANSACTION_ID, renamed
+
+WAIT_LEFT_MS = "TRMQ_CHECK_AFTER_MS"
+"""In a copy: the rest of the time before the first check."""
+OF_A_COPY = frozenset({CHECK_TIMES, WAIT_LEFT_MS, "TRAN_PREPARED_QUEUE_OFFSET"})
+"""A half message with one of these properties is a copy. Only Apache's broker writes the last one."""
+ADDED_BYTES_MAX = 256
+"""The room that a half message leaves for the properties of its copies."""
+OP_PROPERTIES = {TAGS: "d"}
+
+
+def asks_for_transaction(draft: Draft) -> bool:
+    """A committed message keeps TRAN_MSG. So its retry, which a consumer may send itself, begins no transaction."""
+    is_new = not draft.again and not draft.reconsume_times and draft.topic != HALF_TOPIC
+    return is_new and draft.properties.get(TRAN_MSG, "").lower() == "true"
+
+
+def as_half(draft: Draft) -> Draft:
+    """Raises `MessageIllegal`."""
+    given = draft.properties
+    if not given.get(PRODUCER_GROUP):
+        raise MessageIllegal(f"a message with {TRAN_MSG}=true needs the property {PRODUCER_GROUP}: send it with a transactional producer")
+    if _number(given.get(CHECK_IMMUNITY, "0")) is None and given[CHECK_IMMUNITY] != "-1":
+        raise MessageIllegal(f"property {CHECK_IMMUNITY}={given[CHECK_IMMUNITY][:40]!r} must be a whole number of seconds")
+    properties = renamed(given, HELD)
+    for name in OF_A_COPY:
+        properties.pop(name, None)
+    properties[TRANSACTION_ID], properties[REAL_TOPIC], properties[REAL_QID] = given.get(UNIQ_KEY, ""), draft.topic, str(draft.queue_id)
+    return replace(draft, topic=HALF_TOPIC, queue_id=0, properties=properties, sys_flag=draft.sys_flag & ~TRANSACTION_MASK)
+
+
+def identity(message: StoredMessage) -> int:
+    """Equal for a half message, its copies and its committed message. The key alone is not enough: Java can send one `Message` again."""
+    properties = message.properties
+    return hash((properties.get(UNIQ_KEY), properties.get(PRODUCER_GROUP), message.born_ms, message.born_host, message.body_crc))
+
+
+def is_copy(half: StoredMessage) -> bool:
+    return not OF_A_COPY.isdisjoint(half.properties)
+
+
+def checks_of(half: StoredMessage) -> int:
+    return _number(half.properties.get(CHECK_TIMES, "")) or 0
+
+
+def own_wait_s(half: StoredMessage) -> float | None:
+    """The time before the first check, if the producer has chosen one."""
+    left_ms = _number(half.properties.get(WAIT_LEFT_MS, ""))
+    return _number(half.properties.get(CHECK_IMMUNITY, "")) if left_ms is None else left_ms / 1000
+
+
+def _number(text: str) -> int | None:
+    return int(text) if text.isascii() and text.isdigit() and len(text) < 19 else None
+
+
+def copy_of(half: StoredMessage, added: Mapping[str, str], topic: str = HALF_TOPIC) -> Draft:
+    return Draft.copy_of(half, topic, 0, {**half.properties, **added})
+
+
+def own_properties(half: StoredMessage, checks: int) -> dict[str, str]:
+    """The properties of the committed message, and of the one that a check shows."""
+    properties = renamed(half.properties, RELEASED)
+    for name in REAL_TOPIC, REAL_QID, WAIT_LEFT_MS:
+        properties.pop(name, None)
+    if checks:
+        properties[CHECK_TIMES] = str(checks)
+    return properties
+
+
+def as_checked(half: StoredMessage, checks: int) -> bytes:
+    """The body of a check: the record with its own topic and queue, and the offsets of the half message."""
+    topic, queue_id = half.properties[REAL_TOPIC].encode(), _number(half.properties.get(REAL_QID, "")) or 0
+    content = half.body, encode_properties(own_properties(half, checks)), half.flag, half.sys_flag
+    times = half.born_ms, encode_host(half.born_host), half.store_ms, encode_host(half.store_host)
+    return encode_record(topic, queue_id, half.queue_offset, half.phy_offset, *content, *times)
+
+
+def op_record(offset: int) -> Draft:
+    return Draft(OP_HALF_TOPIC, 0, b"%d," % offset, OP_PROPERTIES, again=True)
+
+
+def named_by(op: StoredMessage) -> list[int]:
+    """The half messages that an op record ends. Apache 5 collects many in one record."""
+    is_op = op.properties.get(TAGS) == OP_PROPERTIES[TAGS]
+    return [int(text) for text in op.body.split(b",") if is_op and text.isdigit() and len(text) < 19]
+
+
+def read(store: Store, queue: QueueIndex | None, offset: int) -> StoredMessage | None:
+    """None if the queue has no such message, or if its record is gone or damaged. Raises one of `UNUSABLE`."""
+    if queue is not None and queue.min_offset <= offset < queue.max_offset:
+        unit = unit_at(queue, offset)
+        with suppress(CorruptRecord):
+            return None if (view := store.stored(unit.phy, unit.size)) is None else decode_record(view)
+    return None

@@ -1,0 +1,144 @@
+"""Derives the `Ledger` from the log, and keeps the two offsets from which that begins. A new master has dispatched its whole log."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from functools import partial
+
+import trio
+
+from trmq.broker.offsets import OffsetTable
+from trmq.broker.queue_cursor import unit_at
+from trmq.errors import Unreadable
+from trmq.log import Store
+from trmq.log.cold_reads import loaded
+from trmq.log.index_files import UNUSABLE
+from trmq.log.key_index import QUERY_MAX
+from trmq.log.queue_index import QueueIndex
+from trmq.message import (
+    CHECK_MAX_TOPIC,
+    HALF_TOPIC,
+    OP_HALF_TOPIC,
+    REAL_TOPIC,
+    SCHEDULE_TOPIC,
+    TIMER_TOPIC,
+    TRANSACTION_COMMIT,
+    TRANSACTION_MASK,
+    UNIQ_KEY,
+    StoredMessage,
+)
+from trmq.record import decode_record
+from trmq.wire.transaction import RELEASED
+
+from . import half
+from .ledger import Copy, Ledger, State
+
+GROUP = "CID_RMQ_SYS_TRANS"
+READS_A_STEP = 100
+FOR_EVER = 1 << 62
+
+
+class Position:
+    """The two offsets. Op records follow their half messages in the log, so trmq derives the second offset from the first."""
+
+    def __init__(self, store: Store, offsets: OffsetTable) -> None:
+        self._store, self._offsets = store, offsets
+
+    def start(self, halves: QueueIndex) -> int:
+        return min(max(self._offsets.query(GROUP, HALF_TOPIC, 0) or 0, halves.min_offset), halves.max_offset)
+
+    def needed_from(self) -> int:
+        """The log offset of the oldest half message that may be open, or the log's end. Retention keeps the log from there on."""
+        try:
+            halves = self._store.queue(HALF_TOPIC, 0)
+            return self._store.max_phy if halves is None else self._phy(halves, self.start(halves))
+        except UNUSABLE:
+            return 0
+
+    def _phy(self, halves: QueueIndex, offset: int) -> int:
+        offset = max(offset, halves.min_offset)
+        return unit_at(halves, offset).phy if offset < halves.max_offset else self._store.max_phy
+
+    def first_op(self, offset: int) -> int:
+        """The first op record that may name a half message from `offset` on."""
+        halves, ops = self._store.queue(HALF_TOPIC, 0), self._store.queue(OP_HALF_TOPIC, 0)
+        return 0 if halves is None or ops is None else ops.find(self._phy(halves, offset))
+
+    async def save(self, offset: int) -> None:
+        """Raises one of `UNUSABLE`."""
+        first_op = await loaded(self._store.disk, partial(self.first_op, offset))
+        self._offsets.commit(GROUP, OP_HALF_TOPIC, 0, first_op, hand_back=False)
+        self._offsets.commit(GROUP, HALF_TOPIC, 0, offset, hand_back=False)
+
+    async def end_with(self, at: int) -> None:
+        """The log is about to end at `at`: the transactions that ended after it are open again."""
+        if (saved := self._offsets.query(GROUP, HALF_TOPIC, 0)) is None:
+            return
+        with suppress(*UNUSABLE):
+            if (ops := self._store.queue(OP_HALF_TOPIC, 0)) is not None:
+                async for op in _messages(self._store, ops, ops.find(at)):
+                    saved = min([saved, *half.named_by(op)])
+                await self.save(saved)
+
+
+async def _messages(store: Store, queue: QueueIndex, start: int) -> AsyncIterator[StoredMessage]:
+    """Leaves out what the disk cannot read."""
+    for offset in range(start, queue.max_offset):
+        if (message := await _read(store, queue, offset)) is not None:
+            yield message
+        if not offset % READS_A_STEP:
+            await trio.lowlevel.checkpoint()
+
+
+async def _read(store: Store, queue: QueueIndex, offset: int) -> StoredMessage | None:
+    with suppress(Unreadable):
+        return await loaded(store.disk, partial(half.read, store, queue, offset))
+    return None
+
+
+async def recover(store: Store, position: Position) -> tuple[Ledger, list[int]]:
+    """Returns the ledger, and the half messages that have ended but lack their op record. Raises one of `UNUSABLE`."""
+    halves = await loaded(store.disk, partial(store.queue, HALF_TOPIC, 0))
+    if halves is None:
+        return Ledger(0), []
+    ledger, lacking = Ledger(start := position.start(halves)), list[int]()
+    ledger.arrived(halves.max_offset, trio.current_time())
+    if (ops := await loaded(store.disk, partial(store.queue, OP_HALF_TOPIC, 0))) is not None:
+        async for op in _messages(store, ops, await loaded(store.disk, partial(position.first_op, start))):
+            for offset in half.named_by(op):
+                if offset < ledger.end:
+                    ledger.mark(offset, State.ENDED)
+    offset = start - 1
+    while (offset := ledger.next_open(offset + 1)) < ledger.end:
+        await trio.lowlevel.checkpoint()
+        if (message := await _read(store, halves, offset)) is None:
+            continue
+        if (state := await _state(store, message)) != State.OPEN:
+            ledger.mark(offset, state)
+            lacking.append(offset)
+        elif half.is_copy(message):
+            ledger.copies[half.identity(message)] = Copy(offset, offset, half.checks_of(message))
+    return ledger, lacking
+
+
+async def _state(store: Store, message: StoredMessage) -> State:
+    """The state of a half message without an op record. The key index finds what a commit, a check or a discard has stored."""
+    properties, identity = message.properties, half.identity(message)
+    waits_in = () if RELEASED.keys().isdisjoint(properties) else (SCHEDULE_TOPIC, TIMER_TOPIC)
+    for topic in properties.get(REAL_TOPIC, HALF_TOPIC), *waits_in, HALF_TOPIC, CHECK_MAX_TOPIC:
+        for found in await _with_key(store, topic, properties.get(UNIQ_KEY, "")):
+            if found.phy_offset > message.phy_offset and half.identity(found) == identity:
+                if found.sys_flag & TRANSACTION_MASK == TRANSACTION_COMMIT:
+                    return State.COMMITTED
+                if topic in (HALF_TOPIC, CHECK_MAX_TOPIC) and half.is_copy(found):
+                    return State.ENDED
+    return State.OPEN
+
+
+async def _with_key(store: Store, topic: str, key: str) -> list[StoredMessage]:
+    search = store.search(topic, key, QUERY_MAX, 0, FOR_EVER)
+    with suppress(Unreadable):
+        while not await loaded(store.disk, search.step):
+            await trio.lowlevel.checkpoint()
+    return [decode_record(view, check_crc=False) for view in search.found]

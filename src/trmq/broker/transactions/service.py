@@ -1,0 +1,343 @@
+"""`Transactions`: takes half messages, ends them, and asks producers about those that stay open.
+
+All times are on the monotonic clock, so no client's or broker's wall clock brings a check forward (ref:features#T7). They begin again when
+a broker becomes the master; the number of checks is in the log.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from itertools import islice
+from math import inf
+
+import attrs
+import trio
+from msgspec.structs import replace
+
+from trmq.broker.clients import Clients
+from trmq.broker.commits import Commits
+from trmq.broker.deletion import DeletedTopics
+from trmq.broker.detours import Detour, Draft, RealTopics, take_detour
+from trmq.broker.offsets import OffsetTable
+from trmq.broker.topics import TopicTable
+from trmq.config import BrokerConfig
+from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError
+from trmq.host import Held
+from trmq.log import Put, Store
+from trmq.log.cold_reads import loaded
+from trmq.log.index_files import UNUSABLE
+from trmq.message import (
+    CHECK_MAX_TOPIC,
+    HALF_TOPIC,
+    HOST_V6_SIZE,
+    OP_HALF_TOPIC,
+    PRODUCER_GROUP,
+    PROPERTIES_BYTES_MAX,
+    REAL_TOPIC,
+    TRANSACTION_COMMIT,
+    TRANSACTION_MASK,
+    UNIQ_KEY,
+    StoredMessage,
+    encode_host,
+    encode_properties,
+    message_id,
+)
+from trmq.record import record_size
+from trmq.remoting import Connection
+from trmq.signals import Broadcast, Signal
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.send import CheckTransactionState
+from trmq.wire.transaction import CHECK_TIMES, RELEASED, renamed
+
+from . import half
+from .ledger import Copy, Ledger, State
+from .recovery import Position, recover
+
+logger = logging.getLogger("trmq.broker")
+
+OPEN_MAX = 200_000
+"""Open transactions. At the limit, new half messages are refused."""
+SAVE_S, RETRY_S, REPAIR_S = 1.0, 1.0, 60.0
+HOLD_S = 2.0
+"""How long requests wait for the recovery, or for the replicas of their half message. Later ones are refused, and a check repeats them."""
+UNSENT_BYTES_MAX = 1 << 20
+"""A producer gets no check while its connection holds this much."""
+
+
+@attrs.define(slots=False, eq=False)
+class Transactions:
+    """A `MasterWork`. `ledger` is None on a slave, and on a master until it has read the log.
+
+    This class is long because requests and checks share the ledger, and each changes it in the step in which it appends.
+    """
+
+    _store: Store
+    _config: Callable[[], BrokerConfig]
+    _offsets: OffsetTable
+    _topics: TopicTable
+    _deleted: DeletedTopics
+    _clients: Clients[Connection]
+    _commits: Commits
+    _put: Callable[[Draft], Put]
+    _detours: Sequence[Detour]
+
+    def __attrs_post_init__(self) -> None:
+        self.ledger: Ledger | None = None
+        self.position = Position(self._store, self._offsets)
+        self.counts: Counter[str] = Counter()
+        self._real_topics = RealTopics(self._topics, self._deleted, self._put)
+        self._scope = trio.CancelScope()
+        self._sooner, self._changed, self._progress = Signal(), Signal(), Broadcast()
+        self._wake_at = self._hold_until = inf
+        self._end = 0  # of the half queue, as far as `arrived` knows
+
+    # --- half messages
+
+    def detour(self, draft: Draft) -> Draft | None:
+        """The `Detour` of half messages. It also refuses what the commit would refuse: then the producer's own work has not begun."""
+        if not half.asks_for_transaction(draft):
+            return None
+        config = self._config()
+        if config.reject_transaction_message:
+            remark = f"the broker[{config.broker_ip1}] sending transaction message is forbidden: rejectTransactionMessage is true"
+            raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
+        if self.ledger is not None and len(self.ledger) >= OPEN_MAX:
+            raise RemoteProtocolError(f"{OPEN_MAX} transactions are open: end some, then try again", ResponseCode.SYSTEM_BUSY)
+        moved = half.as_half(draft)
+        size = len(encode_properties(moved.properties)) + half.ADDED_BYTES_MAX
+        if size > PROPERTIES_BYTES_MAX:
+            raise MessageIllegal(f"the half message's properties take {size} bytes, at most {PROPERTIES_BYTES_MAX} can be stored")
+        self._store.log.must_fit(record_size(len(draft.body), len(draft.topic.encode()), size, HOST_V6_SIZE, HOST_V6_SIZE))
+        if not RELEASED.keys().isdisjoint(moved.properties):
+            others = [detour for detour in self._detours if detour != self.detour]
+            take_detour(others, replace(draft, properties=renamed(draft.properties, RELEASED)))
+        return moved
+
+    def arrived(self, queue_id: int, max_offset: int) -> None:
+        """Half messages have reached their queue."""
+        self._end, self._hold_until = max_offset, inf
+        if self.ledger is not None and not queue_id:
+            self.ledger.arrived(max_offset, trio.current_time())
+            if self.ledger.next_due(self._first_s) < self._wake_at:
+                self._sooner.set()
+            self._progress.notify_all()
+
+    def ready(self, offset: int = -1) -> Ledger:
+        """The ledger, when it knows the half message at this queue offset or there is none. Raises `Held` or `RemoteProtocolError`."""
+        ledger = self.ledger
+        if ledger is not None and (offset < ledger.end or offset >= self._store.open_queue_nowait(HALF_TOPIC, 0).next_offset):
+            return ledger
+        self._hold_until = until = min(self._hold_until, trio.current_time() + HOLD_S)
+        if trio.current_time() >= until:
+            why = "the broker is reading its open transactions" if ledger is None else "the half message waits for the disk or a slave"
+            raise RemoteProtocolError(f"{why}: try again, or wait for the broker's check", ResponseCode.SYSTEM_BUSY)
+
+        async def wait() -> None:
+            with trio.move_on_at(until):
+                await self._progress.wait()
+
+        raise Held(wait)
+
+    # --- ending them; each method appends its records and changes the ledger in one step
+
+    def end(self, ledger: Ledger, message: StoredMessage, wanted: State) -> int:
+        """Commit or roll back, if the transaction is open. Returns its state. `message` may be an earlier copy (ref:features#T6)."""
+        offset, checks, identity = message.queue_offset, half.checks_of(message), half.identity(message)
+        if (state := ledger.state(offset)) != State.OPEN:
+            if state != State.ENDED or (copy := ledger.copies.get(identity)) is None:
+                return state
+            offset, checks = copy.offset, copy.checks
+        self._open_ops()
+        if wanted == State.COMMITTED:
+            sys_flag = message.sys_flag & ~TRANSACTION_MASK | TRANSACTION_COMMIT
+            if self._real_topics.deliver(
+                message, half.own_properties(message, checks), sys_flag=sys_flag, prepared_offset=message.phy_offset
+            ):
+                self._close(ledger, identity, offset, wanted)
+                return wanted
+        self._put(half.op_record(offset))
+        self._note(ledger, identity, offset, wanted, None)
+        return wanted
+
+    def resume(self, ledger: Ledger, discarded: StoredMessage) -> None:
+        """Open a discarded transaction again, unless it is open."""
+        if (identity := half.identity(discarded)) not in ledger.copies:
+            offset = self._put(half.copy_of(discarded, {CHECK_TIMES: "0"})).queue_offset
+            self._note(ledger, identity, None, State.ENDED, Copy(offset, offset, 0))
+
+    def _move(self, ledger: Ledger, message: StoredMessage, checks: int, added: Mapping[str, str]) -> None:
+        """Put a copy in the place of a half message, so that it holds back neither the two offsets nor retention."""
+        identity, offset = half.identity(message), self._put(half.copy_of(message, added)).queue_offset
+        first = ledger.copies[identity].first if identity in ledger.copies else message.queue_offset
+        self._close(ledger, identity, message.queue_offset, State.ENDED, Copy(offset, first, checks))
+
+    def _discard(self, ledger: Ledger, message: StoredMessage, checks: int) -> None:
+        self._topics.create(CHECK_MAX_TOPIC, 1)
+        self._put(half.copy_of(message, {}, CHECK_MAX_TOPIC))
+        self._close(ledger, half.identity(message), message.queue_offset, State.DISCARDED)
+        if (count := self.counts["DISCARDED"]).bit_count() == 1:
+            group = message.properties.get(PRODUCER_GROUP)
+            text = "a transaction of group %.255r had no outcome after %d checks and was moved to %s (%d so far): check its producers"
+            logger.warning(text, group, checks, CHECK_MAX_TOPIC, count)
+
+    def _open_ops(self) -> None:
+        """Raises `Held` before a result is appended, and not between it and its op record."""
+        self._store.open_queue_nowait(OP_HALF_TOPIC, 0)
+
+    def _close(self, ledger: Ledger, identity: int, offset: int, state: State, copy: Copy | None = None) -> None:
+        """The result is appended, and must not come twice. If the op record cannot follow it, `recovery` does without."""
+        with suppress(Held, DiskFull, *UNUSABLE):
+            self._put(half.op_record(offset))
+        self._note(ledger, identity, offset, state, copy)
+
+    def _note(self, ledger: Ledger, identity: int, offset: int | None, state: State, copy: Copy | None) -> None:
+        ledger.change(identity, offset, state, copy, self._store.log.next_phy)
+        self.counts[state.name] += 1
+        self._changed.set()
+
+    def refused(self) -> None:
+        """The log has refused the records that were appended since the last commit."""
+        if self.ledger is not None:
+            self.ledger.undo(self._store.max_phy, trio.current_time())
+            self._sooner.set()
+
+    # --- the master's work
+
+    async def run(self) -> None:
+        self._scope, self._end, self._hold_until = trio.CancelScope(), 0, inf
+        try:
+            with self._scope:
+                ledger = await self._recover()
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._keep_saving, ledger)
+                    await self._keep_checking(ledger)
+        finally:
+            self.ledger = None
+
+    def stop(self) -> None:
+        self._scope.cancel()
+
+    async def stopped(self) -> None:
+        """The two offsets may stay behind: that only makes the next master read more."""
+        self.stop()
+
+    async def _recover(self) -> Ledger:
+        while True:
+            try:
+                ledger, lacking = await recover(self._store, self.position)
+                break
+            except UNUSABLE as error:
+                logger.error("no transaction can end until the store is repaired: %s", error)
+                await trio.sleep(REPAIR_S)
+        with suppress(Held, DiskFull):  # for Apache's broker; the next recovery would find them again
+            for offset in lacking:
+                self._put(half.op_record(offset))
+                await self._commits.commit()
+                await trio.lowlevel.checkpoint()
+        self.ledger = ledger
+        self.arrived(0, max(ledger.end, self._end))
+        if ledger.end:
+            self._changed.set()
+        return ledger
+
+    async def _keep_saving(self, ledger: Ledger) -> None:
+        while True:
+            await self._changed.wait()
+            await trio.sleep(SAVE_S)
+            with suppress(*UNUSABLE):
+                await self.position.save(ledger.settle(self._store.dispatched))
+            if not ledger.settled:
+                self._changed.set()
+
+    @property
+    def _first_s(self) -> float:
+        config = self._config()
+        return min(config.transaction_time_out, config.transaction_check_interval) / 1000
+
+    async def _keep_checking(self, ledger: Ledger) -> None:
+        while True:
+            if (due := ledger.take_due(trio.current_time(), self._first_s)) is None:
+                self._wake_at = ledger.next_due(self._first_s)
+                with trio.move_on_at(self._wake_at):
+                    await self._sooner.wait()
+                continue
+            try:
+                await self._visit(ledger, *due)
+            except Held as held:
+                ledger.look_again(0.0, *due)
+                await held.over()
+            except DiskFull:
+                ledger.look_again(0.0, *due)
+                await trio.sleep(RETRY_S)  # no event reports free space
+            except UNUSABLE as error:
+                logger.error("a half message waits until the disk can read it: %s", error)
+                ledger.look_again(trio.current_time() + REPAIR_S, *due)
+            await trio.lowlevel.checkpoint()
+
+    async def _visit(self, ledger: Ledger, offset: int, since: float) -> None:
+        """Do what is due for a half message that has waited since this time."""
+        store = self._store
+        if ledger.state(offset) != State.OPEN:
+            return
+        message = await loaded(store.disk, lambda: half.read(store, store.queue(HALF_TOPIC, 0), offset))
+        if ledger.state(offset) != State.OPEN:
+            return
+        self._open_ops()
+        try:
+            if message is None or REAL_TOPIC not in message.properties:
+                raise MessageIllegal("its record has expired or is damaged")
+            if self._deleted.covers(message.properties[REAL_TOPIC], message.phy_offset):
+                self.end(ledger, message, State.ROLLED_BACK)
+                producer = None
+            else:
+                producer = self._act(ledger, message, since)
+        except MessageIllegal as error:
+            logger.error("the half message at offset %d is given up: %s", offset, error)
+            self._close(ledger, 0 if message is None else half.identity(message), offset, State.ENDED)
+            producer = None
+        await self._commits.commit()
+        if producer is not None and message is not None:
+            self._ask(producer, message)
+
+    def _act(self, ledger: Ledger, message: StoredMessage, since: float) -> Connection | None:
+        """Wait, copy or discard. Returns the producer to ask. A check counts also if the group has no producer."""
+        config, now, checks = self._config(), trio.current_time(), half.checks_of(message)
+        interval_s, own_s = config.transaction_check_interval / 1000, half.own_wait_s(message)
+        first_s = config.transaction_time_out / 1000 if own_s is None else min(own_s, config.file_reserved_time * 3600)
+        due = since + (interval_s if checks else first_s)
+        if now < (next_look := min(due, since + interval_s)):
+            ledger.look_again(next_look, message.queue_offset, since)
+        elif now < due:
+            self._move(ledger, message, 0, {half.WAIT_LEFT_MS: str(round((due - now) * 1000))})
+        elif checks >= config.transaction_check_max:
+            self._discard(ledger, message, checks)
+        elif (producer := self._next_producer(message)) is not None and producer.counted > UNSENT_BYTES_MAX:
+            ledger.look_again(now + RETRY_S, message.queue_offset, since)
+        else:
+            self._move(ledger, message, checks + 1, {CHECK_TIMES: str(checks + 1)})
+            return producer
+        return None
+
+    def _next_producer(self, message: StoredMessage) -> Connection | None:
+        """Each check of a transaction goes to another producer of the group, so one that never answers cannot get them all."""
+        producers = self._clients.producers.get(message.properties.get(PRODUCER_GROUP, ""))
+        turn = message.born_ms + half.checks_of(message)
+        return next(islice(producers, turn % len(producers), None)) if producers else None
+
+    def _ask(self, producer: Connection, message: StoredMessage) -> None:
+        """The header has the message's own topic, because the producer copies it into its answer (ref:features#T9)."""
+        topic, key = message.properties[REAL_TOPIC], message.properties.get(UNIQ_KEY)
+        offset_id = message_id(encode_host(message.store_host), message.phy_offset)
+        header = CheckTransactionState(message.queue_offset, message.phy_offset, topic, key, key, offset_id, self._config().broker_name)
+        producer.oneway(RequestCode.CHECK_TRANSACTION_STATE, header, half.as_checked(message, half.checks_of(message) + 1))
+        self.counts["CHECKS"] += 1
+
+    def running_statistics(self) -> dict[str, str]:
+        """trmq's own keys of GET_BROKER_RUNTIME_INFO. The totals count from the start of the process."""
+        totals = {"Committed": "COMMITTED", "RolledBack": "ROLLED_BACK", "Discarded": "DISCARDED", "Checks": "CHECKS"}
+        return {"transactionsOpen": str(len(self.ledger or ()))} | {
+            f"transactions{name}": str(self.counts[key]) for name, key in totals.items()
+        }

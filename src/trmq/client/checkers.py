@@ -1,0 +1,120 @@
+"""`Checkers`: answers a broker that asks for the outcome of a transaction (39).
+
+The broker asks any producer of the group whose heartbeat it has. No answer means "not known yet", and the broker asks again.
+
+Source: `ClientRemotingProcessor#checkTransactionState`; ref:features#1.4.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+
+import trio
+
+from trmq.errors import ConfigError, CorruptRecord, TrmqError
+from trmq.message import PRODUCER_GROUP, TRANSACTION_COMMIT, TRANSACTION_ROLLBACK
+from trmq.remoting import Connection
+from trmq.wire.codes import RequestCode
+from trmq.wire.command import Command
+from trmq.wire.headers.send import CheckTransactionState, EndTransaction
+
+from .instance import Instance
+from .messages import Received, decode_received
+
+logger = logging.getLogger("trmq.client")
+
+Checker = Callable[[Received], Awaitable[bool | None]]
+"""True commits the message's transaction, and False rolls it back. None: the outcome is not known yet."""
+AT_ONCE = 8
+CHECK_S = 30.0
+"""A checker that takes longer is cancelled."""
+WAITING_BYTES_MAX, TASK_BYTES = 64 << 20, 4 << 10
+"""The limit for the checks that wait for a checker, and what each counts beside its message. Further checks get no answer."""
+ROUTE_S = 5.0
+
+
+def refuse_plain(checker: object) -> None:
+    if not (inspect.iscoroutinefunction(checker) or inspect.iscoroutinefunction(type(checker).__call__)):
+        raise ConfigError(f"checker {getattr(checker, '__name__', checker)} must be an async function: write 'async def'")
+
+
+class Checkers:
+    """One per client. Of several open producers of a group, the newest one's checker answers."""
+
+    def __init__(self, instance: Instance) -> None:
+        self.by_group: dict[str, list[tuple[Checker, trio.Nursery]]] = {}
+        self._instance = instance
+        self._running: Counter[str] = Counter()
+        self._turns = trio.CapacityLimiter(AT_ONCE)
+        self._waiting_bytes = 0
+        instance.handle(RequestCode.CHECK_TRANSACTION_STATE, self._on_check)
+
+    async def serve(self, group: str, checker: Checker, topics: Sequence[str], *, task_status: trio.TaskStatus[trio.CancelScope]) -> None:
+        """Answer the group's checks until the returned scope is cancelled."""
+        async with trio.open_nursery() as nursery:
+            self.by_group.setdefault(group, []).append(entry := (checker, nursery))
+            try:
+                for topic in topics:
+                    nursery.start_soon(self._find_brokers, topic)
+                self._instance.heartbeats.send_soon()
+                task_status.started(nursery.cancel_scope)
+                await trio.sleep_forever()
+            finally:
+                self.by_group[group].remove(entry)
+                if not self.by_group[group]:
+                    del self.by_group[group]
+
+    async def _find_brokers(self, topic: str) -> None:
+        """The brokers of a known route get heartbeats."""
+        while True:
+            with suppress(TrmqError):
+                await self._instance.route(topic)
+                return
+            await trio.sleep(ROUTE_S)
+
+    @contextmanager
+    def running(self, key: str) -> Iterator[None]:
+        """While its block runs, a transaction has no outcome. A checker would find no trace of the work yet, and roll it back."""
+        self._running[key] += 1
+        try:
+            yield
+        finally:
+            self._running[key] -= 1
+            if not self._running[key]:
+                del self._running[key]
+
+    def _on_check(self, connection: Connection, command: Command) -> None:
+        header, size = command.header(CheckTransactionState), len(command.body) + TASK_BYTES
+        try:
+            (message,) = decode_received(bytes(command.body), header.bname or "", Received)
+        except (CorruptRecord, ValueError) as error:
+            logger.warning("a broker's check of transaction %s cannot be read: %s", header.msg_id, error)
+            return
+        entries = self.by_group.get(message.properties.get(PRODUCER_GROUP, ""))
+        if not entries:
+            logger.warning("a broker asks for the outcome of transaction %s, but this producer has no checker", message.message_id)
+        elif message.message_id not in self._running and self._waiting_bytes < WAITING_BYTES_MAX:
+            checker, nursery = entries[-1]
+            self._waiting_bytes += size
+            nursery.start_soon(self._check, checker, message, header, connection, size)
+
+    async def _check(self, checker: Checker, message: Received, header: CheckTransactionState, connection: Connection, size: int) -> None:
+        key, found = message.message_id, None
+        try:
+            async with self._turns:
+                with trio.fail_after(CHECK_S):
+                    found = await checker(message)
+        except Exception:
+            logger.exception("the checker failed for transaction %s; the broker will ask again", key)
+        finally:
+            self._waiting_bytes -= size
+        if isinstance(found, bool):
+            place = message.properties[PRODUCER_GROUP], header.tran_state_table_offset, header.commit_log_offset
+            outcome = TRANSACTION_COMMIT if found else TRANSACTION_ROLLBACK
+            connection.oneway(RequestCode.END_TRANSACTION, EndTransaction(*place, outcome, key, message.topic, True, header.transaction_id))
+        elif found is not None:
+            logger.error("the checker returned %.80r for transaction %s: return True, False or None", found, key)

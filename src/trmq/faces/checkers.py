@@ -1,0 +1,51 @@
+"""The `checker` of a producer runs where its program runs: in an asyncio task, or in a thread. The client gets a Trio function."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import trio
+from outcome import Outcome, acapture
+
+from trmq.client import Received
+from trmq.client.checkers import Checker, refuse_plain
+from trmq.errors import ConfigError
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+
+
+def in_asyncio(loop: AbstractEventLoop, checker: Checker) -> Checker:
+    import asyncio  # `trmq.sync` does not need it
+
+    refuse_plain(checker)
+
+    async def check(message: Received) -> bool | None:
+        task: asyncio.Task[Outcome[bool | None]] = asyncio.Task(acapture(checker, message), loop=loop)
+        ended = trio.Event()
+        task.add_done_callback(lambda _: ended.set())
+        try:
+            await ended.wait()
+        finally:
+            task.cancel()
+        try:
+            return task.result().unwrap()
+        except asyncio.CancelledError as error:
+            raise RuntimeError("the checker was cancelled") from error
+
+    return check
+
+
+def in_thread(run: Callable[[Callable[[], object], float], Awaitable[Any]], checker: Callable[[Received], object]) -> Checker:
+    """`run` is `TrioThread.in_thread`. A checker that is cancelled is left behind, because the broker will ask again."""
+    if not callable(checker) or inspect.iscoroutinefunction(checker):
+        name = getattr(checker, "__name__", checker)
+        raise ConfigError(f"checker {name} must be a plain function: write 'def', or use an 'async def' with trmq.aio")
+
+    async def check(message: Received) -> Any:
+        return await run(partial(checker, message), 0.0)
+
+    return check
