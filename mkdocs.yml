@@ -63,6 +63,7 @@ nav:
       - how-to/pop.md
       - how-to/pause-and-seek.md
       - how-to/tracing.md
+      - how-to/access.md
       - how-to/tls.md
       - how-to/errors.md
       - how-to/testing.md

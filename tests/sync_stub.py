@@ -33,7 +33,7 @@ HIDDEN = {
     "SimpleConsumer": "open finish acked nacked put_back abandoned after_failure brokers_changed rebalance_soon heartbeat",
 }
 """Members that only the client itself uses."""
-ATTRIBUTES = {"Client": "admin: Admin", "Consumer": "group: str; acked_count: int; nacked_count: int"}
+ATTRIBUTES = {"Admin": "access: Access", "Client": "admin: Admin", "Consumer": "group: str; acked_count: int; nacked_count: int"}
 """Public attributes that their class does not declare."""
 RENAMED = {"__aiter__": "__iter__", "__anext__": "__next__", "__aenter__": "__enter__", "__aexit__": "__exit__"}
 MANAGERS = ("AbstractAsyncContextManager", "AsyncContextManager")
@@ -151,7 +151,7 @@ class Stub(ast.NodeTransformer):
         return found
 
     def text(self) -> str:
-        self.classes += [trmq.client.admin.Admin, Delivery]
+        self.classes += [trmq.client.admin.Admin, trmq.client.access.Access, Delivery]
         nodes = [self.kind(kind) for kind in self.classes]  # the list grows meanwhile
         for node in nodes:
             if node.name in self.opened:

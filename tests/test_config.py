@@ -131,8 +131,8 @@ def test_the_name_servers_environment_is_its_own() -> None:
         ("brokerId=-1", ["enableControllerMode"]),
         ("storeType=defaultRocksDB", ["RocksDB"]),
         ("transientStorePoolEnable=true", ["lose acknowledged messages"]),
-        ("aclEnable=true", ["access control", "open"]),
-        ("authenticationEnabled=TRUE", ["access control"]),
+        ("aclEnable=true", ["authenticationEnabled", "open"]),
+        ("authenticationEnabled=TRUE", ["innerClientAuthenticationCredentials"]),
         ("tls.test.mode.enable=true", ["tls.server.certPath"]),
         ("orderMessageEnable=true", ["not a key"]),  # a name server's key in a broker's file
     ],

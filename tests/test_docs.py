@@ -20,6 +20,7 @@ import trio
 
 import trmq
 import trmq.testing
+from trmq.client.access import Access
 from trmq.client.admin import Admin
 from trmq.client.elections import Elections
 
@@ -51,10 +52,14 @@ def public_methods() -> list[tuple[str, str]]:
     return sorted((kind, name) for kind, name in found if not name.startswith("_") and name != "close")
 
 
+def class_named(name: str) -> type:
+    return {"Access": Access}.get(name) or getattr(trmq, name, Admin)
+
+
 def public_calls() -> dict[str, list[tuple[object, str]]]:
     """For each module, the public calls that it defines: each as its owner and its name. A property counts as a call."""
     exported = [(name, getattr(trmq.testing, name)) for name in trmq.testing.__all__]
-    methods = [(getattr(trmq, kind, Admin), name) for kind, name in public_methods()]
+    methods = [(class_named(kind), name) for kind, name in public_methods()]
     for kind in [Elections, *(each for _, each in exported if isinstance(each, type))]:
         methods += [(kind, name) for name, each in vars(kind).items() if name[0] != "_" and (callable(each) or isinstance(each, property))]
     found: dict[str, list[tuple[object, str]]] = {}
@@ -117,7 +122,7 @@ def test_every_public_method_has_a_docstring_and_is_in_the_reference() -> None:
     pages = "".join(path.read_text() for path in sorted((DOCS / "api").glob("*.md")))
     listed = {kind: names.split(", ") for kind, names in re.findall(r"::: \S+\.(\w+)\n +options:\n +members: \[(.*)\]", pages)}
     methods = public_methods()
-    assert [(kind, name) for kind, name in methods if not getattr(getattr(trmq, kind, Admin), name).__doc__] == []
+    assert [(kind, name) for kind, name in methods if not getattr(class_named(kind), name).__doc__] == []
     assert [(kind, name) for kind, name in methods if name not in listed[kind]] == []
     assert [name for name in trmq.__all__ if not re.search(rf"::: \S+\.{name}\n", pages)] == []
 

@@ -6,6 +6,7 @@
 from types import ModuleType
 
 from . import (
+    access,
     ack,
     arrival,
     bad_input,
@@ -57,7 +58,7 @@ CLUSTER_PAGES = (
     bad_input,
 )
 """The pages about brokers, name servers and clients together."""
-FEATURE_PAGES: tuple[ModuleType, ...] = (transactions, pop)
+FEATURE_PAGES: tuple[ModuleType, ...] = (access, transactions, pop)
 """Each of these pages has its own events and its own story."""
 PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections, raft, controller, *FEATURE_PAGES)
 STORE = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in STORE_PAGES})

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
         Topic,
         Transaction,
     )
+    from .credentials import Credentials
     from .entry import connect
     from .errors import ConfigError, ConnectionLost, MessageIllegal, RemoteRefused, RequestTimeout, RouteNotFound, SendFailed, TrmqError
     from .message import MessageQueue
@@ -41,6 +42,7 @@ __all__ = [
     "ConfigError",
     "ConnectionLost",
     "Consumer",
+    "Credentials",
     "Delivery",
     "FromWhere",
     "Health",
@@ -76,6 +78,7 @@ _HOME = {
         "errors",
     ),
     **dict.fromkeys(("Health", "PendingSend"), "client"),
+    "Credentials": "credentials",
     "MessageQueue": "message",
     "Sql": "client",
     "SimpleConsumer": "client",

@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from opentelemetry.trace import TracerProvider
 
     from .client import Client
+    from .credentials import Credentials
     from .host import Host
     from .tls import Tls
 
@@ -23,6 +24,7 @@ OFFSETS_FOLDERS: dict[str, str] = {}
 def connect(
     namesrv: str | Sequence[str],
     *,
+    credentials: Credentials | None = None,
     tls: Tls | bool = False,
     host: Host | None = None,
     offsets_folder: str | None = None,
@@ -33,6 +35,7 @@ def connect(
 ) -> AbstractAsyncContextManager[Client]:
     """Open a client for the cluster of these name servers ("host:port;host:port"). Use it with `async with`, in a running Trio loop.
 
+    `credentials`: the user that signs all requests (default: the variables TRMQ_ACCESS_KEY and TRMQ_SECRET_KEY, if they are set).
     `offsets_folder`: where broadcasting consumers keep their progress (default `~/.rocketmq_offsets`, as in Java's client).
     `default_topic_queues`: queues per broker of a topic that a send creates. `drain_timeout`: seconds that each producer and consumer gets
     to close cleanly. `tracing`: make OpenTelemetry spans, with the global tracer provider (True) or with this one; it needs `trmq[otel]`.
@@ -52,14 +55,17 @@ def connect(
 
     host = host or DEFAULT_HOST.get()
     if host is None:
-        from .real_host import RealHost
+        from .real_host import RealHost, environment_credentials
 
+        credentials = credentials or environment_credentials()
         host = RealHost(offsets_folder or _default_offsets_folder(namesrv))
     if tls is not False:
         from .tls import client_host
 
         host = client_host(host, tls)
-    opening = open_client(namesrv, host=host, default_topic_queues=default_topic_queues, drain_timeout=drain_timeout, tracing=tracing)
+    opening = open_client(
+        namesrv, host=host, credentials=credentials, default_topic_queues=default_topic_queues, drain_timeout=drain_timeout, tracing=tracing
+    )
     if not stop_on_sigterm:
         return opening
     from .real_host.sigterm import Sigterm

@@ -7,6 +7,7 @@ from typing import Any, Generic, Self, Unpack, overload
 from cattrs import BaseConverter
 from opentelemetry.trace import TracerProvider
 
+from trmq.client.access import Permission, User
 from trmq.client.admin_cluster import BrokerInfo
 from trmq.client.admin_groups import QueueProgress
 from trmq.client.admin_topics import QueueStats
@@ -19,6 +20,7 @@ from trmq.client.options import ConsumerSettings, FromWhere
 from trmq.client.routes import TopicRoute
 from trmq.client.sender import Selector
 from trmq.client.topic import T
+from trmq.credentials import Credentials
 from trmq.host import Host
 from trmq.message import MessageQueue
 from trmq.tls import Tls
@@ -27,6 +29,7 @@ from trmq.wire.bodies.report import HARuntimeInfo
 def connect(
     namesrv: str | Sequence[str],
     *,
+    credentials: Credentials | None = None,
     tls: Tls | bool = False,
     host: Host | None = None,
     offsets_folder: str | None = None,
@@ -196,6 +199,8 @@ class Client:
 class Admin:
     """`client.admin`."""
 
+    access: Access
+
     def message_by_id(self, offset_message_id: str) -> Received:
         """Fetch a message from the broker that its id names. Raises `MessageIllegal` for a bad id, `RemoteRefused` if it is deleted."""
 
@@ -302,6 +307,47 @@ class Admin:
 
     def update_broker_config(self, address: str, values: Mapping[str, str]) -> None:
         """Change keys of a running broker. Raises `RemoteRefused` if the broker does not allow that."""
+
+class Access:
+    """Each broker has its own users. A change goes to all brokers, or to those of `cluster`, and raises `RemoteRefused` if one refuses it.
+    It raises `ConfigError` and changes nothing if a broker group has no master."""
+
+    def create_user(self, name: str, password: str, *, is_super: bool = False, cluster: str | None = None) -> None:
+        """A new user may do nothing until `allow` says so, unless it is a Super user."""
+
+    def update_user(
+        self,
+        name: str,
+        *,
+        password: str | None = None,
+        is_super: bool | None = None,
+        enabled: bool | None = None,
+        cluster: str | None = None,
+    ) -> None:
+        """Change what is given, and keep the rest."""
+
+    def delete_user(self, name: str, *, cluster: str | None = None) -> None:
+        """Delete a user with its policies."""
+
+    def users(self, *, cluster: str | None = None) -> list[User]:
+        """The users of all masters. A user appears twice if two broker groups disagree about it."""
+
+    def allow(
+        self, user: str, resource: str, *actions: str, source_ips: Sequence[str] = ..., default: bool = False, cluster: str | None = None
+    ) -> None:
+        """Allow `actions` on `resource`, such as `Topic:orders`, `Group:shop-*` or `Cluster:*`. This replaces the user's entry for that
+        resource. `source_ips` limits the entry to addresses or networks."""
+
+    def deny(
+        self, user: str, resource: str, *actions: str, source_ips: Sequence[str] = ..., default: bool = False, cluster: str | None = None
+    ) -> None:
+        """Like `allow`. It makes an exception to an entry with a shorter prefix."""
+
+    def revoke(self, user: str, resource: str | None = None, *, default: bool = False, cluster: str | None = None) -> None:
+        """Remove the user's entry for `resource`, or all its entries."""
+
+    def permissions(self, user: str | None = None, *, cluster: str | None = None) -> list[Permission]:
+        """The policy entries of one user or of all, at all masters."""
 
 class Delivery(Received, Generic[V]):
     """A message to be acked or nacked exactly once; later decisions change nothing."""

@@ -27,7 +27,7 @@ def test_each_column_has_a_known_value() -> None:
         assert request.role in {"any", "master"}, request
         assert request.port in {"both", "main"}, request
         assert request.action in {"Pub", "Sub", "Create", "Update", "Delete", *READING}, request
-        assert request.resource in {"topic", "group", "both", "cluster"}, request
+        assert request.resource in {"topic", "group", "both", "cluster", "super", "anyone"}, request
         assert request.pace in {"now", "steps", "table"}, request
 
 

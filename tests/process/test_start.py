@@ -34,7 +34,7 @@ def serve(store: Path, *options: object, **env: str) -> Finished:
         ("mappedFileSizeCommitLog=-1", "mappedFileSizeCommitLog='-1' must be"),
         ("brokerRole=SLAVE", "brokerRole=SLAVE needs a brokerId above 0"),
         ("brokerId=1", "brokerRole=ASYNC_MASTER needs brokerId=0, but brokerId=1"),
-        ("aclEnable=true", "aclEnable=true is not supported: access control is not implemented yet"),
+        ("aclEnable=true", "aclEnable=true is not supported: ACL 1.0 is gone"),
         ("storePathCommitLog=/elsewhere/log", "storePathCommitLog=/elsewhere/log must be a folder inside storePathRootDir"),
     ],
 )

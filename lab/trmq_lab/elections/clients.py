@@ -9,6 +9,7 @@ import trio
 from msgspec.structs import replace
 
 import trmq
+from trmq.credentials import Credentials
 from trmq.errors import TrmqError
 from trmq.message import UNIQ_KEY, encode_properties
 from trmq.record import decode_records
@@ -71,6 +72,9 @@ class Clients:
         self._remoting = RemotingClient(self._host, servers.nursery, connect_timeout=1.0)
         self._rng = servers.world.rng("clients")
         self._numbers = count(1)
+
+    def sign_with(self, credentials: Credentials | None) -> None:
+        self._remoting.credentials = credentials
 
     async def ask(self, node: str, code: int, fields: Header | None, body: bytes = b"", port: int = PORT) -> Command | None:
         """None if no answer came."""

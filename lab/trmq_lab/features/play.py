@@ -10,6 +10,7 @@ import attrs
 import trio
 
 import trmq
+from trmq.credentials import Credentials
 from trmq.sim.determinism import run_seeded
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
@@ -85,6 +86,8 @@ class Feature:
     page: ModuleType
     config: Mapping[str, Any] = attrs.Factory(dict)
     without: tuple[str, ...] = ()
+    credentials: Credentials | None = None
+    """The user of `Run.ask` and of the faults."""
 
     @property
     def clauses(self) -> tuple[str, ...]:
@@ -98,6 +101,7 @@ def play(feature: Feature, plan: Plan) -> Played:
             assert await servers.whole(plan.patience_s), f"the group did not start: {servers.failures[:1]}"
             async with trio.open_nursery() as tasks:
                 run = Run(plan, servers, tasks)
+                run.clients.sign_with(feature.credentials)
                 await run.clients.create_topic()
                 await feature.story(run)
                 played = Played(History(tuple(servers.events), origin=str(plan)), list(servers.failures), +servers.sometimes)

@@ -37,7 +37,7 @@ async def refuse_duplicate_broker(host: Host, config: BrokerConfig, own: str | N
     found: list[str] = []
 
     async with trio.open_nursery() as nursery:
-        client = RemotingClient(host, nursery, connect_timeout=ASK_S)
+        client = RemotingClient(host, nursery, connect_timeout=ASK_S, credentials=config.inner_credentials)
         async with trio.open_nursery() as asking:
             for name_server in config.namesrv_addresses:
                 asking.start_soon(_find_duplicate, client, name_server, config, own, found)

@@ -29,6 +29,7 @@ from trmq.log.index_files import UNUSABLE
 from trmq.message import REVIVE_TOPIC_PREFIX
 
 from . import delay, groups, offsets, topics
+from .access import users
 from .deletion import remove_deleted_queues
 from .epoch_file import open_epoch
 from .pop import journal, modes
@@ -71,6 +72,7 @@ def _read_files(broker: BrokerState) -> None:
         offsets.PATH: broker.offsets.load,
         delay.PATH: broker.delay.load,
         modes.PATH: broker.modes.load,
+        users.PATH: broker.users.load,
     }
     for path, load in tables.items():
         try:

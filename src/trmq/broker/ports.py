@@ -6,16 +6,18 @@ Source: `BrokerController#initialize` (remotingServer, fastRemotingServer).
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 
 import trio
 
 from trmq.errors import DiskFailed, DiskFull
 from trmq.host import Address
 from trmq.message import encode_host
-from trmq.remoting import Answer, Connection, Deferred, serve_remoting, server_budget
+from trmq.remoting import Answer, Connection, Deferred, Service, serve_remoting, server_budget
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 
+from .access.gate import Gate, admin_codes
 from .offset_guard import ConnectionHistory
 from .pending_acks import Stored
 from .requests import REQUESTS
@@ -71,13 +73,21 @@ def _not_supported(command: Command) -> bytes:
     return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, remark=f" request type {command.code} not supported")
 
 
+def _guarded(port: MainPort) -> Service:
+    config = port.broker.config
+    return Gate(port.broker, port, admin_codes(config)) if config.authentication_enabled or config.admin_listen_port else port
+
+
 async def listen(broker: BrokerState, nursery: trio.Nursery) -> None:
     config, limits = broker.config, remoting_limits(broker.config)
     ip, port = config.bind_address, broker.address[1]
     budget = broker.budget or server_budget(broker.host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
-    bound: Address = await nursery.start(serve_remoting, broker.host, MainPort(broker), (ip, port), limits, budget)
+    bound: Address = await nursery.start(serve_remoting, broker.host, _guarded(MainPort(broker)), (ip, port), limits, budget)
     broker.address = bound
     if bound[1] != port:  # the system chose a free port
         broker.use_store_host(encode_host((config.broker_ip1, bound[1])))
     if config.listen_port > VIP_PORT_STEP:
-        await nursery.start(serve_remoting, broker.host, VipPort(broker), (ip, port - VIP_PORT_STEP), limits, budget)
+        await nursery.start(serve_remoting, broker.host, _guarded(VipPort(broker)), (ip, port - VIP_PORT_STEP), limits, budget)
+    if config.admin_listen_port:
+        address, gate = (config.admin_bind_address or ip, config.admin_listen_port), Gate(broker, MainPort(broker), frozenset())
+        await nursery.start(partial(serve_remoting, key="adminListenPort"), broker.host, gate, address, limits, budget)

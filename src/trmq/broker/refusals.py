@@ -6,16 +6,19 @@ from trmq.remoting import Answer, Connection
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 
-from .requests import Request
+from .handlers import access
+from .requests import Request, in_steps
 from .state import BrokerState, Handler
 
 
 def as_slave(request: Request) -> Handler:
-    """Producers and consumers get the response codes that Apache's slaves give them."""
+    """Producers and consumers get the response codes that Apache's slaves give them. A change of a user goes on to the master."""
     if request.code == RequestCode.CONSUMER_SEND_MSG_BACK:
         return _refuse_send_back
     if request.code == RequestCode.END_TRANSACTION:
         return _refuse_end
+    if request.module is access:
+        return in_steps(access.pass_on, copies_table=False)
     return _refuse_write if request.action == "Pub" else _refuse_change
 
 

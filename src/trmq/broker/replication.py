@@ -83,15 +83,23 @@ class Replication:
         """Return when the connected slaves have copied the topic table and its deletions, or after `TELL_S`."""
         await self.tables_copied((deletion.PATH,), TELL_S)
 
-    async def tables_copied(self, paths: Sequence[str], timeout_s: float) -> None:
+    async def tables_copied(self, paths: Sequence[str], timeout_s: float) -> int:
+        """Returns how many copies the slaves have confirmed."""
+        copies: list[bool] = []
+
+        async def ask(conn: Connection, path: str) -> None:
+            copies.append(await self.table_copied(conn, path, timeout_s))
+
         async with trio.open_nursery() as nursery:
             for conn in list(self.joined):
                 for path in paths:
-                    nursery.start_soon(self.table_copied, conn, path, timeout_s)
+                    nursery.start_soon(ask, conn, path)
+        return sum(copies)
 
-    async def table_copied(self, conn: Connection, path: str, timeout_s: float) -> None:
+    async def table_copied(self, conn: Connection, path: str, timeout_s: float) -> bool:
         with suppress(ConnectionLost, RequestTimeout):
-            await conn.request(RequestCode.TRMQ_METADATA_CHANGED, MetadataChanged(path), timeout=timeout_s)
+            return not (await conn.request(RequestCode.TRMQ_METADATA_CHANGED, MetadataChanged(path), timeout=timeout_s)).code
+        return False
 
     def slave_joined(self, conn: Connection, identity: SlaveIdentity) -> None:
         """A slave gets its notices over the connection of its last JOIN. So the master keeps at most one connection for each slave."""

@@ -5,7 +5,7 @@
     handler     module in `handlers/`, and function
     role        `master`: a slave refuses it, and so does a master that was replaced or is leaving (`refusals`); else `any`
     port        `main`: not on the VIP port, where no send may queue behind a slow pull; else `both`
-    permission  action and resource, in the words of Apache's ACL 2.0; `both` is topic and group. No user is checked yet.
+    permission  action and resource, in the words of Apache's ACL 2.0; `both` is topic and group. See `access/rules.py`.
     pace        `now`: the handler is cheap for every input, and runs at once
                 `steps`: the body's size is limited, and other connections get their turn after it
                 `table`: also waits for its turn first if tables are large, since it copies a table's keys
@@ -111,6 +111,17 @@ GET_CONSUMER_RUNNING_INFO                GetConsumerRunningInfo      relay.runni
 CONSUME_MESSAGE_DIRECTLY                 ConsumeMessageDirectly      relay.consume_directly            any    both Update:both    steps
 INVOKE_BROKER_TO_GET_CONSUMER_STATUS     GetConsumerStatus           relay.consumer_status             any    both Get:both       steps
 
+AUTH_CREATE_USER                         OneUser                     access.create_user                master both Update:cluster steps
+AUTH_UPDATE_USER                         OneUser                     access.update_user                master both Update:cluster steps
+AUTH_DELETE_USER                         OneUser                     access.delete_user                master both Update:cluster steps
+AUTH_CREATE_ACL,AUTH_UPDATE_ACL          OneAcl,OneAcl               access.update_acl                 master both Update:cluster steps
+AUTH_DELETE_ACL                          DeleteAcl                   access.delete_acl                 master both Update:cluster steps
+AUTH_GET_USER                            OneUser                     access.get_user                   any    both Get:cluster    steps
+AUTH_LIST_USER                           ListUsers                   access.list_users                 any    both Get:cluster    steps
+AUTH_GET_ACL                             OneAcl                      access.get_acl                    any    both Get:cluster    steps
+AUTH_LIST_ACL                            ListAcls                    access.list_acls                  any    both Get:cluster    steps
+TRMQ_GET_USERS                           -                           access.sealed_users               any    both Get:super      steps
+
 GET_BROKER_CONFIG                        -                           admin.get_config                  any    both Get:cluster    steps
 UPDATE_BROKER_CONFIG                     -                           admin.update_config               any    both Update:cluster steps
 GET_ALL_CONSUMER_OFFSET                  -                           admin.all_consumer_offsets        any    both Get:cluster    table
@@ -119,10 +130,10 @@ VIEW_BROKER_STATS_DATA                   ViewBrokerStatsData         admin.stats
 CLEAN_EXPIRED_CONSUMEQUEUE               -                           admin.clean_consume_queues        any    both Update:cluster steps
 DELETE_EXPIRED_COMMITLOG                 -                           admin.delete_expired_log          any    both Update:cluster steps
 GET_BROKER_RUNTIME_INFO                  -                           runtime_info.runtime_info         any    both Get:cluster    steps
-TRMQ_JOIN                                Join                        replica.join                      any    both Update:cluster steps
+TRMQ_JOIN                                Join                        replica.join                      any    both Update:super   steps
 TRMQ_CHANGE_ROLE                         ChangeRole                  replica.change_role               any    both Update:cluster steps
 TRMQ_TRANSFER_MASTER                     TransferMaster              failover.transfer                 master both Update:cluster steps
-NOTIFY_BROKER_ROLE_CHANGED               -                           failover.role_changed             any    both Update:cluster now
+NOTIFY_BROKER_ROLE_CHANGED               -                           failover.role_changed             any    both Update:anyone  now
 GET_BROKER_EPOCH_CACHE                   -                           failover.epochs                   any    both Get:cluster    steps
 GET_BROKER_HA_STATUS                     -                           replica.ha_status                 any    both Get:cluster    steps
 """

@@ -85,7 +85,13 @@ class Rounds:
     async def _serve_all(self) -> None:
         broker, names, first = self._broker, self._broker.registration, True
         async with _running() as nursery:
-            broker.remoting = RemotingClient(broker.host, nursery, on_request=names.notified, on_closed=names.connection_lost)
+            broker.remoting = RemotingClient(
+                broker.host,
+                nursery,
+                on_request=names.notified,
+                on_closed=names.connection_lost,
+                credentials=broker.config.inner_credentials,
+            )
             if broker.failover is not None:
                 self._elected = ElectedRoles(broker, broker.failover, nursery)
             while not broker.rounds.closes_store:

@@ -30,6 +30,7 @@ from trmq.wire.frame import ANSWER_HEADER_BYTES_MAX
 from trmq.wire.headers.replica import MetadataChanged
 
 from . import delay, deletion, groups, offsets, topics
+from .access import users
 from .epoch_file import trim_epochs
 from .joining import Joining
 from .pop import modes
@@ -63,11 +64,14 @@ class SlaveRole:
         self._source = TableSource(broker.store_service, self._joining, self.slave)
         self.topics = TopicCopy(broker, self._source, self._deleted)
         self._progress = ProgressCopy(broker, self._source, self.follower)
+        self._tables = (users.PATH, *TABLES) if broker.users.can_seal else TABLES
         self._due: dict[str, None] = {}
         self._changes = Signal()
         self._hung_up = Signal()
         self._copied = trio.Event()
         """Set when the tables that are due now have been copied. Each pass has its own."""
+        self._failed: set[str] = set()
+        """The tables that this pass could not copy."""
         self._of_this_log = trio.CancelScope()
         """The scope that copies offsets or delay progress, which may wait for the log. A new link cancels it."""
         self._noting = trio.Lock()
@@ -137,8 +141,9 @@ class SlaveRole:
 
     def _connect_client(self, nursery: trio.Nursery) -> None:
         limits = Limits(frame_bytes_max=TABLE_BYTES_MAX, header_bytes_max=ANSWER_HEADER_BYTES_MAX)
+        host, credentials = self._broker.host, self._broker.config.inner_credentials
         self._joining.client = RemotingClient(
-            self._broker.host, nursery, on_request=self._on_request, on_closed=lambda _: self._hung_up.set(), limits=limits
+            host, nursery, on_request=self._on_request, on_closed=lambda _: self._hung_up.set(), limits=limits, credentials=credentials
         )
 
     async def _follow(self, nursery: trio.Nursery) -> None:
@@ -183,7 +188,7 @@ class SlaveRole:
             self._of_this_log.cancel()
             self._progress.link_began()
             self._broker.nursery.start_soon(self._note_role)
-            self._due.update(dict.fromkeys(TABLES))
+            self._due.update(dict.fromkeys(self._tables))
         else:
             self._progress.link_ended()
             self._source.link_ended()
@@ -205,11 +210,11 @@ class SlaveRole:
             path = command.header(MetadataChanged).path
             if path == deletion.PATH:
                 path = topics.PATH  # the topic table carries the deletions of topics and of groups
-            if path in TABLES:
+            if path in self._tables:
                 self._due[path] = None
                 self._changes.set()
             if not command.is_oneway:
-                return Job(partial(self._have_copied, command, self._copied))
+                return Job(partial(self._have_copied, command, self._copied, self._failed))
         return None
 
     async def _reconnect(self) -> None:
@@ -219,14 +224,15 @@ class SlaveRole:
             await trio.sleep(DIAL_AGAIN_S)
             self._hung_up.clear()
             if self.slave.master is not None:
-                self._due.update(dict.fromkeys(TABLES))
+                self._due.update(dict.fromkeys(self._tables))
                 self._changes.set()
 
-    async def _have_copied(self, command: Command, copied: trio.Event) -> bytes:
+    async def _have_copied(self, command: Command, copied: trio.Event, failed: set[str]) -> bytes:
         """A master that is about to stop waits for this."""
         if self.slave.master is not None:
             await copied.wait()
-        return encode_response(command, ResponseCode.SUCCESS)
+        has_it = copied.is_set() and command.header(MetadataChanged).path not in failed
+        return encode_response(command, ResponseCode.SUCCESS if has_it else ResponseCode.SYSTEM_ERROR)
 
     async def _copy_tables(self) -> None:
         since = trio.current_time()  # the last time that all tables were due
@@ -244,18 +250,20 @@ class SlaveRole:
                     self.slave.reconnect()
                 continue
             if waited.cancelled_caught:
-                self._due.update(dict.fromkeys(TABLES))
-            if await self._copy_due() == len(TABLES):
+                self._due.update(dict.fromkeys(self._tables))
+            if await self._copy_due() == len(self._tables):
                 since = trio.current_time()
 
     async def _copy_due(self) -> int:
         """Returns how many tables were due."""
         due, self._due = self._due, {}
         copied, self._copied = self._copied, trio.Event()
+        failed, self._failed = self._failed, set()
         for path in due:
             try:
                 await self.copy_table(path)
             except (TrmqError, OSError) as error:
+                failed.add(path)
                 logger.info("%s was not copied from %s: %s", path, self._joining.master, error)
         copied.set()
         return len(due)
@@ -264,6 +272,11 @@ class SlaveRole:
         broker = self._broker
         if path == topics.PATH:
             await self.topics.copy()
+        elif path == users.PATH:
+            if not self._joining.apache:
+                answer = await self._source.ask(RequestCode.TRMQ_GET_USERS)
+                await finished(broker.users.take_over((await finished(decode_table(answer.body, users.Users))).users))
+                await broker.metadata.confirmed()
         elif path == groups.PATH:
             answer = await self._source.ask(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
             broker.groups.replace(await finished(decode_table(answer.body, SubscriptionGroupWrapper)))

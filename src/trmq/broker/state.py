@@ -45,6 +45,8 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.unique_key import UniqueKeys
 
 from . import delay, deletion, groups, offsets, topics
+from .access import users
+from .access.guard import Guard
 from .ack_service import AckService
 from .clients import Clients
 from .commits import Commits
@@ -98,8 +100,8 @@ class BrokerState:
 
     def __init__(self, host: Host, config: BrokerConfig, origins: Mapping[str, str] | None = None) -> None:
         """`origins` says where each key of `config` comes from (`Loaded.origins`), as far as that is known."""
-        if config.role_problem is not None:
-            raise ConfigError(config.role_problem)
+        if (problem := config.role_problem or config.access_problem) is not None:
+            raise ConfigError(problem)
         self.host = server_host(host, config, config.ha_trusted_ips)
         self.budget: Budget[Connection] | None = None
         """The limits for connections and buffers, if they are shared with other servers in this process."""
@@ -136,6 +138,8 @@ class BrokerState:
         self.deleted = DeletedTopics(lambda: self.metadata.mark(deletion.PATH))
         self.modes = modes.ModeTable(lambda: self.metadata.mark(modes.PATH))
         self.metadata.register(modes.PATH, self.modes.encode)
+        self.users = users.UserTable(config, self._users_changed)
+        self.guard = Guard(self.host, config, self.users)
         self.metadata.register(topics.PATH, self.topics.encode)
         self.metadata.register(groups.PATH, self.groups.encode)
         self.metadata.register(offsets.PATH, self.offsets.encode)
@@ -220,7 +224,9 @@ class BrokerState:
 
     def _make_transactions(self, service: StoreService) -> None:
         tables = self.offsets, self.topics, self.deleted, self.clients
-        self.transactions: Transactions = Transactions(self.store, lambda: self.config, *tables, self.commits, self.put, self.detours)
+        self.transactions: Transactions = Transactions(
+            self.store, lambda: self.config, *tables, self.commits, self.put, self.detours, self.guard
+        )
         self.detours.insert(0, self.transactions.detour)  # a delay begins at the commit
         self.system_queues[HALF_TOPIC] = self.transactions.arrived
         self.master_work.append(self.transactions)
@@ -344,6 +350,10 @@ class BrokerState:
     def _topics_changed(self, names: Iterable[str]) -> None:
         self.metadata.mark(topics.PATH)
         self.registration.topics_changed(names)
+
+    def _users_changed(self) -> None:
+        self.metadata.register(users.PATH, self.users.encode)  # only now, so that a store without users has no such file
+        self.metadata.mark(users.PATH)
 
     def _make_room_for_offsets(self) -> None:
         self.nursery.start_soon(make_room, self.offsets, self.store, self.clients.consumers)

@@ -7,7 +7,8 @@ EPILOGUE = """\
 Exit codes: 0 done, 1 failed, 2 wrong usage or configuration, 3 cannot connect,
 5 timeout (outcome unknown), 6 specification violated, 7 store damaged,
 130 interrupted.
-Environment: NAMESRV_ADDR (as Apache's tools read it), NO_COLOR, and
+Environment: NAMESRV_ADDR (as Apache's tools read it), NO_COLOR,
+TRMQ_ACCESS_KEY and TRMQ_SECRET_KEY (the user that signs requests), and
 TRMQ_<KEY> for any configuration key.
 """
 
@@ -29,6 +30,7 @@ NOUN_HELP = {
     "topic": "Create, list, describe and delete topics.",
     "group": "Consumer groups: subscriptions, lag, offsets.",
     "message": "Look messages up by id or key.",
+    "user": "Users and their policies (access control).",
     "cluster": "The brokers registered at the name server.",
     "ha": "Replication and failover: roles, offsets, lag, elections.",
     "store": "Offline tools for a store: check, resync, tail.",
@@ -54,6 +56,16 @@ NOUNS: dict[str, dict[str, str]] = {
         "get": "One message by its id (offset id or unique key).",
         "query": "Messages of a topic by key.",
         "resume": "Ask the producers again about a transaction that had too many checks.",
+    },
+    "user": {
+        "list": "All users.",
+        "create": "Create a user; the password is read from standard input.",
+        "update": "Change a user's password, type or status.",
+        "delete": "Delete a user and its policies.",
+        "allow": "Allow a user actions on a resource.",
+        "deny": "Deny a user actions on a resource.",
+        "revoke": "Remove a user's entry for a resource.",
+        "show": "The policy entries of a user, or of all.",
     },
     "cluster": {"list": "Brokers, addresses, versions and rates."},
     "ha": {

@@ -14,7 +14,7 @@ import trio
 from trmq.client import connect
 from trmq.config.shape import ClusterShape, Mode, usual_slaves
 from trmq.errors import ConfigError
-from trmq.real_host import RealHost
+from trmq.real_host import RealHost, environment_credentials
 
 from .common import folder_of, pairs_of
 from .dev_table import SAMPLE_S, BrokerStatus, event_line, problems_of, rows_of, watch
@@ -108,7 +108,10 @@ async def end_on_signal(received: list[int], scope: trio.CancelScope, supervisor
 
 async def run(supervisor: Supervisor, screen: Screen) -> None:
     """Start all nodes and watch them. Raises `ConfigError` if a node refuses its configuration."""
-    async with connect(supervisor.name_server, host=RealHost(screen.folder)) as mq, trio.open_nursery() as nursery:
+    async with (
+        connect(supervisor.name_server, host=RealHost(screen.folder), credentials=environment_credentials()) as mq,
+        trio.open_nursery() as nursery,
+    ):
         for broker_name in sorted({member.node.broker_name for member in supervisor.brokers}):
             group = {name: member for name, member in supervisor.members.items() if member.node.broker_name == broker_name}
             nursery.start_soon(watch, mq, group, screen.statuses)

@@ -13,7 +13,7 @@ import trio
 from trmq.client import Client, connect
 from trmq.config import load_tls
 from trmq.host import Host
-from trmq.real_host import RealHost
+from trmq.real_host import RealHost, environment_credentials
 from trmq.tls import configured_host
 
 from .exit_codes import EXIT_INTERRUPTED
@@ -36,6 +36,7 @@ def with_client(work: Callable[[Client], Awaitable[int | None]], namesrv: str | 
     cleanly."""
 
     host = client_machine()
+    credentials = environment_credentials()
 
     async def main() -> int:
         interrupted = False
@@ -52,7 +53,7 @@ def with_client(work: Callable[[Client], Awaitable[int | None]], namesrv: str | 
         async with trio.open_nursery() as nursery:
             with trio.CancelScope() as scope:
                 await nursery.start(partial(watch, scope))
-                async with connect(addresses(namesrv), host=host) as client:
+                async with connect(addresses(namesrv), host=host, credentials=credentials) as client:
                     code = await work(client)
             nursery.cancel_scope.cancel()
         return EXIT_INTERRUPTED if interrupted else code or 0

@@ -13,6 +13,7 @@ import trio
 
 from trmq.errors import ConfigError
 from trmq.host import Host
+from trmq.real_host import environment_credentials
 from trmq.verify import Expect, Plan, Result, to_dict, to_text
 from trmq.verify import verify as run_verify
 from trmq.verify.plan import check
@@ -87,6 +88,7 @@ def verify(
     plan = check(
         Plan(
             namesrv=addresses(namesrv),
+            credentials=environment_credentials(),
             topic=topic,
             duration=duration,
             rate=rate,

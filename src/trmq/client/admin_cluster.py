@@ -13,6 +13,7 @@ from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.report import HARuntimeInfo
 from trmq.wire.codes import RequestCode
 
+from .access import Access
 from .broker_groups import BrokerGroups, GroupAddresses, without_master
 from .elections import Elections
 from .instance import Instance
@@ -34,6 +35,7 @@ class BrokerInfo:
 
 class ClusterAdmin:
     def __init__(self, instance: Instance) -> None:
+        self.access = Access(instance, self.cluster)
         self.elections = Elections(instance, self.broker_config)
         self._instance = instance
         self._groups = BrokerGroups(instance)

@@ -37,6 +37,7 @@ from trmq.errors import ConnectionLost, RequestTimeout
 from trmq.remoting import Connection, RemotingClient
 from trmq.signals import Broadcast
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.signature import BROKER_NAME
 
 from .lost_brokers import ANSWER, PROBE, LostBrokers
 from .routes import MASTER, UNLISTED, TopicRoute
@@ -45,7 +46,7 @@ logger = logging.getLogger("trmq.client")
 
 QUIET, QUIET_ALONE = 1.0, 3.0
 UNREACHABLE_HINT = "; if it runs, set its brokerIP1 to an address that this machine can reach (in Docker: the host's, with the same port)"
-INTRODUCED, NAMED = "groups", "named"
+INTRODUCED, NAMED, REFUSED = "groups", "named", "refused"
 """Keys in a connection's `state`: the consumer groups that the broker knows, and whether it was asked for its name."""
 NAME = re.compile(rb"^brokerName=([^\r\n]+)", re.MULTILINE)
 """Finds the name in a broker's configuration."""
@@ -241,7 +242,9 @@ class BrokerHealth:
             raise ConnectionLost(f"another broker than {broker_name!r} is at {address}", definite=True)
 
     async def _learn_name(self, conn: Connection, address: str) -> None:
-        if NAMED not in conn.state:
+        if name := conn.state.get(BROKER_NAME):  # the user may not be allowed to read the configuration
+            self._names[address] = name
+        elif NAMED not in conn.state:
             answer = await conn.request(RequestCode.GET_BROKER_CONFIG, {}, timeout=ANSWER)
             conn.state[NAMED] = True
             if (found := NAME.search(answer.body)) is not None:
@@ -258,8 +261,10 @@ class BrokerHealth:
             logger.debug("heartbeat: %s", error)
             return False
         if answer.code != ResponseCode.SUCCESS:
-            logger.info("a heartbeat was refused: %s (code %d)", answer.remark, answer.code)
             self.refusal = answer.remark or ""
+            level = logging.WARNING if answer.code == ResponseCode.NO_PERMISSION and REFUSED not in conn.state else logging.INFO
+            conn.state[REFUSED] = True
+            logger.log(level, "a heartbeat was refused: %s (code %d)", answer.remark, answer.code)
         elif groups is not None:
             conn.state[INTRODUCED] = groups
         return True

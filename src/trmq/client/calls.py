@@ -6,8 +6,10 @@ from collections.abc import Mapping
 
 from trmq.errors import RemoteProtocolError, RemoteRefused
 from trmq.host import Address, Buffer
-from trmq.remoting import RemotingClient
+from trmq.remoting import RemotingClient, parse_address
+from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
+from trmq.wire.signature import ADMIN_PORT
 
 API_TIMEOUT = 3.0
 SOON = 1.0
@@ -17,8 +19,14 @@ SOON = 1.0
 async def call(
     remoting: RemotingClient, address: Address | str, code: int, fields: Mapping[str, str] | None, body: Buffer, timeout: float
 ) -> Command:
-    """The answer with code 0. Raises `RemoteRefused` for any other code, `ConnectionLost`, `RequestTimeout`."""
+    """The answer with code 0. Raises `RemoteRefused` for any other code, `ConnectionLost`, `RequestTimeout`.
+
+    A broker may refer an admin command to its admin listener.
+    """
     answer = await remoting.request(address, code, fields or {}, bytes(body), timeout=timeout)
+    if answer.code == ResponseCode.NO_PERMISSION and (port := answer.ext.get(ADMIN_PORT, "")[:5]).isdecimal() and int(port) < 65536:
+        ip, _ = parse_address(address) if isinstance(address, str) else address
+        answer = await remoting.request((ip, int(port)), code, fields or {}, bytes(body), timeout=timeout)
     if answer.code != 0:
         raise RemoteRefused(answer.code, answer.remark)
     return answer

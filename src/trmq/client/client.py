@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Literal, overload
 
 import trio
 
+from trmq.credentials import Credentials
 from trmq.errors import CLIENT_CLOSED, ConfigError, ConnectionLost
 from trmq.host import Address, Host
 
@@ -250,6 +251,7 @@ async def connect(
     namesrv: str | Sequence[str],
     *,
     host: Host,
+    credentials: Credentials | None = None,
     default_topic_queues: int = 4,
     drain_timeout: float = 5.0,
     tracing: bool | TracerProvider = False,
@@ -258,6 +260,8 @@ async def connect(
     if not trio.lowlevel.in_trio_task():
         raise ConfigError("trmq.connect runs on Trio; in an asyncio program use trmq.aio.connect, which takes the same arguments")
     addresses = parse_name_servers(namesrv)
+    if credentials is not None and not (isinstance(credentials, Credentials) and credentials.access_key and credentials.secret_key):
+        raise ConfigError("credentials: give trmq.Credentials(access_key, secret_key), with two texts that are not empty")
     if tracing and find_spec("opentelemetry") is None:
         raise ConfigError("tracing needs OpenTelemetry: install trmq[otel]")
     async with open_scope() as nursery:
@@ -266,6 +270,7 @@ async def connect(
         nursery.start_soon(_serve_instance, shielded, host, addresses, default_topic_queues, opened)
         try:  # not `nursery.start`: when cancelled, it would wait for ever for this shielded task
             instance = await instances.receive()
+            instance.remoting.credentials = credentials  # nothing has connected yet
             client = Client(instance, drain_timeout, tracing)
             try:
                 yield client

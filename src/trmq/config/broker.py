@@ -24,7 +24,7 @@ from .server import ServerConfig, buffer_bytes
 
 LOOPBACK = "127.0.0.1"
 COMMIT_NOTICE_S = 0.25
-INNER_USER = ("accessKey", "secretKey")
+INNER_USER, FIRST_USER = ("accessKey", "secretKey"), ("username", "password")
 
 
 def is_loopback(ip: str) -> bool:
@@ -110,9 +110,19 @@ class BrokerConfig(ServerConfig):
     duplicate_window_keys: int = f.whole(0, "a retry of one of this many latest messages is not stored again; 0: off", 0, KEYS_MAX)
     duplicate_window_ms: int = f.whole(120_000, "ms for which a message stays in that window", 1_000, 3_600_000)
     # --- access control
+    authentication_enabled: bool = f.flag(False, "each request must be signed by a user")
+    authorization_enabled: bool = f.flag(False, "a user may do only what its policies allow")
+    init_authentication_user: str = f.credentials(FIRST_USER, 'a Super user for operators: {"username":"...","password":"..."}')
     inner_client_authentication_credentials: str = f.credentials(
-        INNER_USER, 'the user that signs requests between brokers: {"accessKey":"...","secretKey":"..."}'
+        INNER_USER, 'a Super user for brokers, whose secret also seals stored passwords: {"accessKey":"...","secretKey":"..."}'
     )
+    former_inner_client_authentication_credentials: str = f.credentials(INNER_USER, "after a change of that secret: its former value")
+    authentication_whitelist: str = f.codes("request codes that need no signature, separated by ','")
+    authorization_whitelist: str = f.codes("request codes that need no policy, separated by ','")
+    signature_nonce_required: bool = f.flag(False, "refuse signatures that can be replayed, which are those of all but trmq's clients")
+    admin_listen_port: int = f.whole(0, "the only port that serves admin commands; 0: all ports do", 0, 65535)
+    admin_bind_address: str = f.text("", "address of that port; empty: bindAddress")
+    admin_requests: str = f.codes("request codes that only adminListenPort serves; empty: all changes, and all about users")
     # --- transactions
     transaction_time_out: int = f.whole(6_000, "ms after which the broker first asks a producer about an open transaction", 1)
     transaction_check_interval: int = f.whole(30_000, "ms between two such checks", 1)
@@ -264,6 +274,24 @@ class BrokerConfig(ServerConfig):
     @property
     def inner_credentials(self) -> Credentials | None:
         return f.parse_credentials(self.inner_client_authentication_credentials, INNER_USER)
+
+    @property
+    def access_problem(self) -> str | None:
+        """The error text if the keys of access control would protect less than they seem to (ref:features#A5), else None."""
+        first, inner = f.parse_credentials(self.init_authentication_user, FIRST_USER), self.inner_credentials
+        if not self.authentication_enabled:
+            if self.authorization_enabled or self.signature_nonce_required or first is not None:
+                keys = "authorizationEnabled, signatureNonceRequired and initAuthenticationUser"
+                return f"{keys} protect nothing without authenticationEnabled=true: set that, or remove them"
+        elif inner is None:
+            return "authenticationEnabled=true needs innerClientAuthenticationCredentials: set it, to one value for all brokers of a group"
+        elif first is not None and first.access_key == inner.access_key and first != inner:
+            return "initAuthenticationUser and innerClientAuthenticationCredentials give one user two passwords: use two names"
+        elif self.authorization_enabled and f.parse_codes(self.authentication_whitelist) - f.parse_codes(self.authorization_whitelist):
+            return "a request in authenticationWhitelist has no user whose policies could be checked: add it to authorizationWhitelist"
+        if not self.admin_listen_port and (self.admin_requests or self.admin_bind_address):
+            return "adminRequests and adminBindAddress have no effect without adminListenPort: set it, or remove them"
+        return None
 
     @property
     def controller_addresses(self) -> tuple[str, ...]:

@@ -193,6 +193,14 @@ def credentials(names: tuple[str, str], doc: str) -> Any:
     return _field("", doc, str, expects, lambda _, __, value: parse_credentials(value, names), secret=True)
 
 
+def parse_codes(value: str) -> frozenset[int]:
+    return frozenset(int(part) for part in value.split(",") if part.strip())
+
+
+def codes(doc: str) -> Any:
+    return _field("", doc, str, "request codes, separated by ','", lambda _, __, value: parse_codes(value))
+
+
 def shown(attribute: attrs.Attribute[Any], text: str) -> str:
     """The text of a value, or stars for a secret."""
     return "******" if text and attribute.metadata["secret"] else text

@@ -19,6 +19,10 @@ class Promise(NamedTuple):
     why: str
 
 
+def _own_class(name: str) -> Promise:
+    return Promise(("", f"org.apache.rocketmq.auth.{name}".lower()), "plug-ins for access control are Java classes: leave the key out")
+
+
 PROMISES: dict[str, Promise] = {
     "enableSlaveActingMaster": Promise(("false",), "use enableControllerMode or enableDLegerCommitLog for failover; leave it false"),
     "enableRemoteEscape": Promise(("false",), "use enableControllerMode or enableDLegerCommitLog for failover; leave it false"),
@@ -27,16 +31,12 @@ PROMISES: dict[str, Promise] = {
     "isBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
     "isInBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
     "inBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
-    "aclEnable": Promise(("false",), "access control is not implemented yet, and running without it would leave the broker open"),
-    "authenticationEnabled": Promise(
-        ("false",), "access control is not implemented yet, and running without it would leave the broker open"
-    ),
-    "authorizationEnabled": Promise(
-        ("false",), "access control is not implemented yet, and running without it would leave the broker open"
-    ),
-    "migrateAuthFromV1Enabled": Promise(
-        ("false",), "access control is not implemented yet, and running without it would leave the broker open"
-    ),
+    "aclEnable": Promise(("false",), "ACL 1.0 is gone, and the broker would be open: set authenticationEnabled and authorizationEnabled"),
+    "migrateAuthFromV1Enabled": Promise(("false",), "plain_acl.yml is not read: create its users with `trmq user` or mqadmin"),
+    "authenticationProvider": _own_class("authentication.provider.DefaultAuthenticationProvider"),
+    "authenticationMetadataProvider": _own_class("authentication.provider.LocalAuthenticationMetadataProvider"),
+    "authorizationProvider": _own_class("authorization.provider.DefaultAuthorizationProvider"),
+    "authorizationMetadataProvider": _own_class("authorization.provider.LocalAuthorizationMetadataProvider"),
     "tls.test.mode.enable": Promise(("false",), "trmq makes no certificate itself; set it to false, and set tls.server.certPath"),
     "socksProxyConfig": Promise(("", "{}"), "connections are made directly"),
     "storeType": Promise(("default",), "the store has one format, Apache's default one, without RocksDB"),
@@ -157,10 +157,8 @@ _STORE = """
     wakeCommitWhenPutMessage wakeFlushWhenPutMessage warmMapedFileEnable writeWithoutMmap
 """
 _AUTH = """
-    aclCacheExpiredSecond aclCacheMaxNum aclCacheRefreshSecond authConfigPath authenticationMetadataProvider authenticationProvider
-    authenticationStrategy authenticationWhitelist authorizationMetadataProvider authorizationProvider authorizationStrategy
-    authorizationWhitelist clusterName configName initAuthenticationUser
-    statefulAuthenticationCacheExpiredSecond statefulAuthenticationCacheMaxNum statefulAuthorizationCacheExpiredSecond
+    aclCacheExpiredSecond aclCacheMaxNum aclCacheRefreshSecond authConfigPath authenticationStrategy authorizationStrategy clusterName
+    configName statefulAuthenticationCacheExpiredSecond statefulAuthenticationCacheMaxNum statefulAuthorizationCacheExpiredSecond
     statefulAuthorizationCacheMaxNum userCacheExpiredSecond userCacheMaxNum userCacheRefreshSecond
 """
 _NAMESRV = """

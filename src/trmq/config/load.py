@@ -86,6 +86,8 @@ def load_broker(
     if config.role_problem is not None:
         where = "" if config.elects else f" (brokerRole: {origins['brokerRole']}, brokerId: {origins['brokerId']})"
         raise ConfigError(config.role_problem + where)
+    if config.access_problem is not None:
+        raise ConfigError(config.access_problem)
     if config.store_path_root_dir:
         _ = config.commit_log_folder
     return loaded

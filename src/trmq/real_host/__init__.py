@@ -4,10 +4,11 @@ A feature that a platform lacks (directory sync and POSIX locks on Windows) is l
 """
 
 from .disk import RealDisk
+from .environment import environment_credentials
 from .file import RealFile
 from .limits import raise_file_limit
 from .machine import RealHost, SteadyClock
 from .stream import RealStream
 from .threads import NO_THREAD
 
-__all__ = ["NO_THREAD", "RealDisk", "RealFile", "RealHost", "RealStream", "SteadyClock", "raise_file_limit"]
+__all__ = ["NO_THREAD", "RealDisk", "RealFile", "RealHost", "RealStream", "SteadyClock", "environment_credentials", "raise_file_limit"]

@@ -12,7 +12,8 @@ from typing import Any
 
 import trio
 
-from trmq.errors import CLIENT_CLOSED, ConfigError, ConnectionLost, DiskFailed
+from trmq.credentials import Credentials
+from trmq.errors import CLIENT_CLOSED, ConfigError, ConnectionLost, DiskFailed, TrmqError
 from trmq.host import Address, Buffer, Host
 from trmq.remoting.connection import Connection
 from trmq.remoting.hub import Hub
@@ -20,10 +21,11 @@ from trmq.remoting.limits import Limits
 from trmq.remoting.pending import LATE, catch_up
 from trmq.remoting.reader import ConnectionReader
 from trmq.remoting.service import Answer, failure
-from trmq.wire.codes import ResponseCode
+from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.frame import ANSWER_HEADER_BYTES_MAX
 from trmq.wire.headers import Header
+from trmq.wire.signature import BROKER_NAME, NONCE, Signer
 
 Fields = Header | Mapping[str, str] | None
 
@@ -88,7 +90,7 @@ class _Requests:
 class RemotingClient:
     """A pool of connections. Its tasks live in `nursery`; `on_closed(address)` is called when an open connection has ended.
 
-    `advice(address)` is added to the error for an address that cannot be reached.
+    `advice(address)` is added to the error for an address that cannot be reached. With `credentials`, all requests are signed.
     """
 
     def __init__(
@@ -101,7 +103,9 @@ class RemotingClient:
         advice: Callable[[Address], str] = lambda address: "",
         connect_timeout: float = 3.0,
         limits: Limits | None = None,
+        credentials: Credentials | None = None,
     ) -> None:
+        self.credentials = credentials
         self._host = host
         self._nursery = nursery
         self._service = _Requests(on_request, self._ended)
@@ -194,16 +198,33 @@ class RemotingClient:
 
     async def _serve(self, address: Address, peer: _Peer, stream: trio.abc.Stream) -> None:
         try:
-            peer.conn = self._hub.connection(stream, *self._host.ends(stream))
-            peer.conn.state["dialled"] = address
-            peer.settled.set()
-            await ConnectionReader(self._hub, peer.conn, self._service).run()
+            conn = self._hub.connection(stream, *self._host.ends(stream))
+            conn.state["dialled"] = address
+            if self.credentials is None:
+                peer.conn = conn
+                peer.settled.set()
+            else:
+                self._nursery.start_soon(self._get_nonce, peer, conn, self.credentials)
+            await ConnectionReader(self._hub, conn, self._service).run()
+            peer.error = peer.error or conn.reason
         except OSError as error:  # from ends(): the peer has already disconnected
             peer.error = str(error)
         finally:
             if peer.reset:
                 self._host.reset(stream)
             await trio.aclose_forcefully(stream)
+
+    async def _get_nonce(self, peer: _Peer, conn: Connection, credentials: Credentials) -> None:
+        """Callers get the connection after this. Only a trmq broker with authentication gives a nonce, and its name."""
+        try:
+            told = (await conn.request(RequestCode.TRMQ_NONCE, timeout=self._connect_timeout)).ext
+        except TrmqError as error:
+            peer.error = str(error)
+            peer.scope.cancel()
+            return
+        conn.signer, conn.state[BROKER_NAME] = Signer(credentials, told.get(NONCE, "")[:100]), told.get(BROKER_NAME)
+        peer.conn = conn
+        peer.settled.set()
 
     def _ended(self, conn: Connection) -> None:
         """Call `on_closed` before the waiting requests fail, so that the owner's heartbeat comes before their retries."""

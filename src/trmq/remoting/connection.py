@@ -24,9 +24,10 @@ from trmq.remoting.jobs import Jobs
 from trmq.remoting.limits import Limits
 from trmq.remoting.pending import Pending, catch_up
 from trmq.signals import Broadcast
-from trmq.wire.command import Command, encode_request
+from trmq.wire.command import Command, encode_request, fields_of
 from trmq.wire.frame import FrameDecoder
 from trmq.wire.headers import Header
+from trmq.wire.signature import Signer
 
 log = logging.getLogger("trmq.remoting")
 OVER_BUDGET = "incomplete requests and unread answers of all connections exceed %d bytes, and its buffers are the oldest"
@@ -52,6 +53,7 @@ class Connection:
     state: dict[str, Any] = attrs.Factory(dict)
     jobs: Jobs = attrs.Factory(Jobs)
     scope: trio.CancelScope = attrs.Factory(trio.CancelScope)  # the reader runs in it
+    signer: Signer | None = None
     closed: bool = False
     reason: str = ""
     used: bool = True  # since the hub's last idle check
@@ -222,10 +224,12 @@ class Connection:
         """
         pending: Pending | None = None
         opaque = self._opaque()
-        frame = encode_request(code, opaque, fields, body)
+        frame = encode_request(code, opaque, fields if self.signer is None else self.signer.sign(code, fields_of(fields), body), body)
         with trio.move_on_after(timeout) as limit:
             if self._line or self._outbox_bytes > self._limits.outbox_bytes_high:  # else no checkpoint is needed here
                 await self._room()
+                if self.signer is not None:  # other requests may have passed this one
+                    frame = encode_request(code, opaque, self.signer.sign(code, fields_of(fields), body), body)
             if not self.closed:
                 self.post(frame)
                 pending = self._requests[opaque] = Pending(self._posted)
@@ -247,13 +251,18 @@ class Connection:
 
     def oneway(self, code: int, fields: Header | Mapping[str, str] | None = None, body: Buffer = b"") -> None:
         """Send a request that gets no answer; it is lost silently with the connection."""
+        if self.signer is not None:
+            fields = self.signer.sign(code, fields_of(fields), body)
         self.post(encode_request(code, self._opaque(), fields, body, oneway=True))
 
     async def oneway_in_turn(self, code: int, fields: Header | Mapping[str, str] | None = None, body: Buffer = b"") -> None:
         """Send a request that gets no answer. Waits while the outbox is full."""
         frame = encode_request(code, self._opaque(), fields, body, oneway=True)
         await self._room()
-        self.post(frame)
+        if self.signer is None:
+            self.post(frame)
+        else:
+            self.oneway(code, fields, body)
 
     def _opaque(self) -> int:
         self._next_opaque = self._next_opaque + 1 & 0x7FFFFFFF

@@ -18,6 +18,7 @@ from trmq.config import ControllerConfig, NamesrvConfig, load_broker, updates
 from trmq.config.shape import ClusterShape
 from trmq.config.tls import TlsConfig
 from trmq.controller.service import Controller
+from trmq.credentials import Credentials
 from trmq.entry import connect
 from trmq.errors import ConfigError, TrmqError
 from trmq.host import Address, Host
@@ -153,7 +154,8 @@ class Cluster:
 
     async def create_topics(self, topics: Topics) -> None:
         """Create topics on every group. A topic without a number has 4 queues in each group."""
-        await create_topics(self.namesrv, configured_host(self._network.host("admin"), self._tls), topics)
+        credentials = load_broker(flags=self._nodes[self.brokers[0]].keys).config.inner_credentials if topics else None
+        await create_topics(self.namesrv, configured_host(self._network.host("admin"), self._tls), topics, credentials)
 
     def check(self) -> None:
         """Raises `BrokerCrashed` if a node has ended by itself. The end of the `with` block checks this too."""
@@ -271,11 +273,11 @@ def _text(address: Address) -> str:
     return f"{address[0]}:{address[1]}"
 
 
-async def create_topics(namesrv: str, host: Host | None, topics: Topics) -> None:
+async def create_topics(namesrv: str, host: Host | None, topics: Topics, credentials: Credentials | None = None) -> None:
     wanted = topics if isinstance(topics, Mapping) else dict.fromkeys([topics] if isinstance(topics, str) else topics, QUEUES)
     if wanted:
         try:
-            async with connect(namesrv, host=host) as mq:
+            async with connect(namesrv, host=host, credentials=credentials) as mq:
                 for topic, queues in wanted.items():
                     await mq.admin.create_topic(topic, queues=queues)
         except* TrmqError as group:

@@ -84,7 +84,7 @@ class BrokerWatcher:
 
     def __init__(self, plan: Plan, observer: Observer, client: Client, host: Host, nursery: trio.Nursery) -> None:
         self.plan, self.observer, self.client, self._nursery = plan, observer, client, nursery
-        self.remoting = RemotingClient(host, nursery, connect_timeout=PROBE_TIMEOUT)
+        self.remoting = RemotingClient(host, nursery, connect_timeout=PROBE_TIMEOUT, credentials=plan.credentials)
         self.known: dict[str, WatchedBroker] = {}
         self.struck_at: int | None = None
         self.struck_s = 0.0

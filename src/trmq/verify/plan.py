@@ -6,6 +6,7 @@ from enum import StrEnum
 
 import attrs
 
+from trmq.credentials import Credentials
 from trmq.errors import ConfigError
 from trmq.wire.names import check_topic
 
@@ -41,6 +42,7 @@ class Plan:
     patience: float = 60.0
     queues: int = 4
     keep: bool = False
+    credentials: Credentials | None = None
 
     @property
     def has_faults(self) -> bool:

@@ -77,7 +77,7 @@ async def verify(plan: Plan, host: Host, interrupt: trio.Event, say: Callable[[s
     await check_name_server(plan, host)
     token = "".join(host.random.choice("abcdefghijklmnopqrstuvwxyz0123456789") for _ in range(8))
     plan = attrs.evolve(plan, topic=plan.topic or f"verify_{token}")
-    async with trio.open_nursery() as nursery, connect(plan.namesrv, host=host) as client:
+    async with trio.open_nursery() as nursery, connect(plan.namesrv, host=host, credentials=plan.credentials) as client:
         observer = Observer(plan.topic, f"verify_{token}")
         run = Verification(plan, observer, client, host, BrokerWatcher(plan, observer, client, host, nursery), interrupt, say)
         try:

@@ -137,7 +137,7 @@ class Workload:
     async def _live(self, name: str) -> None:
         group = self.observer.consumer_group
         async with (
-            connect(self.plan.namesrv, host=self.host) as mq,
+            connect(self.plan.namesrv, host=self.host, credentials=self.plan.credentials) as mq,
             mq.consumer(self.plan.topic, group=group, from_where=FromWhere.FIRST) as consumer,
         ):
             self.observer.group_rebalanced()

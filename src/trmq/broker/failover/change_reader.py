@@ -48,7 +48,7 @@ class ChangeReader:
 
     def __init__(self, broker: BrokerState) -> None:
         self._broker = broker
-        self.tables = Tables(broker.topics, broker.groups, broker.offsets, broker.delay, broker.modes)
+        self.tables = Tables(broker.topics, broker.groups, broker.offsets, broker.delay, broker.modes, broker.users)
         self.topic = log_topic(broker.config)
         self.turn = trio.Lock()
         self.arrival = Signal()

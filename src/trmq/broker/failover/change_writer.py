@@ -38,7 +38,7 @@ from trmq.watermark import Watermark
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
 
-from .changes import Began, Delay, Deletion, Forbidden, Group, Key, Mode, Offset, Tables, Topic, all_entries, log_topic
+from .changes import Began, Delay, Deletion, Forbidden, Group, Key, Mode, Offset, Tables, Topic, User, all_entries, log_topic
 
 logger = logging.getLogger("trmq.replica")
 
@@ -84,6 +84,7 @@ class ChangeWriter:
         offsets.on_offsets, offsets.on_began = (self._offsets_changed, self._began) if on else (None, None)
         worker.on_moved = partial(self._note, (Delay, ""), WHOLE) if on else None
         self._tables.modes.on_entry = (lambda topic, group: self._note((Mode, topic), (group,))) if on else None
+        self._tables.users.on_entry = (lambda name: self._note((User, name), WHOLE)) if on else None
         self._deleted.on_deletion = self._deletion if on else None
 
     def _note(self, key: Key, parts: Iterable[Any], urgent: bool = True) -> None:

@@ -15,6 +15,7 @@ from typing import Any, TypeAlias
 import attrs
 import msgspec
 
+from trmq.broker.access import users
 from trmq.broker.delay import DelayService
 from trmq.broker.groups import READ_BIT, GroupTable
 from trmq.broker.offsets import OffsetTable
@@ -41,6 +42,7 @@ class Tables:
     offsets: OffsetTable
     delay: DelayService
     modes: ModeTable
+    users: users.UserTable
 
 
 class Entry(msgspec.Struct, array_like=True, tag=str.lower, frozen=True):
@@ -160,6 +162,19 @@ class Mode(Entry, frozen=True):
         tables.modes.set(self.mode)
 
 
+class User(Entry, frozen=True):
+    """A user with its policies. The password is sealed."""
+
+    user: users.User | None
+
+    @classmethod
+    def read(cls, tables: Tables, name: str, part: None) -> User:
+        return cls(name, tables.users.table.get(name))
+
+    def apply(self, tables: Tables) -> None:
+        tables.users.put(self.name, self.user)
+
+
 class Deletion(msgspec.Struct, array_like=True, tag=str.lower, frozen=True):
     """A topic lost its queues and offsets, or a group its offsets, when the log ended at `end`. `DeletedTopics` explains the name.
 
@@ -169,7 +184,7 @@ class Deletion(msgspec.Struct, array_like=True, tag=str.lower, frozen=True):
     end: int
 
 
-Change: TypeAlias = Topic | Group | Forbidden | Offset | Began | Delay | Mode | Deletion
+Change: TypeAlias = Topic | Group | Forbidden | Offset | Began | Delay | Mode | User | Deletion
 Key: TypeAlias = tuple[type[Entry], str]
 """With a *part* (a queue id, a topic, or None), it names one entry."""
 _DECODER = msgspec.json.Decoder(list[Change])
@@ -193,6 +208,7 @@ def all_entries(tables: Tables) -> Iterator[tuple[Key, set[Any]]]:
     yield from (((Offset, key), set(offsets.table.get(key, ()))) for key in list(offsets.table))
     yield from (((Began, key), {None}) for key in list(offsets.began))
     yield from (((Mode, name), set(modes)) for name, modes in list(tables.modes.table.items()))
+    yield from (((User, name), {None}) for name in list(tables.users.table))
     if any(level.offset for level in tables.delay.levels):
         yield (Delay, ""), {None}
 

@@ -10,6 +10,7 @@ from functools import partial
 
 import trio
 
+from trmq.broker.access.records import permitted_record
 from trmq.broker.cold import waits_for_the_disk
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError
@@ -36,7 +37,7 @@ def view_message(broker: BrokerState, conn: Connection, command: Command) -> Ans
     if header.checked and broker.store.is_damaged(header.offset):
         remark = "it is damaged: stop this broker and run `trmq store check` on its store, or make an undamaged broker the master"
         raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
-    view = broker.store.record(header.offset)
+    view = permitted_record(broker, conn, command, header.offset, "Get", "Sub")
     if view is None:
         raise RemoteProtocolError(f"can not find message by the offset, {header.offset}", ResponseCode.SYSTEM_ERROR)
     return encode_response(command, ResponseCode.SUCCESS, body=view)

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping
 
 import trio
 
+from trmq.broker.access.records import permitted_record
 from trmq.broker.clients import ClientMembership
 from trmq.broker.state import BrokerState
 from trmq.broker.turns import finished
@@ -102,7 +103,7 @@ def consume_directly(broker: BrokerState, conn: Connection, command: Command) ->
         offset = decode_message_id(header.msg_id or "")[1]
     except MessageIllegal as error:
         raise RemoteProtocolError(f"msgId: {error}", ResponseCode.INVALID_PARAMETER) from None
-    view = yield from read_in_steps(broker.host.disk, lambda: broker.store.record(offset))
+    view = yield from read_in_steps(broker.host.disk, lambda: permitted_record(broker, conn, command, offset, "Sub"))
     if view is None:
         raise RemoteProtocolError(f"can not find message by the offset, {offset}", ResponseCode.SYSTEM_ERROR)
     client_id = header.client_id

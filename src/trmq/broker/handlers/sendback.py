@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from typing import Literal
 
+from trmq.broker.access.records import permitted_record
 from trmq.broker.detours import Draft
 from trmq.broker.pending_acks import Stored
 from trmq.broker.state import BrokerState
@@ -54,18 +55,18 @@ AT_ONCE_BYTES_MAX = 8 << 10
 
 
 def send_back(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    answer = _take_back(broker, command, at_once=True)
-    return _take_back_large(broker, command) if answer is False else answer
+    answer = _take_back(broker, conn, command, at_once=True)
+    return _take_back_large(broker, conn, command) if answer is False else answer
 
 
-def _take_back_large(broker: BrokerState, command: Command) -> Steps:
+def _take_back_large(broker: BrokerState, conn: Connection, command: Command) -> Steps:
     yield
-    answer = _take_back(broker, command, at_once=False)
+    answer = _take_back(broker, conn, command, at_once=False)
     assert answer is not False
     return answer
 
 
-def _take_back(broker: BrokerState, command: Command, *, at_once: bool) -> bytes | SendBackAnswer | Literal[False] | None:
+def _take_back(broker: BrokerState, conn: Connection, command: Command, *, at_once: bool) -> bytes | SendBackAnswer | Literal[False] | None:
     """The answer; False, and nothing is stored, if the message is too large to be copied `at_once`."""
     header = command.header(ConsumerSendMsgBack)
     group = _allowed_group(broker, header)
@@ -73,7 +74,7 @@ def _take_back(broker: BrokerState, command: Command, *, at_once: bool) -> bytes
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     broker.replication.check()
     _create_retry_topic(broker, header, group.retry_queue_nums)
-    view = read_nowait(broker.host.disk, lambda: broker.store.record(header.offset))
+    view = read_nowait(broker.host.disk, lambda: permitted_record(broker, conn, command, header.offset, "Sub"))
     if view is None:
         raise RemoteProtocolError(f"look message by offset failed, {header.offset}", ResponseCode.SYSTEM_ERROR)
     message = decode_record(view)

@@ -49,6 +49,8 @@ def end_transaction(broker: BrokerState, conn: Connection, command: Command) -> 
     store, offset = broker.store, header.tran_state_table_offset
     ledger = broker.transactions.ready(offset)
     message = read_nowait(store.disk, lambda: half.read(store, store.queue(HALF_TOPIC, 0), offset))
+    if message is not None:
+        broker.guard.check_topic(conn, command, message.properties.get(REAL_TOPIC, HALF_TOPIC), "Pub")
     state = broker.transactions.end(ledger, _checked(message, header), wanted)
     if state != wanted and state in ENDED_AS and (state, wanted) != (State.DISCARDED, State.ROLLED_BACK):
         raise RemoteProtocolError(f"the transaction has ended: it was {ENDED_AS[state]}", ResponseCode.TRANSACTION_FAILED)
@@ -81,7 +83,7 @@ def _has_id(message: StoredMessage, header: EndTransaction) -> bool:
 
 
 def _is_for(message: StoredMessage, topic: str | None, system_topic: str) -> bool:
-    """Permissions are checked for `topic`. Java's client leaves out the namespace."""
+    """Java's client leaves out the namespace."""
     real = message.properties.get(REAL_TOPIC, "")
     return not topic or topic in (real, system_topic, real.partition("%")[2])
 
@@ -99,6 +101,7 @@ def resume_check(broker: BrokerState, conn: Connection, command: Command) -> Ans
     if message is None or message.phy_offset != phy or not _is_for(message, header.topic, CHECK_MAX_TOPIC):
         remark = f"Put message back to {HALF_TOPIC} failed: msgId must be the offset message id of a message in {CHECK_MAX_TOPIC}"
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
+    broker.guard.check_topic(conn, command, message.properties.get(REAL_TOPIC, HALF_TOPIC), "Pub", "Update")
     broker.transactions.resume(ledger, message)
     return _stored(broker, command)
 

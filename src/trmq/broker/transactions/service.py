@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from math import inf
@@ -17,6 +17,7 @@ import attrs
 import trio
 from msgspec.structs import replace
 
+from trmq.broker.access.guard import Guard
 from trmq.broker.clients import Clients
 from trmq.broker.commits import Commits
 from trmq.broker.deletion import DeletedTopics
@@ -83,6 +84,7 @@ class Transactions:
     _commits: Commits
     _put: Callable[[Draft], Put]
     _detours: Sequence[Detour]
+    _guard: Guard
 
     def __attrs_post_init__(self) -> None:
         self.ledger: Ledger | None = None
@@ -323,7 +325,9 @@ class Transactions:
 
     def _next_producer(self, message: StoredMessage) -> Connection | None:
         """Each check of a transaction goes to another producer of the group, so one that never answers cannot get them all."""
-        producers = self._clients.producers.get(message.properties.get(PRODUCER_GROUP, ""))
+        producers: Collection[Connection] = self._clients.producers.get(message.properties.get(PRODUCER_GROUP, ""), ())
+        if self._guard.authorizes:  # any user can join the group, and a check shows the message
+            producers = [conn for conn in producers if self._guard.may_be_told(conn, message.properties[REAL_TOPIC], "Pub")]
         turn = message.born_ms + half.checks_of(message)
         return next(islice(producers, turn % len(producers), None)) if producers else None
 

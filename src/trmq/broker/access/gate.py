@@ -1,0 +1,95 @@
+"""`Gate`: stands before a port, and lets a request pass when its user may send it there.
+
+Source: `AuthenticationPipeline`, `AuthorizationPipeline`. Upholds P-ACC-1, P-ACC-2.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+
+from trmq.broker.requests import REQUESTS, Request, in_steps
+from trmq.broker.state import BrokerState
+from trmq.config import BrokerConfig
+from trmq.config.fields import parse_codes
+from trmq.remoting import Answer, Connection, Service, Steps
+from trmq.wire.bodies import decode_in_steps
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command, encode_response
+from trmq.wire.signature import ADMIN_PORT, BROKER_NAME, NONCE
+
+from .guard import Session
+from .rules import rule_of
+
+NEEDS_A_STEP = 200
+EVERYWHERE = ("0.0.0.0", "::")
+
+
+def is_admin(request: Request) -> bool:
+    """The requests of operators that change something, and all about users. Slaves and controllers keep the usual port."""
+    changes = request.action in ("Create", "Update", "Delete") and request.resource != "anyone" and request.code != RequestCode.TRMQ_JOIN
+    return changes or request.code.name.startswith("AUTH_")
+
+
+def admin_codes(config: BrokerConfig) -> frozenset[int]:
+    """The requests that only the admin listener serves."""
+    if not config.admin_listen_port:
+        return frozenset()
+    return parse_codes(config.admin_requests) or frozenset(code for code, request in REQUESTS.items() if is_admin(request))
+
+
+class Gate:
+    """A `remoting.Service` around `port`. It refuses the requests that are served `elsewhere`."""
+
+    def __init__(self, broker: BrokerState, port: Service, elsewhere: frozenset[int]) -> None:
+        self._broker, self._guard, self._port, self._elsewhere = broker, broker.guard, port, elsewhere
+        self.finish, self.disk_failed = port.finish, port.disk_failed
+        self._unsigned = self._guard.unsigned_codes | {code for code, request in REQUESTS.items() if request.resource == "anyone"}
+        self._subscribing = {code for code, request in REQUESTS.items() if request.action == "Sub"}
+        cluster = broker.config.broker_cluster_name
+        self._rules = {code: rule_of(request, cluster) for code, request in REQUESTS.items()} if self._guard.authorizes else {}
+        self._after_body = in_steps(self._check_body, copies_table=False)
+
+    def opened(self, conn: Connection) -> None:
+        self._guard.sessions[conn] = Session()
+        self._port.opened(conn)
+
+    def closed(self, conn: Connection) -> None:
+        del self._guard.sessions[conn]
+        self._port.closed(conn)
+
+    def handle(self, conn: Connection, command: Command) -> Answer:
+        guard, code = self._guard, command.code
+        if guard.authenticates and code not in self._unsigned:
+            if code == RequestCode.TRMQ_NONCE:
+                return encode_response(command, 0, {NONCE: guard.nonce(conn), BROKER_NAME: self._broker.config.broker_name})
+            account = guard.authenticate(conn, command)
+            if code in self._subscribing:
+                guard.sessions[conn].subscribers.add(account.user.name)
+            if not account.user.is_super and code in self._rules and code not in guard.open_codes:
+                rule = self._rules[code]
+                if rule.body is not None:
+                    return self._after_body(self._broker, conn, command)
+                for need in rule.needs(command.ext):
+                    guard.require(conn, command, account, need)
+        return self._serve(conn, command)
+
+    def _check_body(self, broker: BrokerState, conn: Connection, command: Command) -> Steps:
+        rule = self._rules[command.code]
+        assert rule.body is not None
+        for number, need in enumerate(rule.needs((yield from decode_in_steps(command.body, rule.body))), 1):
+            self._guard.require(conn, command, self._guard.caller(command), need)
+            if not number % NEEDS_A_STEP:
+                yield
+        answer = self._serve(conn, command)
+        while isinstance(answer, Generator):
+            answer = yield from answer
+        return answer
+
+    def _serve(self, conn: Connection, command: Command) -> Answer:
+        if command.code not in self._elsewhere:
+            return self._port.handle(conn, command)
+        config = self._broker.config
+        remark = f"request {command.code} is an admin command: send it to the admin listener of this broker (adminListenPort)"
+        same_address = (config.admin_bind_address or config.bind_address) in (*EVERYWHERE, conn.local[0])
+        fields = {ADMIN_PORT: str(config.admin_listen_port)} if same_address else None
+        return encode_response(command, ResponseCode.NO_PERMISSION, fields, remark=remark)

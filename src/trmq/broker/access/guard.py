@@ -1,0 +1,160 @@
+"""`Guard`: finds the user who signed a request, and refuses what that user may not do.
+
+Each request is checked, so a change of a user applies to the next one. A connection on which that user consumes is closed when the user
+loses a right. Otherwise its held pulls would still deliver, and it would keep its share of the queues.
+
+All failures of authentication get one answer, so it does not tell which users exist. Only the log has the reason.
+
+Source: ref:features#5.1, #5.2, #A3. Upholds P-ACC-1, P-ACC-2, P-ACC-5.
+"""
+
+from __future__ import annotations
+
+import hmac
+import logging
+import math
+from collections import Counter
+
+import attrs
+import trio
+
+from trmq.config import BrokerConfig
+from trmq.config.fields import parse_codes
+from trmq.errors import RemoteProtocolError
+from trmq.host import Host
+from trmq.remoting import Connection
+from trmq.wire.codes import ResponseCode
+from trmq.wire.command import FIELDS_MAX, Command
+from trmq.wire.signature import ACCESS_KEY, MARK, SIGNATURE, STAMP, signature, signed_values, stamp
+
+from .policy import SUPER, Need, on_topic
+from .users import Account, UserTable
+
+logger = logging.getLogger("trmq.access")
+
+NOT_AUTHENTICATED = "authentication failed: check the access key and the secret key"
+QUIET_S = 10.0
+"""After a log line, further refusals of its kind are only counted for this time."""
+CHECKED = "".join(("checked", " by the broker"))  # an object that no decoder returns
+"""Replaces a valid signature. So a request that had to wait is not taken for a replay, and one that is relayed to a consumer does not give
+the signature away."""
+
+
+@attrs.define
+class Session:
+    nonce: str = ""
+    number: int = 0
+    """Of the last stamp."""
+    subscribers: set[str] = attrs.Factory(set)
+    """The users that have sent heartbeats or consumed on the connection."""
+
+
+class Guard:
+    def __init__(self, host: Host, config: BrokerConfig, users: UserTable) -> None:
+        self._host, self._users = host, users
+        self.authenticates, self.authorizes = config.authentication_enabled, config.authorization_enabled
+        self._needs_stamp = config.signature_nonce_required
+        self.unsigned_codes, self.open_codes = parse_codes(config.authentication_whitelist), parse_codes(config.authorization_whitelist)
+        self._own_secret = config.inner_client_authentication_credentials.encode()
+        self.sessions: dict[Connection, Session] = {}
+        self._refused, self._untold = Counter[str](), Counter[str]()
+        self._quiet_until: dict[str, float] = {}
+        users.on_loss = self._disconnect
+
+    # --- who
+
+    def nonce(self, conn: Connection) -> str:
+        """The host's random numbers can be predicted, so they pass through a secret."""
+        session = self.sessions[conn]
+        if not session.nonce:
+            session.nonce = hmac.digest(self._own_secret, self._host.random.randbytes(16), "sha256")[:12].hex()
+        return session.nonce
+
+    def authenticate(self, conn: Connection, command: Command) -> Account:
+        """Raises `RemoteProtocolError`."""
+        fields = command.ext
+        name, given = fields.get(ACCESS_KEY, ""), fields.get(SIGNATURE, "")
+        account = self._users.account(name)
+        if given is CHECKED:
+            problem = None
+        elif not given or len(fields) > FIELDS_MAX:
+            problem = "it is not signed"
+        else:  # the same work for an unknown user
+            values = signed_values(fields, command.version)
+            valid = hmac.compare_digest(given.encode(), signature(account.secret if account else b"", values, command.body))
+            problem = self._stamp_problem(conn, command, values) if valid and account else f"the signature of {name} is wrong"
+        if given and account is None:  # the name may be a password in the wrong place
+            sealed = f"{name} was sealed with other innerClientAuthenticationCredentials"
+            problem = sealed if name in self._users.table else "its user is unknown"
+        if account is None or problem or not account.user.enabled:
+            self._count("Authentication", conn, command, problem or f"{name} is disabled")
+            raise RemoteProtocolError(NOT_AUTHENTICATED, ResponseCode.NO_PERMISSION)
+        fields[SIGNATURE] = CHECKED
+        return account
+
+    def _stamp_problem(self, conn: Connection, command: Command, values: bytes) -> str | None:
+        if not (values[: len(MARK)] + command.body[: len(MARK)]).startswith(MARK):
+            return "it has no nonce (signatureNonceRequired)" if self._needs_stamp else None
+        session, fields = self.sessions[conn], command.ext
+        given = fields.get(STAMP, "")
+        digits = given[:100].rpartition(":")[0].rpartition(":")[2]
+        number = int(digits) if digits.isdecimal() else 0
+        fresh = session.nonce and number > session.number and values.startswith(given.encode())
+        if not fresh or given != stamp(session.nonce, number, command.code, fields):
+            return f"it repeats or alters a request of {fields[ACCESS_KEY]}"
+        session.number = number
+        return None
+
+    def caller(self, command: Command) -> Account | None:
+        """The user who signed a request that has passed the gate."""
+        return self._users.account(command.ext[ACCESS_KEY]) if command.ext.get(SIGNATURE) is CHECKED else None
+
+    # --- what
+
+    def require(self, conn: Connection, command: Command, account: Account | None, need: Need, *, hidden: bool = False) -> None:
+        """Raises `RemoteProtocolError`. A `hidden` resource is one that the request did not name, so the answer does not either."""
+        if not _allows(account, need, conn):
+            resource = "the topic of that message" if hidden else need.resource[:300]
+            what = "be a Super user" if need is SUPER else f"have {' or '.join(need.actions)} on {resource}"
+            remark = f"User:{account.user.name if account else ''} has no permission from {conn.peer[0]}: the user must {what}"
+            self._count("Authorization", conn, command, remark)
+            raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
+
+    def limits(self, command: Command) -> bool:
+        """Whether policies apply to this request."""
+        return self.authorizes and command.code not in self.open_codes and not ((one := self.caller(command)) and one.user.is_super)
+
+    def check_topic(self, conn: Connection, command: Command, topic: str, *actions: str) -> None:
+        """For a handler that finds the real topic in a record. Raises `RemoteProtocolError`."""
+        if self.limits(command):
+            self.require(conn, command, self.caller(command), on_topic(actions, topic), hidden=True)
+
+    def may_be_told(self, conn: Connection, topic: str, *actions: str) -> bool:
+        """For a request of the broker that shows a client a message of `topic`."""
+        if not self.authorizes:
+            return True
+        names = self.sessions[conn].subscribers if conn in self.sessions else ()
+        return any(_allows(self._users.account(name), on_topic(actions, topic), conn) for name in names)
+
+    def _disconnect(self, name: str) -> None:
+        for conn, session in self.sessions.items():
+            if name in session.subscribers:
+                conn.close_soon(f"the rights of {name} have changed", logging.DEBUG)
+
+    # --- refusals
+
+    def _count(self, kind: str, conn: Connection, command: Command, reason: str) -> None:
+        self._refused[kind] += 1
+        self._untold[kind] += 1
+        if (now := trio.current_time()) >= self._quiet_until.get(kind, -math.inf):
+            self._quiet_until[kind] = now + QUIET_S
+            counts = f"{self._untold.pop(kind)} since the last such line, {self._refused[kind]} in all"
+            logger.warning("%s failed for request %d from %s:%d: %r (%s)", kind.lower(), command.code, *conn.peer, reason, counts)
+
+    def report(self) -> dict[str, str]:
+        """The keys that trmq adds to GET_BROKER_RUNTIME_INFO."""
+        return {f"accessFailed{kind}": str(self._refused[kind]) for kind in ("Authentication", "Authorization") if self.authenticates}
+
+
+def _allows(account: Account | None, need: Need, conn: Connection) -> bool:
+    return account is not None and account.user.enabled and (account.user.is_super or account.policy.allows(need, conn.peer[0]))

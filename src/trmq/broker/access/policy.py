@@ -1,0 +1,155 @@
+"""A user's policy entries, and the decision whether they allow something. No Trio.
+
+The best entry that fits resource, action and address decides. A Custom entry is better than a Default one. Within each kind, the order is:
+the exact name, the longest prefix, `Topic:*`, `*`. Without such an entry the answer is no.
+
+Source: ref:features#5.2; `AclAuthorizationHandler`. Upholds P-ACC-2.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterable
+from functools import lru_cache
+from typing import NamedTuple
+
+import msgspec
+
+from trmq.errors import RemoteProtocolError
+from trmq.message import CHECK_MAX_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, RETRY_PREFIX, SCHEDULE_TOPIC, TRACE_TOPIC
+from trmq.wire.bodies.access import ACTIONS, KINDS, PolicyEntryInfo
+from trmq.wire.codes import ResponseCode
+from trmq.wire.names import SYSTEM_TOPIC_PREFIX
+
+RESOURCE_CHARS_MAX, SOURCE_IPS_MAX = 300, 100
+DETOUR_TOPICS = frozenset({SCHEDULE_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, CHECK_MAX_TOPIC})
+REGION_TRACE_PREFIX = f"{SYSTEM_TOPIC_PREFIX}TRACE_DATA_"
+
+
+class Need(NamedTuple):
+    """One of `actions` on `resource`, such as `Topic:orders`. `Topic:*` stands for the list of all topics."""
+
+    actions: tuple[str, ...]
+    resource: str
+
+
+SUPER = Need((), "")
+"""No entry allows this."""
+
+
+def is_internal(topic: str) -> bool:
+    """Whether the topic holds messages of other topics, or the broker's own records."""
+    return topic in DETOUR_TOPICS or (topic.startswith(SYSTEM_TOPIC_PREFIX) and not topic.startswith(REGION_TRACE_PREFIX))
+
+
+def on_topic(actions: tuple[str, ...], topic: str) -> Need:
+    """A retry topic belongs to its group, and only the group's consumers send to it."""
+    if topic.startswith(RETRY_PREFIX):
+        return on_group(tuple("Sub" if action == "Pub" else action for action in actions), topic[len(RETRY_PREFIX) :].partition("+")[0])
+    return SUPER if is_internal(topic) else Need(actions, f"Topic:{topic}")
+
+
+def on_group(actions: tuple[str, ...], group: str) -> Need:
+    return Need(actions, f"Group:{group}")
+
+
+class Entry(msgspec.Struct, frozen=True, array_like=True):
+    resource: str
+    actions: tuple[str, ...]
+    allows: bool
+    source_ips: tuple[str, ...] = ()
+    is_default: bool = False
+
+    @property
+    def key(self) -> tuple[bool, str]:
+        """A user has one entry for each key."""
+        return self.is_default, self.resource
+
+    def fits(self, actions: tuple[str, ...], ip: str) -> bool:
+        if not any(action in self.actions or "All" in self.actions for action in actions):
+            return False
+        return not self.source_ips or any(_address(ip) in _network(text) for text in self.source_ips)
+
+    def info(self) -> PolicyEntryInfo:
+        return PolicyEntryInfo(list(self.actions), "Allow" if self.allows else "Deny", self.resource, list(self.source_ips))
+
+
+class Policy:
+    """The cost of a decision does not grow with the number of entries."""
+
+    def __init__(self, entries: Iterable[Entry]) -> None:
+        self._entries = {entry.key: entry for entry in entries}
+        self._prefixes = sorted({len(resource) - 1 for _, resource in self._entries if resource.endswith("*")}, reverse=True)
+
+    def allows(self, need: Need, ip: str) -> bool:
+        actions, resource = need
+        for is_default in (False, True):
+            if (entry := self._entries.get((is_default, resource))) is not None and entry.fits(actions, ip):
+                return entry.allows
+            for length in self._prefixes:
+                if (entry := self._entries.get((is_default, resource[:length] + "*"))) is not None and entry.fits(actions, ip):
+                    return entry.allows
+        return need == (("Pub",), f"Topic:{TRACE_TOPIC}")  # clients hide a refusal of their traces (ref:features#A4)
+
+
+def may_have_lost(old: Iterable[Entry], new: Iterable[Entry]) -> bool:
+    """False if `new` surely allows all that `old` did."""
+    before, after = set(old), set(new)
+    return any(entry.allows for entry in before - after) or any(not entry.allows for entry in after - before)
+
+
+@lru_cache(maxsize=1024)
+def _address(ip: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+    found = ipaddress.ip_address(ip.partition("%")[0])
+    return getattr(found, "ipv4_mapped", None) or found
+
+
+@lru_cache(maxsize=4096)
+def _network(text: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
+    return ipaddress.ip_network(text, strict=False)
+
+
+# --- from requests. Apache skips a word that it does not know, so a mistyped Deny would deny nothing.
+
+
+def invalid(remark: str) -> RemoteProtocolError:
+    """Apache answers a wrong user or policy with NO_PERMISSION too."""
+    return RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
+
+
+def one_of(words: tuple[str, ...], text: str | None, field: str) -> str:
+    for word in words:
+        if word.lower() == (text or "").lower():
+            return word
+    raise invalid(f"{field} is {(text or '')[:40]!r}: give {' or '.join(words)}")
+
+
+def is_default_type(policy_type: str | None) -> bool:
+    return one_of(("Custom", "Default"), policy_type or "Custom", "policyType") == "Default"
+
+
+def checked_resource(text: str | None) -> str:
+    if text == "*":
+        return text
+    kind, _, name = (text or "").partition(":")
+    if not name or "*" in name[:-1] or len(name) > RESOURCE_CHARS_MAX:
+        raise invalid(f"resource is {(text or '')[:40]!r}: write it as Topic:NAME, Group:PREFIX*, Cluster:* or *")
+    return f"{one_of(KINDS, kind, 'the type of resource')}:{name}"
+
+
+def checked_entry(info: PolicyEntryInfo, policy_type: str | None) -> Entry:
+    """Raises `RemoteProtocolError` naming the field that is wrong."""
+    if not 0 < len(info.actions) <= len(ACTIONS):
+        raise invalid(f"actions has {len(info.actions)} items: give some of {', '.join(ACTIONS)}")
+    if len(info.source_ips) > SOURCE_IPS_MAX:
+        raise invalid(f"sourceIps has more than {SOURCE_IPS_MAX} items: use networks, such as 10.0.0.0/8")
+    for text in info.source_ips:
+        try:
+            _network(text[:100])
+        except ValueError:
+            raise invalid(f"sourceIps has {text[:50]!r}: give addresses or networks, such as 10.0.0.0/8") from None
+    actions = tuple(one_of(ACTIONS, action, "an action") for action in info.actions)
+    allows = one_of(("Allow", "Deny"), info.decision, "decision") == "Allow"
+    return Entry(
+        checked_resource(info.resource), actions, allows, tuple(text[:100] for text in info.source_ips), is_default_type(policy_type)
+    )

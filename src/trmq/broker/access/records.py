@@ -1,0 +1,31 @@
+"""Access to a message that a request names by its log offset. The message may be of any topic, whatever the request says.
+
+A sender can also put the head of a record into a body, with its own topic and a length that covers the messages of others. So the queue of
+that topic must point at the offset.
+"""
+
+from __future__ import annotations
+
+from trmq.broker.state import BrokerState
+from trmq.message import REAL_TOPIC
+from trmq.record import decode_record
+from trmq.remoting import Connection
+from trmq.wire.command import Command
+
+from .policy import is_internal
+
+
+def permitted_record(broker: BrokerState, conn: Connection, command: Command, offset: int, *actions: str) -> memoryview | None:
+    """`store.record(offset)`. Raises `RemoteProtocolError` unless the request's user has one of `actions` on the message's topic."""
+    view, guard = broker.store.record(offset), broker.guard
+    if view is None or not guard.limits(command):
+        return view
+    message = decode_record(view, check_crc=False)
+    queue = broker.store.queue(message.topic, message.queue_id)
+    if queue is None or not queue.min_offset <= message.queue_offset < queue.max_offset:
+        return None
+    if (unit := queue.unit(message.queue_offset)) is None or unit[0] != offset:
+        return None
+    topic = message.properties.get(REAL_TOPIC, message.topic) if is_internal(message.topic) else message.topic
+    guard.check_topic(conn, command, topic, *actions)
+    return view

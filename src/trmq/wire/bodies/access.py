@@ -1,0 +1,44 @@
+"""JSON bodies of access control: users and their policies.
+
+Source: ref:features#5.2; `UserInfo`, `AclInfo`.
+"""
+
+from __future__ import annotations
+
+from msgspec import field
+
+from .base import Body
+
+SUBJECT_PREFIX = "User:"
+ACTIONS = ("All", "Pub", "Sub", "Create", "Update", "Delete", "Get", "List")
+KINDS = ("Cluster", "Namespace", "Topic", "Group")
+REPLICATED = "replicated"
+"""A field in a trmq broker's answer to a change: the slaves of its group get the change too."""
+
+
+class UserInfo(Body, omit_defaults=True):
+    """Body of 3001 and 3002, and answer to 3004. In a change, None keeps the present value."""
+
+    password: str | None = None
+    user_status: str | None = None
+    user_type: str | None = None
+    username: str | None = None
+
+
+class PolicyEntryInfo(Body, omit_defaults=True):
+    actions: list[str] = field(default_factory=list)
+    decision: str | None = None
+    resource: str | None = None
+    source_ips: list[str] = field(default_factory=list)
+
+
+class PolicyInfo(Body, omit_defaults=True):
+    entries: list[PolicyEntryInfo] = field(default_factory=list)
+    policy_type: str | None = None
+
+
+class AclInfo(Body, omit_defaults=True):
+    """Body of 3006 and 3007, and answer to 3009."""
+
+    policies: list[PolicyInfo] = field(default_factory=list)
+    subject: str | None = None

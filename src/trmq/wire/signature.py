@@ -1,0 +1,71 @@
+"""Signatures of requests: Apache's, and trmq's stamp that makes one valid only once.
+
+**Apache's signature** is Base64(HMAC-SHA1(secret, text)). The text is the values of all other fields in the order of their names, and then
+the body. It lacks the request's code, the names and borders of the fields, and a nonce. So an eavesdropper can send the request again, also
+with another code.
+
+**The stamp** is one more field, so Apache's brokers accept it. Its name comes first, so the signed text begins with it:
+
+    #trmq:NONCE:NUMBER:LAYOUT
+
+The broker chooses NONCE for one connection (TRMQ_NONCE), and NUMBER grows with each request. LAYOUT is a hash of the code, the names and
+the lengths. A trmq broker demands a valid stamp whenever the signed text begins with `#trmq:`. So the stamp cannot be hidden in another
+field. For a peer that gives no nonce NONCE is empty, and no trmq broker accepts that request.
+
+Rejected: a time in the stamp. It needs equal clocks, and leaves a window for a replay at another broker or after a restart.
+
+Source: ref:features#5.1; `AclClientRPCHook`, `DefaultAuthenticationContextBuilder`.
+"""
+
+from __future__ import annotations
+
+import hmac
+from binascii import b2a_base64
+from collections.abc import Mapping
+from hashlib import blake2s
+
+from trmq.credentials import Credentials
+from trmq.host import Buffer
+
+ACCESS_KEY, SIGNATURE, STAMP = "AccessKey", "Signature", "AccessFresh"
+MARK = b"#trmq:"
+NONCE, BROKER_NAME = "nonce", "brokerName"
+"""Fields of the answer to TRMQ_NONCE."""
+ADMIN_PORT = "adminPort"
+"""A field of the refusal of a request that only the admin listener serves."""
+QUERY_FLAG, VERSION_UNSIGNED_FLAG = "_UNIQUE_KEY_QUERY", 399
+"""Clients up to 4.9.3 add this field after they have signed."""
+
+
+def signed_values(fields: Mapping[str, str], version: int) -> bytes:
+    """The signed text without the body."""
+    unsigned = (SIGNATURE, QUERY_FLAG) if version <= VERSION_UNSIGNED_FLAG else (SIGNATURE,)
+    return "".join([fields[name] for name in sorted(fields) if name not in unsigned]).encode()
+
+
+def signature(secret: bytes, values: bytes, body: Buffer) -> bytes:
+    digest = hmac.new(secret, values, "sha1")
+    digest.update(body)
+    return b2a_base64(digest.digest(), newline=False)
+
+
+def stamp(nonce: str, number: int, code: int, fields: Mapping[str, str]) -> str:
+    layout = "".join([f",{len(name)}:{name}{len(fields[name])}" for name in sorted(fields) if name not in (SIGNATURE, STAMP)])
+    return f"#trmq:{nonce}:{number}:{blake2s(f'{code:d}{layout}'.encode(), digest_size=16).hexdigest()}"
+
+
+class Signer:
+    """Signs the requests of one connection. They must be sent in the order in which they were signed."""
+
+    __slots__ = ("_name", "_nonce", "_number", "_secret")
+
+    def __init__(self, credentials: Credentials, nonce: str) -> None:
+        self._name, self._secret, self._nonce, self._number = credentials.access_key, credentials.secret_key.encode(), nonce, 0
+
+    def sign(self, code: int, fields: dict[str, str], body: Buffer) -> dict[str, str]:
+        """Add the user, the stamp and the signature to `fields`, and return them."""
+        self._number += 1
+        fields[ACCESS_KEY] = self._name
+        fields[STAMP] = stamp(self._nonce, self._number, code, fields)
+        fields[SIGNATURE] = signature(self._secret, signed_values(fields, VERSION_UNSIGNED_FLAG + 1), body).decode()
+        return fields

@@ -1,0 +1,58 @@
+"""Seeded bugs of access control."""
+
+from __future__ import annotations
+
+import pytest
+
+from features.registry import mutant
+from trmq.broker.access import guard, users
+from trmq.broker.failover import changes
+from trmq.broker.state import BrokerState
+from trmq.wire import signature
+
+
+@mutant("P-ACC-1")
+def body_is_not_signed(patch: pytest.MonkeyPatch) -> None:
+    original = signature.signature
+    for module in (signature, guard):
+        patch.setattr(module, "signature", lambda secret, values, body: original(secret, values, b""))
+
+
+@mutant("P-ACC-1")
+def stamp_is_ignored(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(guard.Guard, "_stamp_problem", lambda *args: None)
+
+
+@mutant("P-ACC-2")
+def changed_user_stays_cached(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(users.UserTable, "_set", lambda table, name, user: table.table.update({name: user}))
+
+
+@mutant("P-ACC-2", seeds=range(44, 140, 4))
+def users_are_not_written(patch: pytest.MonkeyPatch) -> None:
+    """Only a new user or a first entry reaches the disk."""
+    original = BrokerState._users_changed
+
+    def changed(broker: BrokerState) -> None:
+        if all(user.enabled and len(user.entries) < 2 for user in broker.users.table.values()):
+            original(broker)
+
+    patch.setattr(BrokerState, "_users_changed", changed)
+
+
+@mutant("P-ACC-3", seeds=range(2, 48, 4))
+def users_are_not_replicated(patch: pytest.MonkeyPatch) -> None:
+    """The log's changes are ignored, and a copy adds only new users."""
+    patch.setattr(changes.User, "apply", lambda entry, tables: None)
+    original = users.UserTable.take_over
+    patch.setattr(users.UserTable, "take_over", lambda table, theirs: original(table, {**theirs, **table.table}))
+
+
+@mutant("P-ACC-4")
+def password_is_not_sealed(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(users.Seal, "_masked", lambda seal, tag, data: data)
+
+
+@mutant("P-ACC-5")
+def held_pull_outlives_its_right(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(guard.Guard, "_disconnect", lambda self, name: None)
