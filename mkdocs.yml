@@ -62,7 +62,9 @@ nav:
       - how-to/filters.md
       - how-to/pop.md
       - how-to/pause-and-seek.md
+      - how-to/namespaces.md
       - how-to/tracing.md
+      - how-to/message-trace.md
       - how-to/access.md
       - how-to/tls.md
       - how-to/errors.md

@@ -26,9 +26,9 @@ STUB = Path(__file__).parent.parent / "src" / "trmq" / "sync.pyi"
 HIDDEN = {
     "Client": "end_consumers",
     "Consumer": "open close detach offer moved reset gained lost acked nacked put_back abandoned after_failure brokers_changed "
-    "rebalance_soon heartbeat take_again",
+    "rebalance_soon heartbeat take_again trace_to",
     "Controls": "instance subscriptions assignment ready handled",
-    "Delivery": "again cache handle owner state",
+    "Delivery": "again cache handle owner state traced",
     "Reader": "open",
     "SimpleConsumer": "open finish acked nacked put_back abandoned after_failure brokers_changed rebalance_soon heartbeat",
 }

@@ -31,6 +31,8 @@ def connect(
     default_topic_queues: int = 4,
     drain_timeout: float = 5.0,
     tracing: bool | TracerProvider = False,
+    namespace: str = "",
+    message_trace: bool | str = False,
     stop_on_sigterm: bool = False,
 ) -> AbstractAsyncContextManager[Client]:
     """Open a client for the cluster of these name servers ("host:port;host:port"). Use it with `async with`, in a running Trio loop.
@@ -39,6 +41,8 @@ def connect(
     `offsets_folder`: where broadcasting consumers keep their progress (default `~/.rocketmq_offsets`, as in Java's client).
     `default_topic_queues`: queues per broker of a topic that a send creates. `drain_timeout`: seconds that each producer and consumer gets
     to close cleanly. `tracing`: make OpenTelemetry spans, with the global tracer provider (True) or with this one; it needs `trmq[otel]`.
+    `namespace`: brokers see this client's topics and groups as "namespace%name". `message_trace`: write each send and delivery to
+    RocketMQ's trace topic (True), or to this topic.
     `stop_on_sigterm`: SIGTERM calls `Client.stop`, and does not end the process. Without it, the client touches no signal handler.
     `tls`: True for TLS with the authorities that the system trusts, or a `Tls`.
     `host`: the network, disk and clock, for simulations.
@@ -64,7 +68,14 @@ def connect(
 
         host = client_host(host, tls)
     opening = open_client(
-        namesrv, host=host, credentials=credentials, default_topic_queues=default_topic_queues, drain_timeout=drain_timeout, tracing=tracing
+        namesrv,
+        host=host,
+        credentials=credentials,
+        default_topic_queues=default_topic_queues,
+        drain_timeout=drain_timeout,
+        tracing=tracing,
+        namespace=namespace,
+        message_trace=message_trace,
     )
     if not stop_on_sigterm:
         return opening

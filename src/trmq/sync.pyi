@@ -25,6 +25,7 @@ from trmq.host import Host
 from trmq.message import MessageQueue
 from trmq.tls import Tls
 from trmq.wire.bodies.report import HARuntimeInfo
+from trmq.wire.trace import TraceRecord
 
 def connect(
     namesrv: str | Sequence[str],
@@ -36,6 +37,8 @@ def connect(
     default_topic_queues: int = 4,
     drain_timeout: float = 5.0,
     tracing: bool | TracerProvider = False,
+    namespace: str = "",
+    message_trace: bool | str = False,
     stop_on_sigterm: bool = False,
 ) -> Client:
     """Open a client whose calls block. The arguments are those of `trmq.connect`.
@@ -221,6 +224,11 @@ class Admin:
         A delayed message is found even before it is due. The key of a batch finds its first message; a batch is stored whole or not at all.
         Raises `ConnectionLost` if no copy was found while a master of the topic is down.
         """
+
+    def message_trace(self, key: str, *, trace_topic: str = ...) -> list[TraceRecord]:
+        """What clients with a message trace have reported about the messages with this id or key, oldest first.
+
+        Raises `RouteNotFound` if the trace topic does not exist."""
 
     def groups(self) -> dict[str, dict[str, Any]]:
         """Settings of every consumer group, by name."""
@@ -644,6 +652,11 @@ class Consumer(Generic[V]):
         """The next message, or None if none comes within `timeout` seconds. After `Client.stop` it is None, also without a timeout.
 
         Raises `ConnectionLost` if the consumer is closed."""
+
+    def receive_many(self, max_messages: int = 32, *, timeout: float | None = None) -> list[Delivery[V]]:
+        """Wait for a message as `receive` does, and add those that are cached already. [] if none comes in time.
+
+        Ack or nack each one: only the nacked ones come again. An orderly consumer gives at most one message of each queue."""
 
     @property
     def queues(self) -> tuple[MessageQueue, ...]:

@@ -154,3 +154,16 @@ async def test_under_a_strict_broker_all_members_can_change_and_one_can_reconnec
         assert [(await client.heartbeat("g", {"U": "*"})).code == 0 for client in (one, other, one)] == [False, True, True]
         await one.heartbeat("h", {"T": "*"})
         assert (await (await lab.client("one")).heartbeat("h", {"U": "*"})).code == 0
+
+
+async def test_a_pop_filters_without_the_switch_and_refuses_a_bad_expression(autojump_clock: MockClock) -> None:
+    async def pop(expression: str) -> Command:
+        fields = {"consumerGroup": "g", "topic": "T", "queueId": "-1", "maxMsgNums": "32", "invisibleTime": "60000", "pollTime": "10000"}
+        fields |= {"bornTime": str(lab.broker.now_ms()), "initMode": "0", "expType": "SQL92", "exp": expression}
+        return await client.ask(RequestCode.POP_MESSAGE, fields)
+
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 100)
+        assert (await pop("n == 99")).code == BAD
+        assert offsets(await pop(" OR ".join(["n < 0"] * 400) + " OR n = 99")) == [99], "it takes ten steps to get there"

@@ -59,12 +59,13 @@ class SendAnswer(Stored, gc=False, eq=False):
     queue_id: int = 0
     queue_offset: int = 0
     unique: str = ""
+    encode: Callable[..., bytes] = send_ok
     more: dict[str, str] | None = None
 
     def late(self, code: int) -> bytes | None:
         if self.answer is None:
             return None
-        return send_ok(self.request, code, self.message_id, self.queue_id, self.queue_offset, self.unique, more=self.more)
+        return self.encode(self.request, code, self.message_id, self.queue_id, self.queue_offset, self.unique, more=self.more)
 
 
 class AnswerSink(Protocol):

@@ -41,7 +41,7 @@ from trmq.remoting import Answer, Budget, Connection, RemotingClient
 from trmq.tls import server_host
 from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import ResponseCode
-from trmq.wire.command import Command, encode_response
+from trmq.wire.command import Command, encode_response, send_ok_for
 from trmq.wire.unique_key import UniqueKeys
 
 from . import delay, deletion, groups, offsets, topics
@@ -165,6 +165,7 @@ class BrokerState:
         self.commits = Commits(self._commit, self.refuse)
 
     def _make_message_fields(self, config: BrokerConfig) -> None:
+        self.send_ok = send_ok_for(config.region_id, config.trace_on)
         self.own_properties = {
             MSG_REGION: config.region_id,
             TRACE_ON: "true" if config.trace_on else "false",

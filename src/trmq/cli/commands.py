@@ -56,6 +56,7 @@ NOUNS: dict[str, dict[str, str]] = {
         "get": "One message by its id (offset id or unique key).",
         "query": "Messages of a topic by key.",
         "resume": "Ask the producers again about a transaction that had too many checks.",
+        "trace": "Who sent and who consumed a message.",
     },
     "user": {
         "list": "All users.",

@@ -7,7 +7,7 @@ from typing import Any
 from trmq.client import Client
 from trmq.client.messages import Received
 from trmq.errors import MessageIllegal, RouteNotFound
-from trmq.message import decode_message_id
+from trmq.message import TRACE_TOPIC, decode_message_id
 
 from .bodies import Bodies
 from .common import moment_ms, when
@@ -91,6 +91,32 @@ def resume_message(id: str, *, namesrv: NameServer = None) -> int:
         await mq.admin.resume_transaction(id)
         print("the transaction is open again")
         return 0
+
+    return with_client(work, namesrv)
+
+
+def trace_message(key: str, *, trace_topic: str = TRACE_TOPIC, namesrv: NameServer = None, output: Format = Output.table) -> int:
+    """Who sent and who consumed the messages with this unique key or key. (mqadmin queryMsgTraceById)
+
+    Parameters
+    ----------
+    trace_topic
+        The topic to which the clients write their message trace.
+    """
+
+    async def work(mq: Client) -> int:
+        try:
+            found = await mq.admin.message_trace(key, trace_topic=trace_topic)
+        except RouteNotFound:
+            return fail(f"topic {trace_topic} does not exist: set traceTopicEnable=true, and turn on the trace in the clients", EXIT_FAILED)
+        rows: list[dict[str, Any]] = [{"kind": record.kind, **record.details} for record in found]
+        if output is Output.table:
+            rows = [
+                {"time": when(each.time_ms), "kind": each.kind, "group": each.group, "id": each.message_id, "success": each.success}
+                for each in found
+            ]
+        show(rows, output, empty=f"no client has traced a message with key {key}")
+        return 0 if found else EXIT_FAILED
 
     return with_client(work, namesrv)
 

@@ -11,8 +11,9 @@ Source: `DefaultMQAdminExtImpl`, `MQClientAPIImpl`; ref:protocol#11.1, #11.6.
 from __future__ import annotations
 
 from trmq.errors import MessageIllegal
-from trmq.message import CHECK_MAX_TOPIC, decode_message_id
+from trmq.message import CHECK_MAX_TOPIC, TRACE_TOPIC, decode_message_id
 from trmq.wire.codes import RequestCode
+from trmq.wire.trace import FIELDS, TraceRecord, decode_trace
 
 from .admin_cluster import BrokerInfo
 from .admin_groups import GroupAdmin, QueueProgress
@@ -21,6 +22,9 @@ from .key_query import QUERY_TIMEOUT, KeyQuery
 from .messages import Received, decode_received
 
 __all__ = ["Admin", "BrokerInfo", "QueueProgress", "QueueStats"]
+
+TRACES_MAX = 64
+"""The most messages that a broker returns for one key."""
 
 
 class Admin(GroupAdmin):
@@ -86,3 +90,24 @@ class Admin(GroupAdmin):
         """
         key = unique_key.partition(",")[0]
         return await KeyQuery(key, unique=True).run(self._groups, await self.route(topic))
+
+    async def message_trace(self, key: str, *, trace_topic: str = TRACE_TOPIC) -> list[TraceRecord]:
+        """What clients with a message trace have reported about the messages with this id or key, oldest first.
+
+        Raises `RouteNotFound` if the trace topic does not exist.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq:
+        ...         await mq.admin.create_topic("traces")
+        ...         async with trmq.connect(namesrv, message_trace="traces") as shop, shop.producer(group="shop") as producer:
+        ...             await producer.send("orders", b"paid", keys=["o-17"])
+        ...         found = await mq.admin.message_trace("o-17", trace_topic="traces")
+        ...         print([(record.kind, record.group, record.success) for record in found])
+        >>> trio.run(main)
+        [('Pub', 'shop', True)]
+        """
+        await self._instance.refresh(trace_topic)
+        messages = await KeyQuery(key, TRACES_MAX).run(self._groups, await self._instance.route(trace_topic))
+        records = [record for message in messages for record in decode_trace(message.body)]
+        found = [record for record in records if key in (*record.message_id.split(","), *record.details.get("keys", "").split())]
+        return sorted(found, key=lambda record: (record.time_ms, list(FIELDS).index(record.kind)))

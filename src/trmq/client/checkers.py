@@ -23,7 +23,7 @@ from trmq.wire.command import Command
 from trmq.wire.headers.send import CheckTransactionState, EndTransaction
 
 from .instance import Instance
-from .messages import Received, decode_received
+from .messages import Received, decode_received, set_namespace
 
 logger = logging.getLogger("trmq.client")
 
@@ -94,6 +94,7 @@ class Checkers:
         except (CorruptRecord, ValueError) as error:
             logger.warning("a broker's check of transaction %s cannot be read: %s", header.msg_id, error)
             return
+        set_namespace([message], self._instance.namespace)
         entries = self.by_group.get(message.properties.get(PRODUCER_GROUP, ""))
         if not entries:
             logger.warning("a broker asks for the outcome of transaction %s, but this producer has no checker", message.message_id)

@@ -20,6 +20,8 @@ import trio
 from trmq.credentials import Credentials
 from trmq.errors import CLIENT_CLOSED, ConfigError, ConnectionLost
 from trmq.host import Address, Host
+from trmq.message import TRACE_TOPIC
+from trmq.wire.names import check_topic
 
 from .admin import Admin
 from .checkers import Checker, Checkers, refuse_plain
@@ -28,6 +30,8 @@ from .failover import RETRIES
 from .group_retry import GroupSender
 from .health_check import Health, check_health
 from .instance import Instance
+from .message_trace import MessageTrace
+from .namespace import check_namespace, full_name, within
 from .options import check_group_name, subscriptions_of
 from .outbox import Outbox
 from .packing import COMPRESS_OVER
@@ -64,13 +68,15 @@ def parse_name_servers(text: str | Sequence[str]) -> list[Address]:
 class Client(Popping):
     """Opens producers, consumers and readers, and holds `admin`. `connect` yields it."""
 
-    def __init__(self, instance: Instance, drain_timeout: float, tracing: bool | TracerProvider = False) -> None:
-        self._producer_class, delivery_class = _classes(instance, tracing)
+    def __init__(self, instance: Instance, drain_timeout: float, tracing: bool | TracerProvider = False, trace_topic: str = "") -> None:
+        producer_class, delivery_class = _classes(instance, tracing)
         super().__init__(instance, drain_timeout, delivery_class)
+        self._producer_class = within(instance.namespace, producer_class)
+        self._trace = MessageTrace(instance, trace_topic) if trace_topic else None
         self._topics_producer: Producer | None = None
         self._at_end = AsyncExitStack()
         self._outboxes: dict[Outbox, None] = {}
-        self.admin = Admin(instance)
+        self.admin = within(instance.namespace, Admin)(instance)
 
     @asynccontextmanager
     async def producer(
@@ -124,6 +130,8 @@ class Client(Popping):
             avoid_slow=avoid_slow,
             retry_not_ok=retry_other_broker_when_not_stored_ok,
         )
+        if self._trace is not None:
+            sender.on_stored = partial(self._trace.sent, group)
         producers = self._instance.producers
         producers[group] = producers.get(group, 0) + 1
         outbox = Outbox(sender, limits)
@@ -181,6 +189,7 @@ class Client(Popping):
         """
         from .codec import Codec
 
+        name = full_name(self._instance.namespace, name)
         return Topic(name, Codec(kind, codec, converter), self, self._instance.new_key, self._producer_of_topics)
 
     async def _producer_of_topics(self) -> Producer:
@@ -255,6 +264,8 @@ async def connect(
     default_topic_queues: int = 4,
     drain_timeout: float = 5.0,
     tracing: bool | TracerProvider = False,
+    namespace: str = "",
+    message_trace: bool | str = False,
 ) -> AsyncIterator[Client]:
     """Open a client for the cluster of these name servers ("host:port;host:port"). `trmq.connect` describes the arguments."""
     if not trio.lowlevel.in_trio_task():
@@ -262,6 +273,10 @@ async def connect(
     addresses = parse_name_servers(namesrv)
     if credentials is not None and not (isinstance(credentials, Credentials) and credentials.access_key and credentials.secret_key):
         raise ConfigError("credentials: give trmq.Credentials(access_key, secret_key), with two texts that are not empty")
+    check_namespace(namespace)
+    trace_topic = TRACE_TOPIC if message_trace is True else message_trace or ""
+    if trace_topic and (problem := check_topic(trace_topic)) is not None:
+        raise ConfigError(f"message_trace: {problem}")
     if tracing and find_spec("opentelemetry") is None:
         raise ConfigError("tracing needs OpenTelemetry: install trmq[otel]")
     async with open_scope() as nursery:
@@ -271,12 +286,16 @@ async def connect(
         try:  # not `nursery.start`: when cancelled, it would wait for ever for this shielded task
             instance = await instances.receive()
             instance.remoting.credentials = credentials  # nothing has connected yet
-            client = Client(instance, drain_timeout, tracing)
+            instance.namespace = namespace
+            client = within(namespace, Client)(instance, drain_timeout, tracing, trace_topic)
             try:
                 yield client
             finally:
                 await client.end_consumers()
                 await client._at_end.aclose()  # after the consumers, because their handlers send
+                if client._trace is not None:
+                    with trio.move_on_after(drain_timeout, shield=True):
+                        await client._trace.flush()
                 with trio.move_on_after(drain_timeout, shield=True):
                     await instance.aclose()
         finally:

@@ -32,6 +32,7 @@ from .filter_check import check_filters
 from .filters import Subscription, subscribe
 from .first_routes import first_routes
 from .handled import Handled
+from .message_trace import MessageTrace
 from .offsets import Offsets
 from .options import ConsumerOptions
 from .parallel import ask_each
@@ -85,6 +86,7 @@ class Consumer(Controls, Generic[V]):
         self.take_nowait = self.ready.take_nowait if self.handled is None else partial(self.handled.take, self.ready)
         if options.decode is not None:
             self.take_nowait = partial(self._take_decoded, self.take_nowait, options.decode)
+        self._trace: MessageTrace | None = None
         self.opened = self.closed = False
         self._rebalancer = Rebalancer(instance, options, self.assignment, strategy, self)
         self._pulls: dict[ProcessQueue[Delivery], trio.CancelScope] = {}
@@ -93,6 +95,10 @@ class Consumer(Controls, Generic[V]):
         self.redelivery = Redelivery(sender, options, self.ready, self._tasks, pulls)
 
     # --- opening and leaving, driven by Client.consumer
+
+    def trace_to(self, trace: MessageTrace) -> None:
+        self._trace = trace
+        self.take_nowait = partial(trace.take, self.group, self.take_nowait)
 
     async def open(self) -> None:
         """Register the group with the brokers and start."""
@@ -200,6 +206,29 @@ class Consumer(Controls, Generic[V]):
             raise ConnectionLost("this consumer is closed: receive inside its `with` block", definite=True)
         return self.take_nowait()
 
+    async def receive_many(self, max_messages: int = 32, *, timeout: float | None = None) -> list[Delivery[V]]:
+        """Wait for a message as `receive` does, and add those that are cached already. [] if none comes in time.
+
+        Ack or nack each one: only the nacked ones come again. An orderly consumer gives at most one message of each queue.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await producer.send_batch("orders", [b"a", b"b", b"c"])
+        ...         async with mq.consumer("orders", group="billing", from_where="first") as consumer:
+        ...             good, bad = await consumer.receive_many(2)
+        ...             await good.ack()
+        ...             await bad.nack()
+        ...             print(good.body, bad.body)
+        >>> trio.run(main)
+        b'a' b'b'
+        """
+        if max_messages < 1:
+            raise ConfigError(f"max_messages={max_messages}: must be at least 1")
+        found = [] if (first := await self.receive(timeout)) is None else [first]
+        while 0 < len(found) < max_messages and (message := self.take_nowait()) is not None:
+            found.append(message)
+        return found
+
     def _take_decoded(self, take: Callable[[], Delivery | None], decode: Callable[[bytes], object]) -> Delivery | None:
         """The next message, with its value. None if there is none, or if it was refused. Each try gets a value of its own."""
         if (message := take()) is not None:
@@ -212,9 +241,10 @@ class Consumer(Controls, Generic[V]):
 
     def take_again(self, message: Delivery) -> Delivery | None:
         """For `serve`: the next try of a message that was put back, if no other worker has taken it."""
-        if (decode := self.options.decode) is None:
-            return message.cache.take_again(message)
-        return self._take_decoded(partial(message.cache.take_again, message), decode)
+        take: Callable[[], Delivery | None] = partial(message.cache.take_again, message)
+        if (decode := self.options.decode) is not None:
+            take = partial(self._take_decoded, take, decode)
+        return take() if self._trace is None else self._trace.take(self.group, take)
 
     @property
     def queues(self) -> tuple[MessageQueue, ...]:
@@ -278,6 +308,8 @@ class Consumer(Controls, Generic[V]):
         self.acked_count += 1
         if self.closed:
             self.stall_warnings.acked_late()
+        elif self._trace is not None:
+            self._trace.handled(self.group, message, success=True)
         self._finish(message)
         if self.handled is not None and not self.closed:  # the window needs Trio's clock, and a face's Trio may have ended
             self.handled.acked(message)
@@ -290,6 +322,8 @@ class Consumer(Controls, Generic[V]):
 
     def nacked(self, message: Delivery, delay_level: int) -> None:
         self.nacked_count += 1
+        if self._trace is not None and not self.closed:
+            self._trace.handled(self.group, message, success=False)
         if self.handled is not None:
             self.handled.not_acked(message)
         cache = message.cache

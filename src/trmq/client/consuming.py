@@ -18,6 +18,7 @@ from .consumer_info import ConsumerRequests
 from .delivery import Delivery
 from .instance import Instance
 from .local_offsets import LocalOffsets
+from .message_trace import MessageTrace
 from .offsets import BrokerOffsets, Offsets
 from .options import DUPLICATE_WINDOW_S, ConsumerOptions, ConsumerSettings, FromWhere, check, start_of, subscriptions_of, whole_ms
 from .parallel import ask_each
@@ -35,6 +36,7 @@ class Consuming:
     def __init__(self, instance: Instance, drain_timeout: float, delivery_class: type[Delivery]) -> None:
         self._instance = instance
         self._delivery_class = delivery_class
+        self._trace: MessageTrace | None = None
         self._drain_timeout = drain_timeout
         self._consumers: dict[Consumer, trio.Event] = {}
         """The consumers that are opening or open. Each event is set when its consumer has closed."""
@@ -126,6 +128,8 @@ class Consuming:
         offsets: Offsets = files or BrokerOffsets(instance, group)
         async with open_scope() as work, files or nullcontext(), AsyncExitStack() as after_pulls, open_scope() as pulls:
             consumer = Consumer(sender, options, offsets, STRATEGIES[strategy], pulls, work)
+            if self._trace is not None:
+                consumer.trace_to(self._trace)
             self._consumers[consumer] = trio.Event()
             after_pulls.push_async_callback(self._close, consumer)
             try:

@@ -68,7 +68,7 @@ class Delivery(Received, Generic[V]):
     b'good' 0 1 1
     """
 
-    __slots__ = ("cache", "handle", "owner", "served_by", "state", "value")
+    __slots__ = ("cache", "handle", "owner", "served_by", "state", "traced", "value")
 
     cache: ProcessQueue[Delivery]
     handle: Handle
@@ -77,6 +77,8 @@ class Delivery(Received, Generic[V]):
     served_by: str
     """The address of the master or slave from which the message was read."""
     state: int
+    traced: tuple[str, int]
+    """The request id and the start time of this try, if the client writes to the trace topic."""
     value: V
     """The decoded body. Only the messages of a typed topic, or of a consumer with `decode`, have it."""
 

@@ -47,6 +47,7 @@ class Instance:
         self.client_id = f"{host.local_ip()}@{host.process_id}#{serial}"
         self.keys = UniqueKeys(host.local_ip(), host.process_id, serial & 0x7FFFFFFF, host.wall_ms())
         self.default_topic_queues = default_topic_queues
+        self.namespace = ""
         self.windows = Windows()
         first = host.random.randrange(len(name_servers))
         self.name_servers = NameServers(self.remoting, name_servers, first, lambda: bool(self.table.routes))

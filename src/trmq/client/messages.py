@@ -7,7 +7,7 @@ Source: ref:protocol#7, #8; `MessageClientIDSetter`, `DefaultMQProducerImpl#send
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import IntEnum
 from typing import Any, TypedDict, TypeVar
@@ -45,6 +45,7 @@ from trmq.message_filter import TAG_SEPARATOR
 from trmq.record import CRC_MASK, HEAD_V4, MAGIC_V1, decode_record
 from trmq.wire.names import check_topic
 
+from .namespace import short_name
 from .packing import decompress
 from .timer_options import with_timer
 
@@ -226,6 +227,7 @@ class Received:
         "born_host",
         "born_ms",
         "flag",
+        "namespace",
         "offset",
         "phy_offset",
         "queue",
@@ -235,6 +237,9 @@ class Received:
         "store_ms",
         "sys_flag",
     )
+
+    namespace: str
+    """Only the messages of a client with a namespace have it."""
 
     def __init__(
         self,
@@ -284,7 +289,12 @@ class Received:
 
     @property
     def topic(self) -> str:
-        """The topic to which the producer sent the message, also for a retry."""
+        """The topic to which the producer sent the message, also for a retry. A client's own namespace is left out."""
+        return short_name(getattr(self, "namespace", ""), self.full_topic)
+
+    @property
+    def full_topic(self) -> str:
+        """`topic` as brokers know it: with the namespace."""
         if self.queue.topic.startswith(RETRY_PREFIX):
             return self.properties.get(RETRY_TOPIC, self.queue.topic)
         return self.queue.topic
@@ -353,6 +363,11 @@ def _host_text(host: bytes) -> str:
 
 
 R = TypeVar("R", bound=Received)
+
+
+def set_namespace(messages: Iterable[Received], namespace: str) -> None:
+    for message in messages if namespace else ():
+        message.namespace = namespace
 
 
 def decode_received(data: bytes, queue_of: MessageQueue | str, kind: type[R]) -> list[R]:

@@ -23,7 +23,7 @@ from trmq.wire.pop import PLAIN, BatchAck, BatchAckBody, Handle, flag_of, real_t
 from .calls import API_TIMEOUT
 from .delivery import OPEN, Delivery
 from .instance import Instance
-from .messages import decode_intact
+from .messages import decode_intact, set_namespace
 from .parallel import NO_ANSWER
 
 AGAIN_S = 0.5
@@ -78,6 +78,7 @@ class PopRequests:
         head, (messages, problem) = answer.header(PopMessageResponse), decode_intact(bytes(answer.body), broker, self.kind)
         if problem is not None and not messages:
             raise problem
+        set_namespace(messages, self.instance.namespace)
         starts, counts = _entries(head.start_offset_info), _entries(head.order_count_info)
         retried = any(flag != PLAIN for flag, _ in starts)
         for message in messages:
@@ -123,7 +124,7 @@ class PopRequests:
 
     async def dead_letter(self, message: Delivery, timeout: float) -> None:
         asked = ConsumerSendMsgBack(offset=message.phy_offset, group=self.group, delay_level=-1, origin_msg_id=message.message_id)
-        asked.origin_topic = message.topic
+        asked.origin_topic = message.full_topic
         await self._insist(message, RequestCode.CONSUMER_SEND_MSG_BACK, asked, b"", timeout)
         await self.ack([message], timeout)
 

@@ -27,7 +27,7 @@ from .broker_health import BrokerChoice
 from .delivery import OPEN, Delivery, DeliveryOwner
 from .filters import Subscription
 from .instance import Instance
-from .messages import decode_pulled
+from .messages import decode_pulled, set_namespace
 from .options import ConsumerOptions
 from .process_queue import ProcessQueue
 from .pull_source import ERROR_DELAY, PullSource, start_trail
@@ -190,6 +190,7 @@ class Puller:
         tags = self._subscription.tags
         if tags:
             messages = [message for message in messages if message.tag in tags]
+        set_namespace(messages, self._instance.namespace)
         owner = self._consumer
         for message in messages:
             message.cache, message.owner, message.served_by, message.state = cache, owner, choice.address, OPEN

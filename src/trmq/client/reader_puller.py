@@ -18,7 +18,7 @@ from .batch import Batch
 from .broker_health import BrokerChoice
 from .filters import Subscription
 from .instance import Instance
-from .messages import Received, decode_pulled
+from .messages import Received, decode_pulled, set_namespace
 from .positions import Positions
 from .pull_source import READER_GROUP, PullSource, start_trail
 from .routes import MASTER
@@ -77,6 +77,7 @@ class ReaderPuller:
                 elif problem is not None:
                     damaged = True  # request the record alone, to learn the offset after it
                     continue
+                set_namespace(messages, self._instance.namespace)
                 tags = self._subscription.tags
                 if wanted := [message for message in messages if message.tag in tags] if tags else messages:
                     return batch.add(queue, wanted, told)

@@ -129,7 +129,7 @@ class Redelivery:
             "group": self._options.group,
             "delayLevel": str(delay_level),
             "originMsgId": message.message_id,
-            "originTopic": message.topic,
+            "originTopic": message.full_topic,
             "unitMode": "false",
             "bname": message.queue.broker_name,
         }

@@ -87,7 +87,7 @@ def retry_level(reconsume_times: int) -> int:
 def retry_properties(message: Received, times: int, limit: int | None) -> dict[str, str]:
     """The properties of the retry copy. A committed transactional message still has TRAN_MSG, which would start a new transaction."""
     properties = {name: value for name, value in message.properties.items() if name not in (DELAY, TRAN_MSG)}
-    properties |= {RETRY_TOPIC: message.topic, ORIGIN_MESSAGE_ID: message.origin_message_id, RECONSUME_TIME: str(times), WAIT: "true"}
+    properties |= {RETRY_TOPIC: message.full_topic, ORIGIN_MESSAGE_ID: message.origin_message_id, RECONSUME_TIME: str(times), WAIT: "true"}
     if limit is not None:
         properties[MAX_RECONSUME_TIMES] = str(limit)
     return properties

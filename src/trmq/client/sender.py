@@ -91,6 +91,8 @@ class Sender:
             raise ConfigError(f"retries={self.retries}, timeout={self.timeout}: retries must be at least 0 and timeout more than 0 seconds")
         self.routes = PublishRoutes(self.instance, create_topics=self.create_topics)
         self.chooser = QueueChooser(self.instance.host.random.getrandbits(16))
+        self.on_stored: Callable[[Send, str, Command, float], None] | None = None
+        """Gets the send, the broker's address, its answer, and the time at which the try began."""
         self._active = 0
         self._closed = False
         self._idle = trio.Event()
@@ -247,6 +249,8 @@ class Sender:
                 now_ms = trio.current_time() * 1000
                 self.chooser.report_latency(target.broker_name, now_ms - began * 1000, now_ms)
             send.stored = _result(answer, target, send.message.unique_key)
+            if self.on_stored is not None:
+                self.on_stored(send, address, answer, began)
             if target.topic in self.instance.table.borrowed:  # the broker has just created the topic
                 await self.routes.create_elsewhere(target)
             return

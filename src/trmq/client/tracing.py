@@ -36,6 +36,7 @@ from .consumer import Consumer
 from .delivery import Delivery
 from .instance import Instance
 from .messages import SENT_PROPERTIES_BYTES_MAX, Body, Message, Received, SendResult
+from .namespace import short_name
 from .outbox import PendingSend
 from .producer import Producer, check_several
 
@@ -44,7 +45,7 @@ class Tracing:
     """The tracer of one client."""
 
     def __init__(self, instance: Instance) -> None:
-        self._client_id = instance.client_id
+        self._client_id, self._namespace = instance.client_id, instance.namespace
         self._tracer: trace.Tracer = trace.NoOpTracer()
 
     def use(self, provider: trace.TracerProvider | None) -> None:
@@ -54,13 +55,14 @@ class Tracing:
     @contextmanager
     def span(self, operation: str, topic: str, attributes: Mapping[str, Any], links: Iterable[trace.Link] = ()) -> Iterator[trace.Span]:
         """A span that is current in the block. `operation` is "send" or "process"."""
+        topic = short_name(self._namespace, topic)
         common = {
             "messaging.system": "rocketmq",
             "messaging.operation.name": operation,
             "messaging.operation.type": operation,
             "messaging.destination.name": topic,
             "messaging.client.id": self._client_id,
-            "messaging.rocketmq.namespace": "",
+            "messaging.rocketmq.namespace": self._namespace,
         }
         kind = trace.SpanKind.PRODUCER if operation == "send" else trace.SpanKind.CONSUMER
         with self._tracer.start_as_current_span(

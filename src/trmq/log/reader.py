@@ -167,7 +167,7 @@ class StoreReader:
             last_phy = phy
             offset += 1
         status = PullStatus.FOUND if found else PullStatus.NO_MATCHED_MESSAGE
-        return Pull(status, offset, index.min_offset, index.max_offset, found, total, len(found), last_phy)
+        return Pull(status, offset, index.min_offset, index.max_offset, found, total, len(found), last_phy, cost / FILTER_COST_MAX)
 
     # --- by physical offset
 

@@ -40,6 +40,8 @@ class Pull(msgspec.Struct, frozen=True, gc=False):
     size: int
     count: int
     last_phy: int
+    effort: float = 0.0
+    """The share of one step that a filter has used for reading records."""
 
 
 class Put(msgspec.Struct, frozen=True, gc=False):

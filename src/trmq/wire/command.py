@@ -15,7 +15,8 @@ Source: `RemotingCommand`, `RocketMQSerializable`; ref:protocol#1 to #4, #T3 to 
 from __future__ import annotations
 
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -288,6 +289,9 @@ def encode_response(
 _TAIL = f',"serializeTypeCurrentRPC":"JSON","version":{VERSION}}}'
 
 
+DEFAULT_REGION = "DefaultRegion"
+
+
 def send_ok(
     request: Command,
     code: int,
@@ -296,7 +300,7 @@ def send_ok(
     queue_offset: int,
     extra: str = "",
     *,
-    region: str = "DefaultRegion",
+    region: str = DEFAULT_REGION,
     trace_on: bool = True,
     more: Mapping[str, str] | None = None,
 ) -> bytes:
@@ -306,7 +310,7 @@ def send_ok(
     sends the UNIQ_KEY there), "" leaves it out; `more` takes rare fields such as recallHandle or batchUniqId.
     """
     trace = "true" if trace_on else "false"
-    if request.serialize != JSON or more:
+    if request.serialize != JSON or more or region != DEFAULT_REGION:
         fields = {"queueId": str(queue_id), "transactionId": extra, "msgId": msg_id, "TRACE_ON": trace, "MSG_REGION": region}
         fields["queueOffset"] = str(queue_offset)
         if not extra:
@@ -320,6 +324,11 @@ def send_ok(
     ).encode()
     size = len(header)
     return _PREFIX.pack(4 + size, size) + header
+
+
+def send_ok_for(region: str, trace_on: bool) -> Callable[..., bytes]:
+    """`send_ok` with a broker's regionId and traceOn. A producer traces a message only if the answer allows it."""
+    return send_ok if region == DEFAULT_REGION and trace_on else partial(send_ok, region=region, trace_on=trace_on)
 
 
 def pull_answer(

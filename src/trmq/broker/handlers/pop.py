@@ -139,6 +139,7 @@ class Poll:
             raise _invalid(f"attemptId may have {ATTEMPT_CHARS_MAX} characters")
         place = header.consumer_group, header.topic, max(header.queue_id, 0)
         pull.check(broker, PullMessage(*place, 0, 1, PULL_SUBSCRIPTION, 0, 0, sub_version=0))
+        # As in Apache, enablePropertyFilter does not apply to a pop.
         wanted = parse(header.topic, header.exp, header.exp_type).filter if header.exp else None
         size = broker.config.max_transfer_bytes_on_message_in_memory
         orderly, from_first = bool(header.order), header.init_mode == FROM_FIRST

@@ -58,7 +58,7 @@ from trmq.message import (
 )
 from trmq.record import decode_record, record_size
 from trmq.wire.batch import PARTS_MAX, batch_parts
-from trmq.wire.command import Command, send_ok
+from trmq.wire.command import Command
 from trmq.wire.headers.send import SendMessage
 
 NOT_COMPARED = frozenset({MSG_REGION, TRACE_ON, CLUSTER, POP_CK, REAL_QID, TIMER_OUT_MS, WAIT})
@@ -233,6 +233,6 @@ def _id(stored: StoredMessage) -> str:
 def _answer(broker: BrokerState, command: Command, first: StoredMessage, ids: str, unique: str, *, waits: bool) -> SendAnswer:
     queue_id = int(first.properties.get(REAL_QID, 0)) if first.topic in WAITING_TOPICS else first.queue_id
     more = recall_field(broker.config.broker_name, first.topic, first.properties)
-    answer = None if command.is_oneway else send_ok(command, 0, ids, queue_id, first.queue_offset, unique, more=more)
+    answer = None if command.is_oneway else broker.send_ok(command, 0, ids, queue_id, first.queue_offset, unique, more=more)
     end = broker.acks.repeats_end = broker.store.log.next_phy
-    return SendAnswer(command, answer, end, waits, ids, queue_id, first.queue_offset, unique, more)
+    return SendAnswer(command, answer, end, waits, ids, queue_id, first.queue_offset, unique, broker.send_ok, more)

@@ -59,7 +59,7 @@ from trmq.remoting import Answer, Connection, Steps
 from trmq.wire.batch import batch_parts
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import FLAG_ONEWAY, VERSION_MAX_RECONSUME_TIMES, RequestCode, ResponseCode
-from trmq.wire.command import Command, send_ok
+from trmq.wire.command import Command
 from trmq.wire.headers.send import SendMessage, SendMessageV2
 from trmq.wire.names import NOT_SENDABLE_TOPICS, check_topic
 
@@ -210,8 +210,8 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
         duplicates.misplaced(hashed, phy, put.phy_offset)
     broker.stats.topic_puts[topic] += 1
     message_id, queue_offset = broker.message_id_prefix + put.phy_offset.to_bytes(8).hex().upper(), put.queue_offset
-    answer = None if command.flag & FLAG_ONEWAY else send_ok(command, 0, message_id, queue_id, queue_offset, unique)
-    return SendAnswer(command, answer, put.phy_offset + put.size, own.waits, message_id, queue_id, queue_offset, unique)
+    answer = None if command.flag & FLAG_ONEWAY else broker.send_ok(command, 0, message_id, queue_id, queue_offset, unique)
+    return SendAnswer(command, answer, put.phy_offset + put.size, own.waits, message_id, queue_id, queue_offset, unique, broker.send_ok)
 
 
 def admit(broker: BrokerState, header: SendMessage) -> TopicConfig:
@@ -280,8 +280,10 @@ def _send_rare(
     message_id = f"{broker.message_id_prefix}{put.phy_offset:016X}"
     unique, waits = properties[UNIQ_KEY], properties.get(WAIT) != "false"
     more = recall_field(broker.config.broker_name, moved.topic, moved.properties)
-    answer = None if command.is_oneway else send_ok(command, 0, message_id, queue_id, put.queue_offset, unique, more=more)
-    return SendAnswer(command, answer, put.phy_offset + put.size, waits, message_id, queue_id, put.queue_offset, unique, more)
+    answer = None if command.is_oneway else broker.send_ok(command, 0, message_id, queue_id, put.queue_offset, unique, more=more)
+    return SendAnswer(
+        command, answer, put.phy_offset + put.size, waits, message_id, queue_id, put.queue_offset, unique, broker.send_ok, more
+    )
 
 
 def _by_priority(properties: dict[str, str], config: TopicConfig, queue_id: int) -> int:
@@ -395,8 +397,8 @@ def _store_batch(broker: BrokerState, command: Command, header: SendMessage, bat
     queue_id, queue_offset = batch.queue_id, put.queue_offset
     if begun is not None:
         message_id, queue_offset = ",".join([*begun.ids, message_id]), begun.first.queue_offset
-    answer = None if command.is_oneway else send_ok(command, 0, message_id, queue_id, queue_offset)
-    return SendAnswer(command, answer, put.phy_offset + put.size, waits, message_id, queue_id, queue_offset, "")
+    answer = None if command.is_oneway else broker.send_ok(command, 0, message_id, queue_id, queue_offset)
+    return SendAnswer(command, answer, put.phy_offset + put.size, waits, message_id, queue_id, queue_offset, "", broker.send_ok)
 
 
 def _common_properties(broker: BrokerState, header: SendMessage) -> tuple[bytes, bool]:

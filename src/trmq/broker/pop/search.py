@@ -69,7 +69,7 @@ class Search:
         """The step ended before all queues were read. The next search continues."""
         self.pop_ms = pops.now_ms()
         self._pops, self._store, self._terms = pops, pops.store, terms
-        self._misses = 0
+        self._misses = 0.0
 
     def run(self, places: Sequence[Place]) -> None:
         """Read the queues in this order. If none gives a message, the error of a queue is raised."""
@@ -150,6 +150,7 @@ class Search:
             pull = self._store.pull(topic, queue_id, at, terms.count - self.count, terms.size - self.size, terms.filter)
             if pull.next_offset <= at:
                 break
+            self._misses += pull.effort * MISSES_MAX
             self.rest -= pull.next_offset - at
             if terms.filter is not None and terms.filter.accepts is not None and pull.next_offset - at > pull.count:
                 self._misses += MISSES_MAX // 2  # it has read the rejected records
