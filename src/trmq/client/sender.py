@@ -74,7 +74,10 @@ class Send:
 
 @attrs.define(eq=False, slots=False)
 class Sender:
-    """Sends prepared messages with the producer's rules. Shared by `Producer` and by consumers that re-publish a message."""
+    """Sends prepared messages with the producer's rules. Shared by `Producer` and by consumers that re-publish a message.
+
+    This class is long because its methods are the steps of one send, in their order.
+    """
 
     instance: Instance
     group: str
