@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -13,7 +13,7 @@ from process.server import Server
 from tls.certificates import Authority
 
 from .cluster import JVM_SMALL, LOOPBACK, Group
-from .jvm import Driver
+from .jvm import Driver, DriverError
 
 
 @pytest.fixture
@@ -30,6 +30,10 @@ def exchange(name_server: str, ca: Authority, folder: Path) -> None:
     with trmq.sync.connect(name_server, tls=ca.client()) as mq, mq.producer(timeout=20) as producer:
         producer.send("secure", b"x", keys=["python"])
     with closing(Driver(name_server, folder / "java", *java_options(ca))) as java:
+        for _ in range(5):  # the first handshakes of a JVM can take longer than the client waits
+            with suppress(DriverError):
+                java(do="send", topic="first", messages=[{"body": "x"}])
+                break
         (sent,) = java(do="send", topic="secure", messages=[{"size": 200_000, "keys": "java"}])
         assert sent["status"] == "SEND_OK"
         java(do="subscribe", topic="secure", group="g", member="m")

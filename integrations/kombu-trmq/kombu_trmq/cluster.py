@@ -28,7 +28,7 @@ class Cluster:
         self._options = options
         self._known: set[str] = set()
         with ExitStack() as stack:
-            self._mq = stack.enter_context(trmq.sync.connect(namesrv))
+            self._mq = stack.enter_context(trmq.sync.connect(namesrv, **options.get("connect", {})))
             if not self._mq.admin.cluster():
                 raise trmq.ConnectionLost(f"no broker is registered at the name server {';'.join(namesrv)}: start one")
             self._producer = self._mq.producer(**{"group": "kombu", **options.get("producer", {})})

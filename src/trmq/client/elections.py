@@ -182,7 +182,9 @@ class Elections:
     async def _at_controller(self, addresses: Sequence[str], work: Callable[[ControllerClient], Awaitable[R]]) -> R:
         try:
             async with trio.open_nursery() as nursery:
-                result = await work(ControllerClient(self._instance.host, nursery, addresses, lambda: None))
+                result = await work(
+                    ControllerClient(self._instance.host, nursery, addresses, lambda: None, self._instance.remoting.credentials)
+                )
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
             raise first_cause(group) from None

@@ -20,11 +20,12 @@ from trmq.key_window import KEYS_MAX
 from trmq.message import DELAY_LEVELS_MS, READ, TRACE_TOPIC, WRITE
 
 from . import fields as f
+from .fields import INNER_USER
 from .server import ServerConfig, buffer_bytes
 
 LOOPBACK = "127.0.0.1"
 COMMIT_NOTICE_S = 0.25
-INNER_USER, FIRST_USER = ("accessKey", "secretKey"), ("username", "password")
+FIRST_USER = ("username", "password")
 
 
 def is_loopback(ip: str) -> bool:
@@ -82,7 +83,7 @@ class BrokerConfig(ServerConfig):
     ha_send_heartbeat_interval: int = f.whole(5_000, "ms without traffic after which an HA peer sends a heartbeat", 1)
     ha_housekeeping_interval: int = f.whole(20_000, "ms of silence after which an HA connection is closed", 1)
     ha_transfer_batch_size: int = f.whole(32_768, "bytes an Apache slave gets at once", 1024, 64 << 20)
-    ha_token_required: bool = f.flag(False, "only slaves that this master admitted may copy its log, and those in haTrustedAddresses")
+    ha_token_required: bool = f.flag(False, "a slave needs a token, or a place in haTrustedAddresses; authenticationEnabled implies it")
     ha_trusted_addresses: str = f.ips("IP addresses of Apache's brokers in this group: they replicate without a token and without TLS")
     ha_max_gap_not_in_sync: int = f.whole(256 << 20, "bytes a slave may be behind and still count as in sync", 1)
     sync_from_last_file: bool = f.flag(False, "an empty slave begins with the last file of the master's log, not with the first")
@@ -211,7 +212,7 @@ class BrokerConfig(ServerConfig):
 
     def needs_ha_token(self, ip: str) -> bool:
         """Whether a peer at this address must show a token at the HA port."""
-        return self.enable_dleger_commit_log or (self.ha_token_required and ip not in self.ha_trusted_ips)
+        return self.enable_dleger_commit_log or ((self.ha_token_required or self.authentication_enabled) and ip not in self.ha_trusted_ips)
 
     @property
     def timer_slot_ms(self) -> int:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import attrs
 
+from trmq.credentials import Credentials
+
 from . import fields as f
 from .server import ServerConfig, buffer_bytes
 
@@ -22,4 +24,10 @@ class ControllerConfig(ServerConfig):
         False, "elect a broker outside the SyncStateSet if none in it is alive; it may lack messages"
     )
     notify_broker_role_changed: bool = f.flag(True, "tell the brokers about a new master at once; else they learn it when they next ask")
+    controller_authentication_enabled: bool = f.flag(False, "the controller serves only requests that the next key's user has signed")
+    inner_client_authentication_credentials: str = f.credentials(f.INNER_USER, "the user of all controllers and their brokers")
     buffer_bytes_max: int = buffer_bytes(256 << 20)
+
+    @property
+    def inner_credentials(self) -> Credentials | None:
+        return f.parse_credentials(self.inner_client_authentication_credentials, f.INNER_USER)

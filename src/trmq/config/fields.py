@@ -27,6 +27,9 @@ LONG_MAX = (1 << 63) - 1
 DELAY_UNITS_MS = {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 _ENDPOINT = re.compile(r"(\[[0-9a-fA-F:.%\w]+\]|[^\s:;,\[\]]+):(\d{1,5})")
 
+INNER_USER = ("accessKey", "secretKey")
+"""The members of innerClientAuthenticationCredentials."""
+
 Copies = NewType("Copies", str)
 Endpoints = NewType("Endpoints", str)
 Check = Callable[[Any, Any, Any], object]

@@ -207,6 +207,8 @@ def unknown(kind: Kind, key: str) -> str:
     return f"{key} is not a key of trmq or of Apache RocketMQ 5.4{hint}"
 
 
+PROTECTING = ("useTLS", "controllerAuthenticationEnabled", "innerClientAuthenticationCredentials")
+"""No admin command may change these keys, or those of TLS."""
 CHANGE_CHARS_MAX = 16_384
 """Twice the size of all keys with their values."""
 
@@ -226,7 +228,7 @@ def changed(config: Running, text: str, origin: str) -> tuple[Running, dict[str,
     for entry in parse_properties(text):
         key = ALIASES.get(entry.key, entry.key)
         setting = Setting(key, entry.value, origin)
-        if key in barred or key.startswith("tls.") or key == "useTLS":
+        if key in barred or key.startswith("tls.") or key in PROTECTING:
             raise KeyBarred(f"{key} may not be changed by an admin command; change it in the file and restart")
         if key in attributes(kind):
             attribute = attributes(kind)[key]

@@ -22,6 +22,7 @@ from trmq.raft.election import Timeouts
 from trmq.raft.group import parse_group
 from trmq.raft.node import CannotVoteYet, Node, NotLeader
 from trmq.remoting import Answer, Budget, Connection, Job, Limits, Steps, serve_remoting, server_budget
+from trmq.remoting.one_user import OneUser
 from trmq.tls import server_host
 from trmq.wire.bodies import decode_in_steps, encode_body
 from trmq.wire.bodies.controller import SyncStateSet
@@ -59,6 +60,8 @@ class Controller:
 
     def __init__(self, host: Host, config: ControllerConfig | None = None) -> None:
         self.config = config = config or ControllerConfig()
+        if config.controller_authentication_enabled and config.inner_credentials is None:
+            raise ConfigError("controllerAuthenticationEnabled=true needs innerClientAuthenticationCredentials: give it the brokers' value")
         self._host = server_host(host, config)
         self.group = parse_group(config.controller_group, config.controller_peers, config.controller_self_id, "controllerDLeger")
         self.state = State()
@@ -86,7 +89,8 @@ class Controller:
 
     async def _start_raft(self, nursery: trio.Nursery, path: str) -> None:
         seconds = self.config.controller_election_timeout_ms / 1000
-        self.node = await Node.open(self._host, nursery, self.group, path, self.state, Timeouts(seconds / HEARTBEATS_PER_TIMEOUT, seconds))
+        timeouts = Timeouts(seconds / HEARTBEATS_PER_TIMEOUT, seconds)
+        self.node = await Node.open(self._host, nursery, self.group, path, self.state, timeouts, self.config.inner_credentials)
         self._watch = MasterWatch(self._host, nursery, self.node, self._rules, notify=self.config.notify_broker_role_changed)
         nursery.start_soon(self.node.run, self._watch.on_change)
         nursery.start_soon(self._watch.run)
@@ -102,8 +106,10 @@ class Controller:
             idle_timeout=config.server_channel_max_idle_time_seconds,
         )
         budget = self.budget or server_budget(self._host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
+        user = config.inner_credentials if config.controller_authentication_enabled else None
+        service = self if user is None else OneUser(self._host, self, user)
         serve = partial(serve_remoting, key="controllerDLegerPeers")
-        bound: Address = await nursery.start(serve, self._host, self, (config.controller_bind_address or ip, port), limits, budget)
+        bound: Address = await nursery.start(serve, self._host, service, (config.controller_bind_address or ip, port), limits, budget)
         self.group.addresses[self.group.me] = ip, bound[1]  # a single controller may have asked for a free port
         return bound
 

@@ -9,6 +9,7 @@ from typing import Protocol
 
 import trio
 
+from trmq.credentials import Credentials
 from trmq.errors import ConfigError, TrmqError
 from trmq.host import Host
 from trmq.signals import Broadcast, Signal
@@ -52,11 +53,20 @@ class StateMachine(Protocol):
 class Node:
     """One member. `open` makes it. Its server gives Raft's requests and all closed connections to `peers`."""
 
-    def __init__(self, host: Host, nursery: trio.Nursery, group: Group, raft: Raft, journal: Journal, machine: StateMachine) -> None:
+    def __init__(
+        self,
+        host: Host,
+        nursery: trio.Nursery,
+        group: Group,
+        raft: Raft,
+        journal: Journal,
+        machine: StateMachine,
+        credentials: Credentials | None,
+    ) -> None:
         self.raft = raft
         self.group = group
         """As configured. `peers.group` has the present members."""
-        self.peers = Peers(host, nursery, group, self._on_message, self._on_lost, RaftMessage)
+        self.peers = Peers(host, nursery, group, self._on_message, self._on_lost, RaftMessage, credentials)
         self._journal = journal
         self._machine = machine
         self._work = Signal()
@@ -69,11 +79,20 @@ class Node:
         self._use_members()
 
     @classmethod
-    async def open(cls, host: Host, nursery: trio.Nursery, group: Group, path: str, machine: StateMachine, timeouts: Timeouts) -> Node:
+    async def open(
+        cls,
+        host: Host,
+        nursery: trio.Nursery,
+        group: Group,
+        path: str,
+        machine: StateMachine,
+        timeouts: Timeouts,
+        credentials: Credentials | None = None,
+    ) -> Node:
         """Read the journal at `path`. Raises `StoreMismatch`."""
         journal = Journal(host.disk, path, group)
         raft = Raft(group.me, group.addresses, await journal.load(), host.random, trio.current_time(), timeouts)
-        return cls(host, nursery, group, raft, journal, machine)
+        return cls(host, nursery, group, raft, journal, machine, credentials)
 
     async def run(self, on_change: Callable[[], None]) -> None:
         """Work until cancelled. `on_change` is called after each round of work. Raises `DiskFull` or `DiskFailed`."""

@@ -17,9 +17,11 @@ from typing import Any
 import msgspec
 import trio
 
+from trmq.credentials import Credentials
 from trmq.errors import ConfigError, ConnectionLost, DiskFailed, RemoteProtocolError, TrmqError
 from trmq.host import Address, Host
-from trmq.remoting import Connection, Limits, RemotingClient, serve_remoting
+from trmq.remoting import Connection, Limits, RemotingClient, Service, serve_remoting
+from trmq.remoting.one_user import OneUser
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.controller import GetControllerMetadataResponse, RaftMessage
@@ -47,7 +49,7 @@ class Peers:
     """The links of one member. `on_message` and `on_lost(member)` are called on the event loop, and must not wait.
 
     `serve` opens the member's own port. A server that has this port already calls `handle` and `closed` instead. `kind` is the union of
-    the message types. The tasks run in `nursery` until that is cancelled.
+    the message types. The tasks run in `nursery` until that is cancelled. With `credentials`, each message is signed.
     """
 
     def __init__(
@@ -58,6 +60,7 @@ class Peers:
         on_message: Callable[[Any], None],
         on_lost: Callable[[str], None],
         kind: Any = ElectionMessage,
+        credentials: Credentials | None = None,
     ) -> None:
         self._host = host
         self._nursery = nursery
@@ -70,7 +73,9 @@ class Peers:
         self._stranger: dict[str, Address] = {}  # at most one member that this member's log does not have yet
         self._applicant, self._applied_at = ("", ""), -math.inf
         limits = Limits(outbox_bytes_max=UNREAD_BYTES_MAX)
-        self._client = RemotingClient(host, nursery, on_closed=self._link_closed, connect_timeout=CONNECT_SECONDS, limits=limits)
+        self._client = RemotingClient(
+            host, nursery, on_closed=self._link_closed, connect_timeout=CONNECT_SECONDS, limits=limits, credentials=credentials
+        )
         self._backlogs: dict[str, deque[bytes]] = {}  # of the members that are being dialled
         self._unanswered_since: dict[str, float] = {}
         self._incoming: dict[str, Connection] = {}  # the newest of each member
@@ -100,10 +105,16 @@ class Peers:
             self._client.abandon(address)
         raise ConfigError(f"{wanted.me} does not reach {wanted.entry(member)} ({problem}): correct it, also in the file of {member}")
 
-    async def serve(self, bind: str | None = None, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
-        """Listen on this member's port until cancelled: at the address `bind`, or else at the one in the peer list."""
+    async def serve(
+        self, bind: str | None = None, *, only: Credentials | None = None, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        """Listen on this member's port until cancelled: at the address `bind`, or else at the one in the peer list.
+
+        With `only`, a message counts only if that user has signed it.
+        """
+        service: Service = self if only is None else OneUser(self._host, self, only)
         ip, port = self.group.addresses[self.group.me]
-        await serve_remoting(self._host, self, (bind or ip, port), key=f"{self.group.keys}Peers", task_status=task_status)
+        await serve_remoting(self._host, service, (bind or ip, port), key=f"{self.group.keys}Peers", task_status=task_status)
 
     # --- sending
 

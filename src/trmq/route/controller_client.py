@@ -10,6 +10,7 @@ from contextlib import suppress
 
 import trio
 
+from trmq.credentials import Credentials
 from trmq.errors import ConnectionLost, RemoteRefused, RequestTimeout, TrmqError
 from trmq.host import Host
 from trmq.remoting import Answer, Connection, RemotingClient
@@ -28,11 +29,20 @@ NODES_MAX = 16
 class ControllerClient:
     """`on_notice` is called when a node sends a request, or closes its connection."""
 
-    def __init__(self, host: Host, nursery: trio.Nursery, addresses: Sequence[str], on_notice: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        host: Host,
+        nursery: trio.Nursery,
+        addresses: Sequence[str],
+        on_notice: Callable[[], None],
+        credentials: Credentials | None = None,
+    ) -> None:
         self.addresses = addresses
         self._wall_ms = host.wall_ms
         self._on_notice = on_notice
-        self._client = RemotingClient(host, nursery, on_request=self._notified, on_closed=lambda _: on_notice(), connect_timeout=ASK_S)
+        self._client = RemotingClient(
+            host, nursery, on_request=self._notified, on_closed=lambda _: on_notice(), connect_timeout=ASK_S, credentials=credentials
+        )
         self._leader: str | None = None
         self.unlisted: str | None = None
         """The last leader that is not in `addresses`: a node that was added later."""
@@ -83,7 +93,10 @@ class ControllerClient:
 
         async def ask(address: str) -> None:
             try:
-                told = (await self._request(address, RequestCode.CONTROLLER_GET_METADATA_INFO)).header(GetControllerMetadataResponse)
+                answer = await self._request(address, RequestCode.CONTROLLER_GET_METADATA_INFO)
+                if answer.code == ResponseCode.NO_PERMISSION:
+                    raise RemoteRefused(answer.code, answer.remark or "")
+                told = answer.header(GetControllerMetadataResponse)
             except TrmqError as error:
                 failed[address] = error
             else:

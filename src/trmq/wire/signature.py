@@ -24,11 +24,14 @@ from binascii import b2a_base64
 from collections.abc import Mapping
 from hashlib import blake2s
 
+import attrs
+
 from trmq.credentials import Credentials
 from trmq.host import Buffer
 
 ACCESS_KEY, SIGNATURE, STAMP = "AccessKey", "Signature", "AccessFresh"
 MARK = b"#trmq:"
+NOT_AUTHENTICATED = "authentication failed: check the access key and the secret key"
 NONCE, BROKER_NAME = "nonce", "brokerName"
 """Fields of the answer to TRMQ_NONCE."""
 ADMIN_PORT = "adminPort"
@@ -52,6 +55,30 @@ def signature(secret: bytes, values: bytes, body: Buffer) -> bytes:
 def stamp(nonce: str, number: int, code: int, fields: Mapping[str, str]) -> str:
     layout = "".join([f",{len(name)}:{name}{len(fields[name])}" for name in sorted(fields) if name not in (SIGNATURE, STAMP)])
     return f"#trmq:{nonce}:{number}:{blake2s(f'{code:d}{layout}'.encode(), digest_size=16).hexdigest()}"
+
+
+def is_stamped(values: bytes, body: Buffer) -> bool:
+    return (values[: len(MARK)] + body[: len(MARK)]).startswith(MARK)
+
+
+@attrs.define
+class Stamps:
+    """A server's memory of the stamps on one connection."""
+
+    nonce: str = ""
+    number: int = 0
+    """Of the last stamp."""
+
+    def take(self, code: int, fields: Mapping[str, str], values: bytes) -> bool:
+        """Whether a request with a valid signature is new and unaltered. Then its stamp is used up."""
+        given = fields.get(STAMP, "")
+        digits = given[:100].rpartition(":")[0].rpartition(":")[2]
+        number = int(digits) if digits.isdecimal() else 0
+        fresh = self.nonce and number > self.number and values.startswith(given.encode())
+        if not fresh or given != stamp(self.nonce, number, code, fields):
+            return False
+        self.number = number
+        return True
 
 
 class Signer:

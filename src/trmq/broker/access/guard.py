@@ -25,14 +25,13 @@ from trmq.host import Host
 from trmq.remoting import Connection
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import FIELDS_MAX, Command
-from trmq.wire.signature import ACCESS_KEY, MARK, SIGNATURE, STAMP, signature, signed_values, stamp
+from trmq.wire.signature import ACCESS_KEY, NOT_AUTHENTICATED, SIGNATURE, Stamps, is_stamped, signature, signed_values
 
 from .policy import SUPER, Need, on_topic
 from .users import Account, UserTable
 
 logger = logging.getLogger("trmq.access")
 
-NOT_AUTHENTICATED = "authentication failed: check the access key and the secret key"
 QUIET_S = 10.0
 """After a log line, further refusals of its kind are only counted for this time."""
 CHECKED = "".join(("checked", " by the broker"))  # an object that no decoder returns
@@ -41,10 +40,7 @@ the signature away."""
 
 
 @attrs.define
-class Session:
-    nonce: str = ""
-    number: int = 0
-    """Of the last stamp."""
+class Session(Stamps):
     subscribers: set[str] = attrs.Factory(set)
     """The users that have sent heartbeats or consumed on the connection."""
 
@@ -93,17 +89,10 @@ class Guard:
         return account
 
     def _stamp_problem(self, conn: Connection, command: Command, values: bytes) -> str | None:
-        if not (values[: len(MARK)] + command.body[: len(MARK)]).startswith(MARK):
+        if not is_stamped(values, command.body):
             return "it has no nonce (signatureNonceRequired)" if self._needs_stamp else None
-        session, fields = self.sessions[conn], command.ext
-        given = fields.get(STAMP, "")
-        digits = given[:100].rpartition(":")[0].rpartition(":")[2]
-        number = int(digits) if digits.isdecimal() else 0
-        fresh = session.nonce and number > session.number and values.startswith(given.encode())
-        if not fresh or given != stamp(session.nonce, number, command.code, fields):
-            return f"it repeats or alters a request of {fields[ACCESS_KEY]}"
-        session.number = number
-        return None
+        fresh = self.sessions[conn].take(command.code, command.ext, values)
+        return None if fresh else f"it repeats or alters a request of {command.ext[ACCESS_KEY]}"
 
     def caller(self, command: Command) -> Account | None:
         """The user who signed a request that has passed the gate."""

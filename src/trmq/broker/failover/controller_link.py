@@ -264,7 +264,9 @@ class ControllerLink(ControllerTalk):
     _broker: BrokerState
 
     def __init__(self, broker: BrokerState, failover: Failover, nursery: trio.Nursery) -> None:
-        controller = ControllerClient(broker.host, nursery, broker.config.controller_addresses, failover.wake.set)
+        controller = ControllerClient(
+            broker.host, nursery, broker.config.controller_addresses, failover.wake.set, broker.config.inner_credentials
+        )
         super().__init__(broker.config, broker, failover, controller, trio.current_time)
         self._beat_now = Broadcast()
         failover.transfer = partial(controller.designate, *self._group)

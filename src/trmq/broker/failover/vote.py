@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import re
+from functools import partial
 
 import trio
 
@@ -80,10 +81,11 @@ class GroupVote:
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Vote until cancelled. Raises `ConfigError` if the port is not available."""
-        election = self._election
+        election, config = self._election, self._broker.config
+        user = config.inner_credentials
         async with trio.open_nursery() as nursery:
-            peers = Peers(self._broker.host, nursery, self._group, self._on_message, self._on_lost, ElectionMessage | MasterHeartbeat)
-            await nursery.start(peers.serve)
+            peers = Peers(self._broker.host, nursery, self._group, self._on_message, self._on_lost, ElectionMessage | MasterHeartbeat, user)
+            await nursery.start(partial(peers.serve, only=user if config.authentication_enabled else None))
             task_status.started()
             await self._settle_file()
             while True:
