@@ -185,3 +185,25 @@ def test_after_the_removal_of_the_whole_set_only_the_operator_elects():
     assert (desk.repair(), desk.elect(3)) == (None, Code.CONTROLLER_ELECT_MASTER_FAILED)
     assert (desk.elect(3, designate=True), desk.group.master) == (0, 3)
     assert (desk.clean(None, living=True), desk.rules.state.groups) == (0, {})
+
+
+@pytest.mark.parametrize("returns", [True, False])
+def test_a_broker_that_may_have_restarted_waits_for_a_member_whose_connection_was_reset(returns):
+    desk = Desk()
+    desk.kill(1, 2)
+    desk.now = 0.3
+    desk.beat(1, epoch=1, offset=100)
+    desk.commit(Decision(event=Event("g", desk.rules.elector(desk.group, desk.now).led_by(None))))
+    assert (desk.repair(), desk.rules.elector(desk.group, desk.now).next_check()) == (None, 2.0)
+    desk.now = 0.5 if returns else 2.0
+    if returns:
+        desk.beat(2, epoch=1, offset=200)
+    assert desk.repair() == (2 if returns else 1)
+
+
+def test_a_slave_that_was_connected_all_the_time_replaces_a_killed_master_at_once():
+    desk = Desk()
+    desk.now = 0.3
+    desk.beat(2)
+    desk.kill(1)
+    assert desk.repair() == 2

@@ -75,6 +75,10 @@ def test_random_faults_break_no_clause(profile: str, seed: int) -> None:
     assert profile != "long" or never(search.LEVEL, tally.sometimes) == []
 
 
+def test_a_master_that_returns_from_a_power_cut_does_not_win_against_slaves_whose_connections_were_reset() -> None:
+    assert search.search([533101]).violations == []
+
+
 def test_a_seed_is_one_run() -> None:
     for plan in map(draw, range(4)):
         assert play(plan).history == play(plan).history

@@ -38,8 +38,8 @@ class Elector:
 
     @property
     def awaited(self) -> list[int]:
-        """The members of the set that are neither alive nor dead. An election waits for them, because one may have the best log."""
-        return [id for id in self.group.in_sync if not self.alive(id) and not self.dead(id)]
+        """The silent members of the set that may still run. An election waits for them, because one may have the best log."""
+        return [id for id in self.group.in_sync if not self.alive(id) and self.now < self.liveness.missed_until(self.group, id, self.now)]
 
     def keeps_set(self, id: int) -> bool:
         """Whether this member is a trmq broker. Apache's broker must be alone in its set when it becomes the master. Otherwise it does not
@@ -95,5 +95,6 @@ class Elector:
 
     def next_check(self) -> float:
         """The time at which `repaired` may change without any heartbeat."""
-        ids = [self.group.master] if self.has_master and self.group.master is not None else self.awaited
-        return min((self.liveness.deadline(self.group, id) for id in ids), default=float("inf"))
+        if self.has_master and self.group.master is not None:
+            return self.liveness.deadline(self.group, self.group.master)
+        return min((self.liveness.missed_until(self.group, id, self.now) for id in self.awaited), default=float("inf"))

@@ -32,6 +32,8 @@ class Heard:
     closed: bool = False
     keeps_set: bool = False
     has_room: bool | None = None
+    linked_at: float = NEVER
+    """The time of the first heartbeat on `link`. The broker may have restarted just before."""
 
 
 class Liveness:
@@ -59,6 +61,8 @@ class Liveness:
         priority = LAST_PRIORITY if beat.election_priority is None else beat.election_priority
         heard = Heard(member.address, link, timeout, now + timeout, beat.epoch or 0, beat.max_offset or 0, priority)
         heard.keeps_set, heard.has_room = bool(beat.trmq_keeps_set), beat.trmq_has_room
+        before = self.last(group, beat.broker_id or 0)
+        heard.linked_at = before.linked_at if before is not None and before.link is link else now
         self._heard.setdefault(group.name, {})[beat.broker_id or 0] = heard
         return True
 
@@ -86,6 +90,18 @@ class Liveness:
 
     def dead(self, group: BrokerGroup, id: int, now: float) -> bool:
         return now >= self.deadline(group, id)
+
+    def missed_until(self, group: BrokerGroup, id: int, now: float) -> float:
+        """Until when an election waits for this member of the set.
+
+        A closed connection may only have been reset. That matters if every live member may have restarted since, and lost records.
+        """
+        heard = self.last(group, id)
+        if heard is not None and heard.closed:
+            links = [other.linked_at for one in group.in_sync if self.alive(group, one, now) and (other := self.last(group, one))]
+            if links and min(links) > heard.expires - heard.timeout:
+                return max(heard.expires, self.deadline(group, id))
+        return self.deadline(group, id)
 
     def deadline(self, group: BrokerGroup, id: int) -> float:
         """The time from which the broker is dead, unless a heartbeat comes."""
