@@ -14,7 +14,7 @@ from trmq.broker.handlers import repeats
 from trmq.broker.pending_acks import SendAnswer
 from trmq.config import BrokerConfig
 from trmq.message import UNIQ_KEY
-from trmq.wire.command import Command
+from trmq.wire.command import Command, send_ok
 from trmq_lab.election_sim.store import TOPIC, MemoryLog
 from trmq_lab.election_sim.world import sleep
 
@@ -59,10 +59,10 @@ def first_offset(answer: SendAnswer) -> int:
 class Window:
     """One for each process. It stands for those members of `BrokerState`, `StoreService` and `Watermark` that the window uses."""
 
-    detours, deleted = (), NOTHING_DELETED
+    detours, deleted, send_ok = (), NOTHING_DELETED, staticmethod(send_ok)
 
     def __init__(self, config: BrokerConfig, log: MemoryLog) -> None:
-        self.store, self.disk = log, log.disk
+        self.config, self.store, self.disk = config, log, log.disk
         self.host = self.acks = self.replication = self.written = self
         self.can_vouch_for: Callable[[int], bool] = lambda phy: True
         self.duplicates = duplicates.Duplicates(config, cast(Any, self))
