@@ -59,6 +59,7 @@ nav:
       - how-to/frameworks.md
       - how-to/typed-messages.md
       - how-to/batching.md
+      - how-to/transactions.md
       - how-to/filters.md
       - how-to/pop.md
       - how-to/pause-and-seek.md

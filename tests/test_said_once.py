@@ -20,7 +20,7 @@ HOMES = {
     "system groups": (r"'(TOOLS_CONSUMER|CLIENT_INNER_PRODUCER|CID_)", {"wire/names.py"}),
     "tag expressions": (r"'TAG'|(= |split\()'\|\|'", {"message_filter.py"}),
     "atomic file replacement": (r"['}]\.(new|tmp)'", {"durable_file.py"}),
-    "timer properties": (r"\bTIMER_DELAY_SEC\b", {"message.py", "broker/detours.py", "log/timer_code.py"}),
+    "timer properties": (r"\bTIMER_DELAY_SEC\b", {"message.py", "log/timer_code.py"}),
 }
 """Subject -> a pattern for the code without docstrings and comments, and the files in which it is found."""
 

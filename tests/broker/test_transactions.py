@@ -11,7 +11,6 @@ from trio.testing import MockClock
 from broker.harness import BrokerRig, Client, running
 from trmq.broker.detours import Draft
 from trmq.broker.transactions import half, ledger, service
-from trmq.broker.transactions.recovery import GROUP
 from trmq.broker.truncation import end_tables
 from trmq.message import CHECK_MAX_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, StoredMessage, encode_host, message_id
 from trmq.record import decode_record, decode_records
@@ -19,6 +18,7 @@ from trmq.sim.world import World
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.send import EndTransaction, ResumeCheckHalfMessage
+from trmq.wire.names import TRANSACTION_GROUP
 
 COMMIT, ROLLBACK = 8, 12
 
@@ -53,7 +53,7 @@ def bodies(lab: BrokerRig, topic: str = "T") -> list[bytes]:
 
 
 def offsets(lab: BrokerRig) -> list[int | None]:
-    return [lab.broker.offsets.query(GROUP, topic, 0) for topic in (HALF_TOPIC, OP_HALF_TOPIC)]
+    return [lab.broker.offsets.query(TRANSACTION_GROUP, topic, 0) for topic in (HALF_TOPIC, OP_HALF_TOPIC)]
 
 
 async def test_a_commit_stores_apaches_records(autojump_clock: MockClock) -> None:
@@ -225,6 +225,19 @@ async def test_a_result_whose_op_record_was_lost_does_not_come_twice(
         await trio.sleep(100)
         assert (len(stored(lab)), len(stored(lab, CHECK_MAX_TOPIC))) == (torn != "discard", torn == "discard")
         assert len(stored(lab, OP_HALF_TOPIC)) == len(stored(lab, HALF_TOPIC))
+
+
+async def test_a_copy_that_apache_made_after_the_commit_is_not_checked(autojump_clock: MockClock) -> None:
+    world = World(1)
+    async with running(world) as lab:
+        client = await producer(lab)
+        await end(client, await begin(client))
+        lab.broker.put(half.copy_of(stored(lab, HALF_TOPIC)[0], {"TRANSACTION_CHECK_TIMES": "1"}))
+        await lab.broker.commit()
+    async with running(world) as lab:
+        client = await producer(lab)
+        await trio.sleep(40)
+        assert (client.told, bodies(lab), offsets(lab)[0]) == ([], [b"K"], 2)
 
 
 async def test_an_end_that_a_full_disk_refuses_leaves_the_transaction_open(autojump_clock: MockClock) -> None:

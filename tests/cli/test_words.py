@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 VERBS = {
     "topic": ["list", "create", "show", "delete"],
     "group": ["list", "create", "show", "reset", "delete"],
-    "message": ["get", "query"],
+    "message": ["get", "query", "resume"],
     "cluster": ["list"],
     "ha": ["status", "promote", "demote", "transfer", "elect", "forget", "controllers", "epochs"],
     "store": ["check", "resync", "tail"],

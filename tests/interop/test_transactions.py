@@ -70,8 +70,10 @@ def test_java_and_python_commit_roll_back_and_answer_checks(kind: str, tmp_path:
     assert {"TRAN_MSG", "PGROUP", "__transactionId__", "REAL_TOPIC"} - set(message.properties) == {"REAL_TOPIC"}
     lines = output.read_text().splitlines()
     assert [line for line in lines if line.startswith("sent")] == ["sent SEND_OK"] * len(bodies)
-    times = {"UC": "1", "UR": "1", "UUC-long": "12", "UC-immune": "1", "UUUUC": "1123"}
-    assert sorted(line for line in lines if line.startswith("check")) == sorted(f"check {b} Paid {n}" for b in times for n in times[b])
+    assert sum("immune" in line for line in lines) == 1  # Apache counts the rounds of its wait as checks
+    times = {"UC": "1", "UR": "1", "UUC-long": "12", "UUUUC": "1123"}
+    checks = [line for line in lines if line.startswith("check") and "immune" not in line]
+    assert sorted(checks) == sorted(f"check {body} Paid {number}" for body in times for number in times[body])
 
 
 @pytest.mark.long
@@ -89,8 +91,13 @@ def test_either_broker_continues_with_the_others_open_transactions(writer: str, 
                         transaction.rollback()
             wait_until(lambda: asked.count(b"open") > 1, 60)
     asked.clear()
+
+    def check(message: trmq.Received) -> bool:
+        asked.append(message.body)
+        return message.body != b"rolled back"  # Apache's broker may have left a copy of it
+
     with started(reader, tmp_path / "reader", store=store, transactionCheckMax=1000) as (mq, _):
-        with mq.producer(group="shop", checker=lambda message: asked.append(message.body) or True, check_topics=["Paid"]):
+        with mq.producer(group="shop", checker=check, check_topics=["Paid"]):
             wait_until(lambda: len(counts(mq)) == 4, 60)
             time.sleep(5)  # further checks would come now
-        assert (sorted(asked), set(counts(mq).values())) == ([b"open", b"open too"], {1})
+        assert (sorted(set(asked) - {b"rolled back"}), set(counts(mq).values())) == ([b"open", b"open too"], {1})

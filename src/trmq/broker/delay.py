@@ -28,7 +28,7 @@ from msgspec import UNSET
 from trmq.errors import RemoteProtocolError
 from trmq.log import StoreService
 from trmq.log.dispatch import level_of
-from trmq.message import DELAY, HOST_V6_SIZE, SCHEDULE_TOPIC, TRANSACTION_MASK, StoredMessage, encode_properties
+from trmq.message import DELAY, HOST_V6_SIZE, SCHEDULE_TOPIC, TIMERS, TRANSACTION_MASK, StoredMessage, encode_properties
 from trmq.record import record_size
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.group import DelayOffsetWrapper
@@ -37,7 +37,7 @@ from trmq.wire.codes import ResponseCode
 
 from .delay_level import Level
 from .delayed_copy import delivered_properties, source_field
-from .detours import TIMERS, Draft, RealTopics
+from .detours import Draft, RealTopics
 from .queue_cursor import QueueUnit
 from .queue_worker import QueueWork, QueueWorker
 from .version import next_version

@@ -5,10 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from trmq.message import DELAY, REAL_TOPIC, SCHEDULE_TOPIC, TRANSACTION_MASK, WAIT
+from trmq.message import DELAY, REAL_TOPIC, SCHEDULE_TOPIC, TIMERS, TRANSACTION_MASK, WAIT
 from trmq.record import decode_record
-
-from .detours import TIMERS
 
 if TYPE_CHECKING:
     from trmq.log.commit_log import CommitLog

@@ -16,25 +16,11 @@ import msgspec
 from msgspec.structs import replace
 
 from trmq.host import Buffer
-from trmq.message import (
-    DELAY,
-    HALF_TOPIC,
-    REAL_QID,
-    REAL_TOPIC,
-    RETRY_PREFIX,
-    RETRY_TOPIC,
-    TIMER_DELAY_MS,
-    TIMER_DELAY_SEC,
-    TIMER_DELIVER_MS,
-    TRAN_MSG,
-    StoredMessage,
-    encode_host,
-)
+from trmq.message import DELAY, HALF_TOPIC, REAL_QID, REAL_TOPIC, RETRY_PREFIX, RETRY_TOPIC, TIMERS, TRAN_MSG, StoredMessage, encode_host
 
 from .deletion import DeletedTopics
 from .topics import TopicTable
 
-TIMERS = (TIMER_DELIVER_MS, TIMER_DELAY_SEC, TIMER_DELAY_MS)
 DETOUR_PROPERTIES = frozenset({TRAN_MSG, DELAY, *TIMERS})
 """The properties that ask for a detour. No detour sees a message without one of them, and no message of a batch may have one."""
 

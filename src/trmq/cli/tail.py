@@ -11,7 +11,18 @@ from typing import Any
 from trmq.client.messages import Received, decode_received
 from trmq.errors import ConfigError, CorruptRecord
 from trmq.log.timer_code import KIND_BITS, timer_code
-from trmq.message import DELAY, REAL_QID, REAL_TOPIC, SCHEDULE_TOPIC, TIMER_DEL_UNIQKEY, TIMER_OUT_MS, TIMER_TOPIC, MessageQueue
+from trmq.message import (
+    DELAY,
+    HALF_TOPIC,
+    OP_HALF_TOPIC,
+    REAL_QID,
+    REAL_TOPIC,
+    SCHEDULE_TOPIC,
+    TIMER_DEL_UNIQKEY,
+    TIMER_OUT_MS,
+    TIMER_TOPIC,
+    MessageQueue,
+)
 from trmq.real_host import RealDisk
 from trmq.record import BLANK_SIZE_MIN, MAGIC_BLANK, decode_record
 
@@ -63,6 +74,8 @@ def undelivered(path: Path) -> Iterator[Received]:
     last = {_identity(message): number for number, message in enumerate(messages_of(path))}
     recalled = {message.message_id for message in messages_of(path) if TIMER_DEL_UNIQKEY in message.properties}
     for number, message in enumerate(messages_of(path)):
+        if message.queue.topic in (HALF_TOPIC, OP_HALF_TOPIC):  # sending a half message again would commit it
+            continue
         if message.queue.topic == TIMER_TOPIC and (TIMER_OUT_MS not in message.properties or message.message_id in recalled):
             continue
         if message.queue.topic in (SCHEDULE_TOPIC, TIMER_TOPIC):

@@ -116,6 +116,7 @@ class Checkers:
         if isinstance(found, bool):
             place = message.properties[PRODUCER_GROUP], header.tran_state_table_offset, header.commit_log_offset
             outcome = TRANSACTION_COMMIT if found else TRANSACTION_ROLLBACK
-            connection.oneway(RequestCode.END_TRANSACTION, EndTransaction(*place, outcome, key, message.topic, True, header.transaction_id))
+            answer = EndTransaction(*place, outcome, key, message.full_topic, True, header.transaction_id)
+            connection.oneway(RequestCode.END_TRANSACTION, answer)
         elif found is not None:
             logger.error("the checker returned %.80r for transaction %s: return True, False or None", found, key)

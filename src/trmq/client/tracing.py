@@ -8,8 +8,8 @@ Source: OpenTelemetry's semantic conventions for messaging spans, and for Rocket
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from types import TracebackType
 from typing import Any, Self, cast
 
@@ -39,6 +39,7 @@ from .messages import SENT_PROPERTIES_BYTES_MAX, Body, Message, Received, SendRe
 from .namespace import short_name
 from .outbox import PendingSend
 from .producer import Producer, check_several
+from .transaction import Transaction
 
 
 class Tracing:
@@ -135,6 +136,15 @@ class TracedProducer(Producer):
     async def send_oneway(self, topic: str | Message, body: Body = b"", **options: Any) -> None:
         with self._sending(topic, body, options) as (message, _):
             await super().send_oneway(message, **options)
+
+    @asynccontextmanager
+    async def transaction(
+        self, topic: str | Message, body: Body = b"", *, check_after: int | None = None, **options: Any
+    ) -> AsyncIterator[Transaction]:
+        """The span covers the block."""
+        with self._sending(topic, body, options) as (message, _):
+            async with super().transaction(message, check_after=check_after, **options) as transaction:
+                yield transaction
 
     async def send_batch(self, topic: str, bodies: Iterable[Body | Message], **options: Any) -> SendResult:
         check_several(bodies)

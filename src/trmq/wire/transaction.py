@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from trmq.message import DELAY, TIMER_DELAY_MS, TIMER_DELAY_SEC, TIMER_DELIVER_MS
+from trmq.message import DELAY, TIMERS
 
 TRANSACTION_ID = "__transactionId__"
 CHECK_TIMES = "TRANSACTION_CHECK_TIMES"
 CHECK_IMMUNITY = "CHECK_IMMUNITY_TIME_IN_SECONDS"
 """The producer's own time before the first check."""
-HELD = {name: f"TRMQ_HELD_{name}" for name in (DELAY, TIMER_DELIVER_MS, TIMER_DELAY_SEC, TIMER_DELAY_MS)}
+HELD = {name: f"TRMQ_HELD_{name}" for name in (DELAY, *TIMERS)}
 """A half message has its delay under another name until the commit. Apache's broker would lose it otherwise (ref:features#T2)."""
 RELEASED = {held: name for name, held in HELD.items()}
 

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from trmq.broker.detours import TIMERS, Draft
+from trmq.broker.detours import Draft
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
 from trmq.log.timer_code import asked_ms
-from trmq.message import REAL_TOPIC, RETRY_PREFIX, TIMER_DEL_UNIQKEY, TIMER_OUT_MS, TIMER_ROLL_TIMES, TIMER_TOPIC, UNIQ_KEY
+from trmq.message import REAL_TOPIC, RETRY_PREFIX, TIMER_DEL_UNIQKEY, TIMER_OUT_MS, TIMER_ROLL_TIMES, TIMER_TOPIC, TIMERS, UNIQ_KEY
 from trmq.wire.codes import ResponseCode
 from trmq.wire.recall import RecallHandle
 

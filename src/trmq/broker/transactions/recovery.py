@@ -29,12 +29,12 @@ from trmq.message import (
     StoredMessage,
 )
 from trmq.record import decode_record
+from trmq.wire.names import TRANSACTION_GROUP
 from trmq.wire.transaction import RELEASED
 
 from . import half
 from .ledger import Copy, Ledger, State
 
-GROUP = "CID_RMQ_SYS_TRANS"
 READS_A_STEP = 100
 FOR_EVER = 1 << 62
 
@@ -46,7 +46,7 @@ class Position:
         self._store, self._offsets = store, offsets
 
     def start(self, halves: QueueIndex) -> int:
-        return min(max(self._offsets.query(GROUP, HALF_TOPIC, 0) or 0, halves.min_offset), halves.max_offset)
+        return min(max(self._offsets.query(TRANSACTION_GROUP, HALF_TOPIC, 0) or 0, halves.min_offset), halves.max_offset)
 
     def needed_from(self) -> int:
         """The log offset of the oldest half message that may be open, or the log's end. Retention keeps the log from there on."""
@@ -68,12 +68,12 @@ class Position:
     async def save(self, offset: int) -> None:
         """Raises one of `UNUSABLE`."""
         first_op = await loaded(self._store.disk, partial(self.first_op, offset))
-        self._offsets.commit(GROUP, OP_HALF_TOPIC, 0, first_op, hand_back=False)
-        self._offsets.commit(GROUP, HALF_TOPIC, 0, offset, hand_back=False)
+        self._offsets.commit(TRANSACTION_GROUP, OP_HALF_TOPIC, 0, first_op, hand_back=False)
+        self._offsets.commit(TRANSACTION_GROUP, HALF_TOPIC, 0, offset, hand_back=False)
 
     async def end_with(self, at: int) -> None:
         """The log is about to end at `at`: the transactions that ended after it are open again."""
-        if (saved := self._offsets.query(GROUP, HALF_TOPIC, 0)) is None:
+        if (saved := self._offsets.query(TRANSACTION_GROUP, HALF_TOPIC, 0)) is None:
             return
         with suppress(*UNUSABLE):
             if (ops := self._store.queue(OP_HALF_TOPIC, 0)) is not None:
@@ -123,15 +123,19 @@ async def recover(store: Store, position: Position) -> tuple[Ledger, list[int]]:
 
 
 async def _state(store: Store, message: StoredMessage) -> State:
-    """The state of a half message without an op record. The key index finds what a commit, a check or a discard has stored."""
+    """The state of a half message without an op record. The key index finds what a commit, a check or a discard has stored.
+
+    Apache's broker may copy a half message after its commit (ref:features#T6). So for a copy, an earlier commit counts too.
+    """
     properties, identity = message.properties, half.identity(message)
     waits_in = () if RELEASED.keys().isdisjoint(properties) else (SCHEDULE_TOPIC, TIMER_TOPIC)
     for topic in properties.get(REAL_TOPIC, HALF_TOPIC), *waits_in, HALF_TOPIC, CHECK_MAX_TOPIC:
         for found in await _with_key(store, topic, properties.get(UNIQ_KEY, "")):
-            if found.phy_offset > message.phy_offset and half.identity(found) == identity:
-                if found.sys_flag & TRANSACTION_MASK == TRANSACTION_COMMIT:
+            if half.identity(found) == identity:
+                is_later = found.phy_offset > message.phy_offset
+                if found.sys_flag & TRANSACTION_MASK == TRANSACTION_COMMIT and (is_later or half.is_copy(message)):
                     return State.COMMITTED
-                if topic in (HALF_TOPIC, CHECK_MAX_TOPIC) and half.is_copy(found):
+                if is_later and topic in (HALF_TOPIC, CHECK_MAX_TOPIC) and half.is_copy(found):
                     return State.ENDED
     return State.OPEN
 
