@@ -14,10 +14,10 @@ from typing import Any
 
 HERE = Path(__file__).parent
 CACHE = HERE.parent.parent / ".cache" / "interop"
-USUAL = "5.4.0"
+USUAL, OLDER = "5.5.0", "4.9.8"
 VERSION = os.environ.get("ROCKETMQ_VERSION", USUAL)
 """The release of Apache's servers, client and tools."""
-LIBRARY = CACHE / ("lib" if VERSION == USUAL else f"lib-{VERSION}")
+LIBRARY = CACHE / f"lib-{VERSION}"
 MISSING = "Java 11+ and Maven are needed for the interop tests"
 QUICK = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote"]
 """Options for a JVM that runs only for seconds."""
@@ -30,49 +30,53 @@ def available() -> bool:
 
 def jars(*, proxy: bool = False) -> Path:
     """The folder with Apache RocketMQ and all it needs, by the coordinates in `java/pom.xml`. `proxy`: with the gRPC proxy."""
-    library = CACHE / f"proxy-{VERSION}" if proxy else LIBRARY
+    if proxy:
+        return _resolved(HERE / "java", VERSION, CACHE / f"proxy-{VERSION}", "-Pproxy")
+    return _resolved(HERE / "java", VERSION, LIBRARY)
+
+
+def classes() -> Path:
+    """The compiled programs of `java/`."""
+    return _compiled(HERE / "java", jars(), CACHE / f"classes-{VERSION}")
+
+
+def older_class_path() -> str:
+    """The program of `java4/`, and the client of release 4."""
+    library = _resolved(HERE / "java4", OLDER, CACHE / f"client-{OLDER}")
+    return f"{_compiled(HERE / 'java4', library, CACHE / f'classes-{OLDER}')}:{library}/*"
+
+
+def _resolved(project: Path, version: str, library: Path, *options: str) -> Path:
     done = library / ".complete"
     with locked():
         if not done.exists():
             library.mkdir(parents=True, exist_ok=True)
-            run(
-                "mvn",
-                "-q",
-                "-B",
-                "-f",
-                str(HERE / "java" / "pom.xml"),
-                "dependency:copy-dependencies",
-                f"-Drocketmq.version={VERSION}",
-                f"-DoutputDirectory={library}",
-                "-DincludeScope=runtime",
-                *(["-Pproxy"] if proxy else []),
-            )
+            copy = "dependency:copy-dependencies", f"-DoutputDirectory={library}", "-DincludeScope=runtime"
+            run("mvn", "-q", "-B", "-f", str(project / "pom.xml"), *copy, f"-Drocketmq.version={version}", *options)
             done.touch()
     return library
 
 
-def classes() -> Path:
-    """The compiled programs of `java/`, compiled again when a source is newer."""
-    library = jars()
-    target = CACHE / "classes"
-    sources = sorted((HERE / "java").glob("*.java"))
+def _compiled(project: Path, library: Path, target: Path) -> Path:
+    """Compile the programs again when a source is newer. A program whose first line is `// Since X.Y.Z` is left out for older releases."""
+    sources = [source for source in sorted(project.glob("*.java")) if _since(source) <= _numbers(VERSION)]
     with locked():
         stamp = target / ".complete"
         if not stamp.exists() or any(source.stat().st_mtime > stamp.stat().st_mtime for source in sources):
             target.mkdir(parents=True, exist_ok=True)
-            run(
-                "javac",
-                *(f"-J{option}" for option in QUICK),
-                "-proc:none",
-                "-nowarn",
-                "-cp",
-                f"{library}/*",
-                "-d",
-                str(target),
-                *map(str, sources),
-            )
+            options = *(f"-J{option}" for option in QUICK), "-proc:none", "-nowarn"
+            run("javac", *options, "-cp", f"{library}/*", "-d", str(target), *map(str, sources))
             stamp.touch()
     return target
+
+
+def _since(source: Path) -> list[int]:
+    first = source.read_text().partition("\n")[0]
+    return _numbers(first.split()[-1]) if first.startswith("// Since ") else []
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(part) for part in version.split(".")]
 
 
 class locked:

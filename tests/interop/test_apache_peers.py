@@ -1,4 +1,4 @@
-"""Apache RocketMQ 5.4.0 at the other end of the replication: as the slave of a trmq master and as the master of a trmq slave."""
+"""Apache RocketMQ at the other end of the replication: as the slave of a trmq master and as the master of a trmq slave."""
 
 from __future__ import annotations
 

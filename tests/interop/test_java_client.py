@@ -1,4 +1,4 @@
-"""The official Java client 5.4.0, unmodified, against trmq: the basic features."""
+"""The official Java client, unmodified, against trmq: the basic features."""
 
 from __future__ import annotations
 

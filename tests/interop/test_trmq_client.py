@@ -1,4 +1,4 @@
-"""trmq's own client against real processes: every scenario runs against trmq and against Apache RocketMQ 5.4.0 alike."""
+"""trmq's own client against real processes: every scenario runs against trmq and against Apache RocketMQ alike."""
 
 from __future__ import annotations
 

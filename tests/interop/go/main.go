@@ -1,4 +1,4 @@
-// The official Go client against a running name server: one scenario per call, one JSON line of what it saw.
+// The official Go client against a running name server. It prints what it saw as one JSON line; test_older_clients.py judges it.
 package main
 
 import (
@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"strings"
 	"sync"
 	"time"
 
@@ -16,13 +17,12 @@ import (
 	"github.com/apache/rocketmq-client-go/v2/producer"
 )
 
-type seen struct {
-	Sent      []string `json:"sent"`
-	Received  []string `json:"received"`
-	Bodies    []string `json:"bodies"`
-	Reconsume []int32  `json:"reconsume"`
-	Topics    []string `json:"topics"`
-}
+var (
+	ctx         = context.Background()
+	nameServers []string
+	lock        sync.Mutex
+	seen        = map[string][]string{}
+)
 
 func check(err error) {
 	if err != nil {
@@ -31,104 +31,173 @@ func check(err error) {
 	}
 }
 
-func main() {
-	nameServer, topic, group := os.Args[1], os.Args[2], os.Args[3]
-	var result seen
+func note(name string, format string, values ...any) {
+	lock.Lock()
+	defer lock.Unlock()
+	seen[name] = append(seen[name], fmt.Sprintf(format, values...))
+}
 
-	tool, err := admin.NewAdmin(admin.WithResolver(primitive.NewPassthroughResolver([]string{nameServer})))
+func count(name string) int {
+	lock.Lock()
+	defer lock.Unlock()
+	return len(seen[name])
+}
+
+func message(topic string, body string) *primitive.Message {
+	return primitive.NewMessage(topic, []byte(body)).WithTag("red")
+}
+
+func sent(result *primitive.SendResult, err error) {
 	check(err)
-	clusterAddr := os.Args[4]
-	check(tool.CreateTopic(context.Background(), admin.WithTopicCreate(topic), admin.WithBrokerAddrCreate(clusterAddr)))
-	// this client looks for the retry topic's route before its first heartbeat, and again only after 30 s: have it there already
-	check(tool.CreateTopic(context.Background(), admin.WithTopicCreate("%RETRY%"+group), admin.WithBrokerAddrCreate(clusterAddr)))
-	topics, err := tool.FetchAllTopicList(context.Background())
+	if result.Status != primitive.SendOK {
+		check(fmt.Errorf("send: %v", result))
+	}
+}
+
+func createTopic(broker string) {
+	tool, err := admin.NewAdmin(admin.WithResolver(primitive.NewPassthroughResolver(nameServers)))
+	check(err)
+	check(tool.CreateTopic(ctx, admin.WithTopicCreate("Made"), admin.WithBrokerAddrCreate(broker)))
+	topics, err := tool.FetchAllTopicList(ctx)
 	check(err)
 	for _, name := range topics.TopicList {
-		if name == topic {
-			result.Topics = append(result.Topics, name)
-		}
+		note("topics", "%s", name)
 	}
 	check(tool.Close())
+}
 
-	p, err := rocketmq.NewProducer(producer.WithNameServer([]string{nameServer}), producer.WithGroupName("go_producer"), producer.WithRetry(2))
+func producerOptions(group string, more ...producer.Option) []producer.Option {
+	return append(more, producer.WithNameServer(nameServers), producer.WithGroupName(group), producer.WithInstanceName(group),
+		producer.WithSendMsgTimeout(30*time.Second))
+}
+
+func send() {
+	p, err := rocketmq.NewProducer(producerOptions("sender")...)
 	check(err)
 	check(p.Start())
-	keep := func(r *primitive.SendResult) {
-		if r.Status != primitive.SendOK {
-			check(fmt.Errorf("send: %v", r))
-		}
-		result.Sent = append(result.Sent, r.MsgID)
-	}
-	for i := 0; i < 20; i++ {
-		m := primitive.NewMessage(topic, []byte(fmt.Sprintf("sync-%d", i)))
-		m.WithTag("red").WithKeys([]string{fmt.Sprintf("k%d", i)})
-		r, err := p.SendSync(context.Background(), m)
-		check(err)
-		keep(r)
-	}
-	var wait sync.WaitGroup
-	var lock sync.Mutex
-	for i := 0; i < 20; i++ {
-		wait.Add(1)
-		m := primitive.NewMessage(topic, []byte(fmt.Sprintf("async-%d", i)))
-		m.WithTag("red")
-		check(p.SendAsync(context.Background(), func(ctx context.Context, r *primitive.SendResult, err error) {
-			defer wait.Done()
-			check(err)
-			lock.Lock()
-			keep(r)
-			lock.Unlock()
-		}, m))
-	}
-	wait.Wait()
 	var batch []*primitive.Message
 	for i := 0; i < 10; i++ {
-		m := primitive.NewMessage(topic, []byte(fmt.Sprintf("batch-%d", i)))
-		m.WithTag("red")
-		batch = append(batch, m)
+		sent(p.SendSync(ctx, message("All", fmt.Sprint("sync-", i))))
+		check(p.SendAsync(ctx, func(_ context.Context, result *primitive.SendResult, err error) {
+			sent(result, err)
+			note("callbacks", "SEND_OK")
+		}, message("All", fmt.Sprint("async-", i))))
+		batch = append(batch, message("All", fmt.Sprint("batch-", i)))
 	}
-	r, err := p.SendSync(context.Background(), batch...)
-	check(err)
-	keep(r)
-	check(p.SendOneWay(context.Background(), primitive.NewMessage(topic, []byte("oneway")).WithTag("red")))
-	blue := primitive.NewMessage(topic, []byte("filtered out"))
-	blue.WithTag("blue")
-	r, err = p.SendSync(context.Background(), blue)
-	check(err)
-	keep(r)
+	sent(p.SendSync(ctx, batch...))
+	check(p.SendOneWay(ctx, message("All", "oneway")))
+	sent(p.SendSync(ctx, message("All", "other tag").WithTag("blue")))
+	sent(p.SendSync(ctx, message("Delayed", "late").WithDelayTimeLevel(2)))
+}
 
-	c, err := rocketmq.NewPushConsumer(consumer.WithNameServer([]string{nameServer}), consumer.WithGroupName(group),
-		consumer.WithConsumeFromWhere(consumer.ConsumeFromFirstOffset), consumer.WithMaxReconsumeTimes(3))
+type byKey struct{}
+
+func (byKey) Select(m *primitive.Message, queues []*primitive.MessageQueue, _ string) *primitive.MessageQueue {
+	return queues[m.Body[0]-'0']
+}
+
+func sendInOrder() {
+	p, err := rocketmq.NewProducer(producerOptions("selector", producer.WithQueueSelector(byKey{}))...)
 	check(err)
-	want := 51 + 1
-	done := make(chan bool, 1)
-	check(c.Subscribe(topic, consumer.MessageSelector{Type: consumer.TAG, Expression: "red"}, func(ctx context.Context, ms ...*primitive.MessageExt) (consumer.ConsumeResult, error) {
-		lock.Lock()
-		defer lock.Unlock()
-		for _, m := range ms {
-			result.Received = append(result.Received, m.MsgId)
-			result.Bodies = append(result.Bodies, string(m.Body))
-			if m.ReconsumeTimes > 0 {
-				result.Reconsume = append(result.Reconsume, m.ReconsumeTimes)
-			}
-			if len(result.Received) == want {
-				done <- true
-			}
-			if string(m.Body) == "sync-7" && m.ReconsumeTimes == 0 {
-				return consumer.ConsumeRetryLater, nil
-			}
+	check(p.Start())
+	for i := 0; i < 20; i++ {
+		sent(p.SendSync(ctx, message("Ordered", fmt.Sprint(i%2, "-", i/2))))
+	}
+}
+
+// A body names the outcome of the local transaction, and then the answer to a check.
+type outcomes struct{}
+
+var states = map[string]primitive.LocalTransactionState{
+	"commit": primitive.CommitMessageState, "rollback": primitive.RollbackMessageState, "unknown": primitive.UnknowState,
+}
+
+func (outcomes) ExecuteLocalTransaction(m *primitive.Message) primitive.LocalTransactionState {
+	return states[strings.Split(string(m.Body), "-")[0]]
+}
+
+func (outcomes) CheckLocalTransaction(m *primitive.MessageExt) primitive.LocalTransactionState {
+	note("checked", "%s", m.Body)
+	return states[strings.Split(string(m.Body), "-")[1]]
+}
+
+func sendInTransactions() {
+	p, err := rocketmq.NewTransactionProducer(outcomes{}, producerOptions("transactions")...)
+	check(err)
+	check(p.Start())
+	for _, body := range []string{"rollback-rollback", "commit-commit", "unknown-rollback", "unknown-commit"} {
+		result, err := p.SendMessageInTransaction(ctx, message("Transactions", body))
+		check(err)
+		sent(result.SendResult, nil)
+	}
+}
+
+func consumerOptions(group string, name string, more ...consumer.Option) []consumer.Option {
+	return append(more, consumer.WithNameServer(nameServers), consumer.WithGroupName(group), consumer.WithInstance(name),
+		consumer.WithConsumeFromWhere(consumer.ConsumeFromFirstOffset))
+}
+
+var red = consumer.MessageSelector{Type: consumer.TAG, Expression: "red"}
+
+// The consumer notes each message under `name`. It fails the first delivery of the body `failing`.
+func push(group string, name string, topic string, failing string, more ...consumer.Option) {
+	c, err := rocketmq.NewPushConsumer(consumerOptions(group, name, more...)...)
+	check(err)
+	check(c.Subscribe(topic, red, func(_ context.Context, ms ...*primitive.MessageExt) (consumer.ConsumeResult, error) {
+		m := ms[0]
+		note(name, "%s %d %d %d", m.Body, m.Queue.QueueId, m.ReconsumeTimes, m.StoreTimestamp-m.BornTimestamp)
+		if string(m.Body) != failing || m.ReconsumeTimes > 0 {
+			return consumer.ConsumeSuccess, nil
 		}
-		return consumer.ConsumeSuccess, nil
+		if name == "orderly" {
+			return consumer.SuspendCurrentQueueAMoment, nil
+		}
+		return consumer.ConsumeRetryLater, nil
 	}))
 	check(c.Start())
-	select {
-	case <-done:
-	case <-time.After(60 * time.Second):
+}
+
+func pull() {
+	c, err := rocketmq.NewPullConsumer(consumerOptions("pull", "pull")...)
+	check(err)
+	check(c.Subscribe("All", red))
+	check(c.Start())
+	for count("pull") < 31 {
+		request, err := c.Poll(ctx, time.Second)
+		if consumer.IsNoNewMsgError(err) {
+			continue
+		}
+		check(err)
+		for _, m := range request.GetMsgList() {
+			note("pull", "%s", m.Body)
+		}
+		c.ACK(ctx, request, consumer.ConsumeSuccess)
+	}
+}
+
+func main() {
+	nameServers = []string{os.Args[1]}
+	createTopic(os.Args[2])
+	send()
+	sendInOrder()
+	sendInTransactions()
+	push("push", "push", "All", "sync-7")
+	push("orderly", "orderly", "Ordered", "1-3", consumer.WithConsumerOrder(true))
+	push("delayed", "delayed", "Delayed", "")
+	push("committed", "committed", "Transactions", "")
+	for _, name := range []string{"first", "second"} {
+		push("broadcast", name, "All", "", consumer.WithConsumerModel(consumer.BroadCasting))
+	}
+	go pull()
+	var expected map[string]int
+	check(json.Unmarshal([]byte(os.Args[3]), &expected))
+	end := time.Now().Add(90 * time.Second)
+	for name, wanted := range expected {
+		for count(name) < wanted && time.Now().Before(end) {
+			time.Sleep(20 * time.Millisecond)
+		}
 	}
 	lock.Lock()
-	out, _ := json.Marshal(result)
-	lock.Unlock()
+	out, _ := json.Marshal(seen)
 	fmt.Println(string(out))
-	check(c.Shutdown())
-	check(p.Shutdown())
 }
