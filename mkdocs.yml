@@ -62,6 +62,7 @@ nav:
       - how-to/transactions.md
       - how-to/filters.md
       - how-to/pop.md
+      - how-to/lite-topics.md
       - how-to/pause-and-seek.md
       - how-to/namespaces.md
       - how-to/tracing.md

@@ -30,6 +30,7 @@ HIDDEN = {
     "Controls": "instance subscriptions assignment ready handled",
     "Delivery": "again cache handle owner state traced",
     "Reader": "open",
+    "LiteConsumer": "open finish acked nacked put_back abandoned after_failure brokers_changed rebalance_soon heartbeat",
     "SimpleConsumer": "open finish acked nacked put_back abandoned after_failure brokers_changed rebalance_soon heartbeat",
 }
 """Members that only the client itself uses."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import Any, Generic, Self, Unpack, overload
+from typing import Any, Generic, Literal, Self, Unpack, overload
 
 from cattrs import BaseConverter
 from opentelemetry.trace import TracerProvider
@@ -125,6 +125,14 @@ class Client:
         gives nothing while one of its messages is invisible. `from_where`: where a new group starts, "last" or "first". `batch`: how many
         messages a loop fetches at once, up to 32; use more than 1 if a message takes only milliseconds. The other arguments are those of
         `consumer`."""
+
+    def lite_consumer(
+        self, topic: str, lite_topics: Iterable[str] | str = ..., *, group: str, invisible: float = 30.0, raise_errors: bool = False
+    ) -> LiteConsumer:
+        """A member of `group` that receives these lite topics of the parent `topic`, each in order. It needs brokers of RocketMQ 5.5.
+
+        The group must have the attribute `lite.bind.topic`. With `lite.sub.wildcard` it receives all lite topics: then name none here.
+        The other arguments are those of `simple_consumer`."""
 
     @property
     def client_id(self) -> str:
@@ -606,6 +614,49 @@ class SimpleConsumer:
 
     `message.ack()`, `nack()` and `with message` only record the decision, and it is sent in the background. `consumer.ack(message)`
     waits for the broker. A message without a decision comes again after its invisible time."""
+
+    def receive(self, max_messages: int = 1, *, timeout: float | None = None) -> list[Delivery]:
+        """Wait for 1 to `max_messages` (at most 32) messages. The list is empty after `timeout` seconds, and after `stop`.
+
+        Raises `RemoteRefused` if a broker cannot serve this consumer, and `ConnectionLost` if the consumer is closed.
+        """
+
+    def ack(self, /, *messages: Delivery, timeout: float = 10.0) -> None:
+        """Acknowledge messages, and wait until their brokers have stored that.
+
+        Raises `RemoteRefused` (code 208) if a message was delivered again meanwhile. Apache's broker does not report that. After
+        `ConnectionLost` or `RequestTimeout` the call may be repeated.
+        """
+
+    def change_invisible_time(self, message: Delivery, /, seconds: float, *, timeout: float = 10.0) -> None:
+        """Keep the message invisible for `seconds` from now: to work longer on it, or to have it come again then. Raises like `ack`."""
+
+    def stop(self) -> None:
+        """Hand out no more messages. Each loop over this consumer ends."""
+
+    def __iter__(self) -> Self: ...
+    def __next__(self) -> Delivery: ...
+    def __enter__(self) -> Self: ...
+    def __exit__(self, *error: object) -> None: ...
+    def close(self) -> None:
+        """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
+
+class LiteConsumer:
+    """Opened by `Client.lite_consumer`. It has the methods of a `SimpleConsumer`. A message's `offset` counts within its `lite_topic`."""
+
+    @property
+    def lite_topics(self) -> tuple[str, ...]:
+        """The present subscriptions. In an exclusive group, one ends when another consumer subscribes to its lite topic."""
+
+    def subscribe(self, /, *lite_topics: str, from_where: Literal["first", "last"] | int | None = None) -> None:
+        """Receive these lite topics too. They need not exist yet.
+
+        The group goes on where it was, and begins a new lite topic at its first message. `from_where` moves the group instead: to the
+        first message, behind the last one, or to an offset. Raises `RemoteRefused`; with `from_where` also if a broker does not answer.
+        """
+
+    def unsubscribe(self, /, *lite_topics: str) -> None:
+        """Receive no more of these lite topics. Messages that were popped already may still come."""
 
     def receive(self, max_messages: int = 1, *, timeout: float | None = None) -> list[Delivery]:
         """Wait for 1 to `max_messages` (at most 32) messages. The list is empty after `timeout` seconds, and after `stop`.

@@ -23,6 +23,7 @@ NESTED = {
     "subscriptionData": {"topic": "T"},
     "topicConfigList": [{"topicName": "T"}],
     "acks": [{"t": "T", "c": "g", "b": ""}],
+    "subscriptionSet": [{"action": "COMPLETE_ADD", "topic": "T", "group": "g"}],
     "groupConfigList": [{"groupName": "g"}],
 }
 FREE = {RequestCode.UNREGISTER_CLIENT, RequestCode.NOTIFY_BROKER_ROLE_CHANGED}

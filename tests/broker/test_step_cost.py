@@ -33,6 +33,7 @@ CODES = sorted(REQUESTS)
 LARGEST = {
     RequestCode.HEART_BEAT: ("numbers", "nested", "text without an end", "groups", "producers", "groups in the dialect"),
     RequestCode.BATCH_ACK_MESSAGE: ("acks",),
+    RequestCode.LITE_SUBSCRIPTION_CTL: ("lite subscriptions",),
     RequestCode.LOCK_BATCH_MQ: ("locks",),
     RequestCode.UNLOCK_BATCH_MQ: ("locks",),
     RequestCode.UPDATE_AND_CREATE_TOPIC_LIST: ("topics",),
@@ -75,6 +76,7 @@ BODIES = {
     "producers": repeated(b'{"groupName":"a"}', b'{"clientID":"c","producerDataSet":[', b"]}"),
     "groups in the dialect": repeated(b"{groupName:'a'}", b"{clientID:'c',consumerDataSet:[", b"]}"),
     "acks": repeated(b'{"c":"g","t":"large","b":"/////w=="}', b'{"acks":[', b"]}"),
+    "lite subscriptions": repeated(b'"a"', b'{"subscriptionSet":[{"action":"PARTIAL_ADD","liteTopicSet":[', b"]}]}"),
     "locks": repeated(b'{"topic":"T","brokerName":"b","queueId":1}', b'{"consumerGroup":"g","clientId":"c","mqSet":[', b"]}"),
     "topics": repeated(b'{"topicName":"TTTT"}', b'{"topicConfigList":[', b"]}"),
     "retry policy": b'{"groupName":"P","groupRetryPolicy":{"z":0,%b}}' % b",".join(b'"%06d":0' % number for number in range(90_000)),

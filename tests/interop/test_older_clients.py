@@ -38,7 +38,15 @@ def go_client(home: Path) -> list[str]:
 
 
 def java_client(home: Path) -> list[str]:
-    return ["java", *jvm.QUICK, f"-Duser.home={home}", "-cp", jvm.older_class_path(), "OlderClient"]
+    return [
+        "java",
+        *jvm.QUICK,
+        f"-Duser.home={home}",
+        "-Drocketmq.client.rebalance.waitInterval=1000",
+        "-cp",
+        jvm.older_class_path(),
+        "OlderClient",
+    ]
 
 
 @pytest.fixture(scope="module", params=[java_client, go_client], ids=["java-4.9", "go"])
@@ -89,7 +97,7 @@ def test_an_orderly_consumer_gets_each_selected_queue_in_order_also_after_a_fail
 
 def test_a_delayed_message_waits_for_its_level(seen: Seen) -> None:
     ((body, _, _, waited_ms),) = map(str.split, seen["delayed"])
-    assert body == "late" and int(waited_ms) >= 2000
+    assert (body, int(waited_ms) >= 2000) == ("late", True)
 
 
 def test_only_committed_transactions_are_delivered_and_open_ones_are_checked(seen: Seen) -> None:

@@ -6,20 +6,35 @@ Source: `AttributeParser`, `AttributeUtil`, `TopicAttributes`, `SubscriptionGrou
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
+from typing import TypeAlias
 
 from trmq.errors import RemoteProtocolError
+from trmq.wire import lite
 from trmq.wire.codes import ResponseCode
 
-MESSAGE_TYPES = frozenset({"UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY"})
-TOPIC_VALUES: dict[str, frozenset[str] | None] = {
+MESSAGE_TYPES = frozenset({"UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "LITE"})
+BOOLEAN = frozenset({"true", "false"})
+Values: TypeAlias = frozenset[str] | range | None
+TOPIC_VALUES: dict[str, Values] = {
     "queue.type": frozenset({"SimpleCQ"}),
     "cleanup.policy": frozenset({"DELETE"}),
     "message.type": MESSAGE_TYPES,
     "reserve.time": frozenset({"-1"}),
+    lite.EXPIRATION: range(-1, 30 * 24 * 60 + 1),
 }
 """The supported topic attributes and their allowed values (None: any)."""
-GROUP_VALUES: dict[str, frozenset[str] | None] = {"priority.factor": None}
+GROUP_VALUES: dict[str, Values] = {
+    "priority.factor": None,
+    lite.BIND_TOPIC: None,
+    lite.MODEL: frozenset({"Shared", "Exclusive"}),
+    lite.WILDCARD: None,
+    lite.RESET_ON_TAKEOVER: BOOLEAN,
+    lite.RESET_ON_UNSUBSCRIBE: BOOLEAN,
+    "lite.sub.client.quota": range(-1, 1 << 63),  # Apache's proxy applies it
+    "lite.sub.client.max.event.cnt": range(10, 1 << 63),  # no event is dropped here, whatever it says
+}
 
 
 def parse(text: str | None) -> dict[str, str]:
@@ -37,7 +52,7 @@ def parse(text: str | None) -> dict[str, str]:
     return changes
 
 
-def changed(kept: Mapping[str, str], changes: Mapping[str, str], known: Mapping[str, frozenset[str] | None]) -> dict[str, str]:
+def changed(kept: Mapping[str, str], changes: Mapping[str, str], known: Mapping[str, Values]) -> dict[str, str]:
     """`kept` with `changes` applied; names without a sign are set. Raises `RemoteProtocolError` if `known` forbids one."""
     result = dict(kept)
     for signed, value in changes.items():
@@ -48,7 +63,10 @@ def changed(kept: Mapping[str, str], changes: Mapping[str, str], known: Mapping[
             result.pop(name, None)
             continue
         values = known[name]
-        if values is not None and value not in values:
+        if isinstance(values, range):
+            if not re.fullmatch("-?[0-9]{1,19}", value) or int(value) not in values:
+                raise _refused(f"attribute {name}={value} is not supported; it may be a number from {values.start} to {values.stop - 1}")
+        elif values is not None and value not in values:
             raise _refused(f"attribute {name}={value} is not supported; it may be {', '.join(sorted(values))}")
         result[name] = value
     return result

@@ -57,6 +57,15 @@ ACK_MESSAGE                              AckMessage                  ack.ack_mes
 BATCH_ACK_MESSAGE                        -                           ack.batch_ack                     master both Sub:both       steps
 CHANGE_MESSAGE_INVISIBLETIME             ChangeInvisibleTime         ack.change_invisible_time         master both Sub:both       now
 
+LITE_SUBSCRIPTION_CTL                    -                           lite.control                      master both Sub:both       steps
+POP_LITE_MESSAGE                         PopLiteMessage              lite.pop_lite                     master both Sub:both       now
+GET_BROKER_LITE_INFO                     -                           lite_admin.broker_info            any    both Get:cluster    table
+GET_PARENT_TOPIC_INFO                    GetParentTopicInfo          lite_admin.parent_info            any    both Get:topic      table
+GET_LITE_TOPIC_INFO                      GetLiteTopicInfo            lite_admin.topic_info             any    both Get:topic      steps
+GET_LITE_CLIENT_INFO                     GetLiteClientInfo           lite_admin.client_info            any    both Get:both       steps
+GET_LITE_GROUP_INFO                      GetLiteGroupInfo            lite_admin.group_info             any    both Get:group      steps
+TRIGGER_LITE_DISPATCH                    TriggerLiteDispatch         lite_admin.dispatch               master both Update:group   steps
+
 QUERY_CONSUMER_OFFSET                    QueryConsumerOffset         offset.query_consumer_offset      any    both Sub:both       now
 UPDATE_CONSUMER_OFFSET                   UpdateConsumerOffset        offset.update_consumer_offset     any    both Sub:both       now
 GET_MAX_OFFSET                           GetMaxOffset                offset.get_max_offset             any    both Get:topic      now

@@ -60,6 +60,7 @@ from .failover.mandate import Failover
 from .groups import GroupTable
 from .holds import HoldDriver, Holds
 from .identity import Identity, save_identity
+from .lite.service import LiteTopics
 from .locks import QueueLocks
 from .lost_tail import LostTail
 from .master_work import MasterWork
@@ -221,7 +222,10 @@ class BrokerState:
         tables, topic = (self.offsets, self.topics, self.groups, self.deleted), REVIVE_TOPIC_PREFIX + self.config.broker_cluster_name
         self.pops: Pops = Pops(self.store, *tables, self.holds, self.commits, self.put, self.now_ms, topic)
         self.system_queues[topic] = self.pops.arrived
-        self.master_work.append(self.pops)
+        self.lite: LiteTopics = LiteTopics(
+            self.store, self.topics, self.deleted, self.holds, lambda: self.config, self.put, self.now_ms, topic
+        )
+        self.master_work += [self.pops, self.lite]
 
     def _make_transactions(self, service: StoreService) -> None:
         tables = self.offsets, self.topics, self.deleted, self.clients
@@ -327,6 +331,7 @@ class BrokerState:
             if self.duplicates is not None:
                 self.duplicates.refused()
             self.transactions.refused()
+            self.lite.index.refused()
             raise
         finally:
             self.holds.quiet = False
@@ -345,6 +350,8 @@ class BrokerState:
     def _arrived(self, topic: str, queue_id: int, max_offset: int) -> None:
         """Messages reached a queue (called once per queue and commit, from the middle of it)."""
         self.holds.arrived(topic, queue_id, max_offset)
+        if self.lite.index.unsettled:
+            self.lite.dispatched()
         if topic in self.system_queues:
             self.system_queues[topic](queue_id, max_offset)
 

@@ -5,6 +5,7 @@ from .consumer import Consumer
 from .delivery import Delivery
 from .filters import Sql
 from .health_check import Health
+from .lite_consumer import LiteConsumer
 from .messages import Message, Received, SendResult, SendStatus
 from .options import FromWhere
 from .outbox import PendingSend
@@ -20,6 +21,7 @@ __all__ = [
     "Delivery",
     "FromWhere",
     "Health",
+    "LiteConsumer",
     "Message",
     "PendingSend",
     "Producer",

@@ -23,6 +23,7 @@ from trmq.message import (
     HOSTS_V6,
     KEY_SEPARATOR,
     KEYS,
+    LITE_TOPIC,
     NAME_SEPARATOR,
     ORIGIN_MESSAGE_ID,
     PRIORITY,
@@ -43,6 +44,7 @@ from trmq.message import (
 )
 from trmq.message_filter import TAG_SEPARATOR
 from trmq.record import CRC_MASK, HEAD_V4, MAGIC_V1, decode_record
+from trmq.wire.lite import check_lite_topic
 from trmq.wire.names import check_topic
 
 from .namespace import short_name
@@ -68,6 +70,7 @@ class MessageOptions(TypedDict, total=False):
     deliver_at    delivered at this time: a datetime, or seconds since the epoch
     sharding_key  messages with the same key go to the same queue, in order
     priority      0 or more, in a priority topic: simple consumers get higher numbers first
+    lite_topic    the message's stream within a topic of type LITE; it replaces the sharding_key
     flag          a number that RocketMQ only carries
     wait          False: the broker answers before flush and replication
     """
@@ -80,6 +83,7 @@ class MessageOptions(TypedDict, total=False):
     deliver_at: datetime | float | None
     sharding_key: str | None
     priority: int | None
+    lite_topic: str | None
     flag: int
     wait: bool
 
@@ -118,6 +122,8 @@ class Message:
     sharding_key: str | None = None
     flag: int = 0
     delayed: bool = False
+    lite: bool = False
+    """Its `sharding_key` is the name of its lite topic."""
 
 
 def make_message(
@@ -133,6 +139,7 @@ def make_message(
     deliver_at: datetime | float | None = None,
     sharding_key: str | None = None,
     priority: int | None = None,
+    lite_topic: str | None = None,
     flag: int = 0,
     wait: bool = True,
 ) -> Message:
@@ -156,11 +163,15 @@ def make_message(
         properties = with_timer(properties or {}, delay_level, delay, deliver_at)
     if priority is not None:
         properties = {**(properties or {}), PRIORITY: _priority_text(priority, timed or bool(delay_level) or sharding_key is not None)}
+    if lite_topic is not None:
+        if (problem := check_lite_topic(lite_topic)) is not None or timed or delay_level or sharding_key is not None:
+            raise MessageIllegal(problem or "a message with a lite_topic can have no delay and no sharding_key")
+        properties = {**(properties or {}), LITE_TOPIC: lite_topic}
     if tag or keys or properties or delay_level or sharding_key is not None:
         text += _encode_extra(tag, keys, properties, delay_level, sharding_key)
         if len(text) > SENT_PROPERTIES_BYTES_MAX // 4 and len(text.encode()) > SENT_PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the properties take {len(text.encode())} bytes; at most {SENT_PROPERTIES_BYTES_MAX} are allowed")
-    return Message(topic, data, unique_key, text, sharding_key, flag, delay_level > 0 or timed)
+    return Message(topic, data, unique_key, text, lite_topic or sharding_key, flag, delay_level > 0 or timed, bool(lite_topic))
 
 
 def _priority_text(priority: int, has_own_queue: bool) -> str:
@@ -313,6 +324,11 @@ class Received:
     def sharding_key(self) -> str | None:
         """The key that chose the queue, if any."""
         return self.properties.get(SHARDING_KEY)
+
+    @property
+    def lite_topic(self) -> str | None:
+        """The `lite_topic` it was sent with."""
+        return self.properties.get(LITE_TOPIC)
 
     @property
     def message_id(self) -> str:

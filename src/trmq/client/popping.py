@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 
 import trio
@@ -10,6 +10,7 @@ import trio
 from trmq.errors import ConfigError
 
 from .consuming import Consuming, Topics
+from .lite_consumer import LiteConsumer, checked
 from .options import FromWhere, check_group_name, subscriptions_of
 from .scopes import open_scope
 from .simple_consumer import PopOptions, SimpleConsumer, check_count, milliseconds
@@ -62,7 +63,47 @@ class Popping(Consuming):
             batch=batch,
             raise_errors=raise_errors,
         )
-        consumer = SimpleConsumer(self._instance, options, self._delivery_class)
+        async with self._popping_with(consumer := SimpleConsumer(self._instance, options, self._delivery_class)):
+            yield consumer
+
+    @asynccontextmanager
+    async def lite_consumer(
+        self, topic: str, lite_topics: Iterable[str] | str = (), *, group: str, invisible: float = 30.0, raise_errors: bool = False
+    ) -> AsyncIterator[LiteConsumer]:
+        """A member of `group` that receives these lite topics of the parent `topic`, each in order. It needs brokers of RocketMQ 5.5.
+
+        The group must have the attribute `lite.bind.topic`. With `lite.sub.wildcard` it receives all lite topics: then name none here.
+        The other arguments are those of `simple_consumer`.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_topic("chat", attributes={"message.type": "LITE"})
+        ...         await mq.admin.create_group("web", attributes={"+lite.bind.topic": "chat"})
+        ...         for session in ("ann", "bob"):
+        ...             await producer.send("chat", f"hello {session}", lite_topic=session)
+        ...         async with mq.lite_consumer("chat", ["bob"], group="web") as consumer:
+        ...             async with await anext(consumer) as message:
+        ...                 print(message.body)
+        >>> trio.run(main)
+        b'hello bob'
+        """
+        check_group_name(group)
+        if not isinstance(topic, str):
+            raise TypeError(f"a lite consumer has one parent topic: give a str, not {type(topic).__name__}")
+        options = PopOptions(
+            group=group,
+            subscriptions=subscriptions_of(topic, "*", self._instance.host.wall_ms()),
+            invisible_ms=milliseconds("invisible", invisible, 0.01),
+            orderly=True,
+            from_where=FromWhere.FIRST,
+            batch=1,
+            raise_errors=raise_errors,
+        )
+        async with self._popping_with(consumer := LiteConsumer(self._instance, options, self._delivery_class, checked(lite_topics))):
+            yield consumer
+
+    @asynccontextmanager
+    async def _popping_with(self, consumer: SimpleConsumer) -> AsyncIterator[None]:
         async with open_scope() as nursery:
             opening = trio.CancelScope()
             self._popping[consumer] = opening, (left := trio.Event())
@@ -71,7 +112,7 @@ class Popping(Consuming):
                     self._stop_popping()
                 with opening:
                     await consumer.open(nursery)
-                yield consumer
+                yield
             finally:
                 with trio.move_on_after(self._drain_timeout, shield=True):
                     await consumer.finish()

@@ -339,6 +339,8 @@ def _check_batch(topic: str, parts: Sequence[Message]) -> None:
             raise MessageIllegal(f"the batch is for topic {topic!r} but holds a message for {part.topic!r}; send one batch per topic")
         if f"\x02{PRIORITY}\x01" in part.properties:
             raise MessageIllegal("a broker ignores priorities in a batch; send those messages one by one")
+        if part.lite:
+            raise MessageIllegal("a batch cannot hold messages of a lite topic; send those one by one")
         if part.delayed:
             raise MessageIllegal("a batch cannot hold delayed messages; send those one by one")
 

@@ -25,6 +25,7 @@ from trmq.message import (
     encode_properties,
 )
 from trmq.wire.codes import ResponseCode
+from trmq.wire.lite import lite_shard
 
 from .messages import Received
 
@@ -130,9 +131,9 @@ class Unconfirmed:
         self._tried.pop(message_id, None)
 
 
-def shard(queues: Sequence[MessageQueue], key_hash: int) -> MessageQueue:
-    """The queue of a sharding key: |hash| modulo the count, as `SelectMessageQueueByHash`."""
-    return queues[abs(key_hash) % len(queues)]
+def shard(queues: Sequence[MessageQueue], key_hash: int, *, lite: bool = False) -> MessageQueue:
+    """The queue of a sharding key: |hash| modulo the count, as `SelectMessageQueueByHash`. Apache has another rule for a lite topic."""
+    return queues[lite_shard(key_hash, len(queues)) if lite else abs(key_hash) % len(queues)]
 
 
 BROKER_ADDS = 1024

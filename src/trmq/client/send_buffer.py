@@ -63,7 +63,7 @@ class BufferLimits:
 
     def can_batch(self, message: Message) -> bool:
         """A batch is not compressed, and holds no delayed message and none for a retry or dead-letter topic."""
-        if message.delayed or message.topic[0] == "%" or DETOUR.search(message.properties):
+        if message.delayed or message.lite or message.topic[0] == "%" or DETOUR.search(message.properties):
             return False
         return len(message.body) <= (self.max_batch_size if self.compress_over is None else self.compress_over)
 
@@ -273,8 +273,8 @@ class SendBuffer(Generic[E]):
 def _join_lane(topic: _Topic, entry: Entry) -> _Lane:
     place: Place | None = entry.queue
     if place is None:
-        key = entry.message.sharding_key
-        place = Unnamed.ANY_QUEUE if key is None else shard(topic.queues, java_hash(key)) if topic.queues else Unnamed.NO_ROUTE
+        key, lite = entry.message.sharding_key, entry.message.lite
+        place = Unnamed.ANY_QUEUE if key is None else shard(topic.queues, java_hash(key), lite=lite) if topic.queues else Unnamed.NO_ROUTE
     if (lane := topic.lanes.get(place)) is None:
         lane = topic.lanes[place] = _Lane(place)
     lane.entries[entry] = None

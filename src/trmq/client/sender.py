@@ -302,7 +302,7 @@ class Sender:
             if selector is not None:
                 queue = selector(route.publish, message)
             elif message.sharding_key is not None:
-                queue = shard(route.publish, java_hash(message.sharding_key))
+                queue = shard(route.publish, java_hash(message.sharding_key), lite=message.lite)
             else:
                 normal = not avoid and not self.instance.health.down.addresses and not self.instance.windows.waiting
                 if normal and self.chooser.faults is None:

@@ -76,10 +76,10 @@ class SimpleConsumer:
     b'o-17' []
     """
 
-    def __init__(self, instance: Instance, options: PopOptions, kind: type[Delivery]) -> None:
+    def __init__(self, instance: Instance, options: PopOptions, kind: type[Delivery], requests: PopRequests | None = None) -> None:
         self.instance, self.options, self.group, self.raise_errors = instance, options, options.group, options.raise_errors
         self._closed = False
-        self._requests = PopRequests(instance, options.group, kind)
+        self._requests = requests or PopRequests(instance, options.group, kind)
         self._decisions = PopDecisions(self._requests, max(API_TIMEOUT, options.invisible_ms / 1000))
         self._buffer = PopBuffer(
             self._requests, self._decisions, [(self._pop_of(one), one.tags) for one in options.subscriptions], self._adopt

@@ -182,6 +182,11 @@ class BrokerConfig(ServerConfig):
     enable_pop_message_threshold: bool = f.flag(False, "limit the popped messages without an ack to popInflightMessageThreshold")
     pop_inflight_message_threshold: int = f.whole(10_000, "that limit, for one group and queue; at most 50,000 count", 1)
     priority_order_asc: bool = f.flag(True, "in a priority topic, a higher number is popped first")
+    # --- lite topics
+    min_lite_ttl: int = f.whole(900_000, "ms after its last message before which no lite topic expires", key="minLiteTTl")
+    lite_subscription_check_timeout_mills: int = f.whole(180_000, "ms without a request after which a client's lite subscriptions end", 1)
+    max_lite_subscription_count: int = f.whole(100_000, "maximum subscriptions to lite topics, of all clients together", 1)
+    enable_lmq: bool = f.flag(False, "lite topics work without it; with it, a message for another light message queue is refused")
     # --- limits (trmq's own; `ServerConfig` has more)
     buffer_bytes_max: int = buffer_bytes(512 << 20)
     holds_max: int = f.whole(100_000, "maximum pulls held at a time", 1)

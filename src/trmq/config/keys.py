@@ -52,8 +52,7 @@ PROMISES: dict[str, Promise] = {
     "readOnlyCommitLogStorePaths": Promise(("", "null"), "the commit log is kept in one folder"),
     "messageStorePlugIn": Promise(("",), "store plug-ins are Java classes"),
     "enableConsumeQueueExt": Promise(("false",), "extended consume-queue units are not written"),
-    "enableLmq": Promise(("false",), "light message queues are not supported"),
-    "enableMultiDispatch": Promise(("false",), "light message queues are not supported"),
+    "enableLmqQuota": Promise(("false",), "the number of lite topics has no limit"),
     "enableBatchPush": Promise(("false",), "batch consume queues are not supported"),
     "readUnCommitted": Promise(("false",), "consumers read confirmed messages only"),
     "enabledAppendPropCRC": Promise(("false",), "the checksum property is not written"),
@@ -87,6 +86,9 @@ _CLIENT = """
     isScanAvailableNameSrv maxReconnectIntervalTimeSeconds scanAvailableNameSrv
 """
 _BROKER = """
+    combineCQUseRocksdbForLmq enableLiteEventMode enableLitePopLog enableMultiDispatch liteEventCheckInterval liteEventFullDispatchDelayTime
+    liteEventFullDispatchDelayTimeForWildcardGroup liteLagCountMetricsEnable liteLagLatencyCollectEnable liteLagLatencyMetricsEnable
+    liteLagLatencyTopK liteSubscriptionCheckInterval liteTtlCheckInterval maxClientEventCount
     accountStatsEnable accountStatsPrintZeroValues ackMessageThreadPoolNums ackThreadPoolQueueCapacity adminBrokerThreadPoolNums
     adminBrokerThreadPoolQueueCapacity appendAckAsync appendCkAsync asyncSendEnable autoDeleteUnusedStats
     broadcastOffsetExpireMaxSecond broadcastOffsetExpireSecond brokerConfigPath brokerFastFailureEnable

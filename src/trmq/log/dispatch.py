@@ -1,6 +1,7 @@
 """Decides which indexes get a record, and under which keys. Append, recovery, slaves, queries and `trmq store check` share these rules.
 
 Keys, in the order Apache writes them to its index: UNIQ_KEY, each token of KEYS split on one space, and `T#<TAGS>`.
+A message that trmq has stored in a lite topic has two more, which Apache does not write (`lite_keys`).
 The tags code is `String.hashCode` of TAGS, except in the schedule topic and the timer topic, where a unit carries the time of delivery.
 Source: `IndexService#buildIndex`, `CommitLog#checkMessageAndReturnSize`; ref:store#1.1, #3.
 """
@@ -16,6 +17,9 @@ from trmq.message import (
     HOSTS_V6,
     KEY_SEPARATOR,
     KEYS,
+    LITE_OFFSET,
+    LITE_SINCE,
+    LITE_TOPIC,
     SCHEDULE_TOPIC,
     TAGS,
     TIMER_TOPIC,
@@ -54,7 +58,14 @@ def index_keys(properties: Mapping[str, str]) -> list[str]:
     tags = properties.get(TAGS)
     if tags:
         keys.append(TAGS_KEY_PREFIX + tags)
+    if LITE_SINCE in properties:
+        keys += lite_keys(properties.get(LITE_TOPIC, ""), properties.get(LITE_OFFSET, ""))
     return keys
+
+
+def lite_keys(name: str, offset: str) -> tuple[str, str]:
+    """The key of all messages of a lite topic, and that of one message."""
+    return f"L#{name}", f"L#{name}${offset}"
 
 
 def level_of(asked: int, count: int) -> int:

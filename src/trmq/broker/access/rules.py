@@ -22,6 +22,7 @@ from trmq.broker.requests import Request
 from trmq.wire.bodies import client
 from trmq.wire.bodies.group import SubscriptionGroupConfig, SubscriptionGroupList
 from trmq.wire.bodies.route import CreateTopicListBody
+from trmq.wire.lite import LiteSubscriptions
 from trmq.wire.pop import BatchAckBody
 
 from .policy import SUPER, Need, on_group, on_topic
@@ -38,11 +39,12 @@ IN_HEADER = """
     INVOKE_BROKER_TO_RESET_OFFSET CLONE_GROUP_OFFSET GET_CONSUME_STATS QUERY_TOPIC_CONSUME_BY_WHO QUERY_TOPICS_BY_CONSUMER
     QUERY_SUBSCRIPTION_BY_CONSUMER QUERY_CONSUME_TIME_SPAN QUERY_CORRECTION_OFFSET
     POP_MESSAGE PEEK_MESSAGE NOTIFICATION POLLING_INFO ACK_MESSAGE CHANGE_MESSAGE_INVISIBLETIME
+    POP_LITE_MESSAGE GET_PARENT_TOPIC_INFO GET_LITE_TOPIC_INFO GET_LITE_CLIENT_INFO GET_LITE_GROUP_INFO TRIGGER_LITE_DISPATCH
     GET_CONSUMER_CONNECTION_LIST GET_CONSUMER_RUNNING_INFO CONSUME_MESSAGE_DIRECTLY INVOKE_BROKER_TO_GET_CONSUMER_STATUS
 """
 """Requests that name their resources in the `FIELDS` of their header. A handler that takes a log offset also calls `permitted_record`."""
 FIELDS = {
-    **dict.fromkeys(("topic", "topic_list"), on_topic),
+    **dict.fromkeys(("topic", "topic_list", "parent_topic"), on_topic),
     **dict.fromkeys(("group", "group_name", "consumer_group", "src_group", "dest_group", "compare_group"), on_group),
 }
 TOPIC_SPELLINGS = ("topic", "Topic")
@@ -70,8 +72,8 @@ def _locks(body: client.LockBatchRequestBody) -> Named:
     yield from ((on_topic, one.topic) for one in body.mq_set)
 
 
-def _acks(body: BatchAckBody) -> Named:
-    return (named for one in body.acks for named in ((on_topic, one.topic), (on_group, one.group)))
+def _each_with_both(entries: Iterable[Any]) -> Named:
+    return (named for one in entries for named in ((on_topic, one.topic), (on_group, one.group)))
 
 
 def _topic_and_group(body: Any) -> Named:
@@ -89,7 +91,8 @@ IN_BODY: dict[str, tuple[type, Callable[[Any], Named]]] = {
     "LOCK_BATCH_MQ": (client.LockBatchRequestBody, _locks),
     "UNLOCK_BATCH_MQ": (client.UnlockBatchRequestBody, _locks),
     "CHECK_CLIENT_CONFIG": (client.CheckClientRequestBody, _client_config),
-    "BATCH_ACK_MESSAGE": (BatchAckBody, _acks),
+    "BATCH_ACK_MESSAGE": (BatchAckBody, lambda body: _each_with_both(body.acks)),
+    "LITE_SUBSCRIPTION_CTL": (LiteSubscriptions, lambda body: _each_with_both(body.subscription_set)),
     "QUERY_ASSIGNMENT": (client.QueryAssignmentRequestBody, _topic_and_group),
     "SET_MESSAGE_REQUEST_MODE": (client.SetMessageRequestModeRequestBody, _topic_and_group),
     "UPDATE_AND_CREATE_TOPIC_LIST": (CreateTopicListBody, lambda body: ((on_topic, one.topic_name) for one in body.topic_config_list)),

@@ -29,9 +29,10 @@ from trmq.remoting import Answer, Connection, Steps
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
-from trmq.wire.headers.pop import AckMessage, ChangeInvisibleTime, ChangeInvisibleTimeResponse
+from trmq.wire.headers.pop import AckMessage, ChangeInvisibleTime, ChangeInvisibleTimeResponse, PoppedMessage
 from trmq.wire.pop import MESSAGES_MAX, ORDERLY, BatchAck, BatchAckBody, Handle, real_topic
 
+from .lite import ack_lite, change_lite
 from .pop import check_invisible_time, leases_max
 
 ACKS_A_STEP = 32
@@ -41,6 +42,8 @@ _NOT_ZERO = re.compile(rb"[^\0]")
 
 def ack_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     header = command.header(AckMessage)
+    if header.lite_topic:
+        return ack_lite(broker, command, header, header.lite_topic)
     progress, handle = _named(broker, header)
     offset = header.offset
     if not progress.is_finished(offset):
@@ -54,6 +57,8 @@ def change_invisible_time(broker: BrokerState, conn: Connection, command: Comman
     """The message gets a new handle. In an orderly queue it keeps its handle."""
     header = command.header(ChangeInvisibleTime)
     check_invisible_time(header.invisible_time)
+    if header.lite_topic:
+        return change_lite(broker, command, header, header.lite_topic)
     progress, handle = _named(broker, header)
     offset, now, now_ms = header.offset, trio.current_time(), broker.now_ms()
     _check_handle(progress, offset, handle)
@@ -121,7 +126,7 @@ def _progress(broker: BrokerState, place: Place) -> Progress | None:
     return None if queue is None else pops.progress(place, queue)
 
 
-def _named(broker: BrokerState, header: AckMessage) -> tuple[Progress, Handle]:
+def _named(broker: BrokerState, header: PoppedMessage) -> tuple[Progress, Handle]:
     """Raises the refusal of the first rule that fails."""
     topic, queue_id, offset = header.topic, header.queue_id, header.offset
     config = broker.topics.get(topic)

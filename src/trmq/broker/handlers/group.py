@@ -26,6 +26,7 @@ from trmq.wire.headers.admin import (
     GetSubscriptionGroupConfig,
     UpdateGroupForbidden,
 )
+from trmq.wire.lite import BIND_TOPIC
 from trmq.wire.names import check_group
 
 from .topic import QUEUES_MAX, page
@@ -128,6 +129,8 @@ def delete_group(broker: BrokerState, conn: Connection, command: Command) -> Ste
     header = command.header(DeleteSubscriptionGroup)
     if header.group_name not in broker.groups.table and (complaint := check_group(header.group_name)) is not None:
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # deletions are saved, so refuse invalid names
+    if (known := broker.groups.get(header.group_name)) is not None and BIND_TOPIC in known.attributes:
+        header.clean_offset = True  # as in Apache's broker
     remove_offsets = (yield from broker.offsets.removal(of_group(header.group_name))) if header.clean_offset else None
     broker.groups.delete(header.group_name)
     broker.stats.forget(header.group_name)

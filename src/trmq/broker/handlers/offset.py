@@ -327,6 +327,8 @@ def get_min_offset(broker: BrokerState, conn: Connection, command: Command) -> A
 @waits_for_the_disk
 def search_offset(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     header = command.header(SearchOffset)
+    if command.ext.get("liteTopic"):
+        raise RemoteProtocolError("a liteTopic cannot be searched: subscribe with the option TIMESTAMP", ResponseCode.INVALID_PARAMETER)
     broker.check_committed()
     found = broker.store.offset_by_time(header.topic, header.queue_id, header.timestamp, header.boundary)
     return _told(broker, conn, command, header.topic, header.queue_id, found)

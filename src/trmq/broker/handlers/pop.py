@@ -53,20 +53,20 @@ NOTHING = "NO_MESSAGE_IN_QUEUE"
 
 
 def pop_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    return _serve(Poll(broker, _lean(command), command.header(PopMessage)), conn, command)
+    return _serve(Poll(broker, lean(command), command.header(PopMessage)), conn, command)
 
 
 def peek_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     header = command.header(PeekMessage)
     asked = PopMessage(header.consumer_group, header.topic, header.queue_id, min(header.max_msg_nums, MESSAGES_MAX), 0, 0)
-    return _serve(Peek(broker, _lean(command), asked), conn, command)
+    return _serve(Peek(broker, lean(command), asked), conn, command)
 
 
 def notification(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     header = command.header(Notification)
     wish = header.exp_type, header.exp, header.order, header.attempt_id
     asked = PopMessage(header.consumer_group, header.topic, header.queue_id, 1, 0, header.poll_time, 0, FROM_LAST, *wish)
-    return _serve(Watch(broker, _lean(command), asked), conn, command)
+    return _serve(Watch(broker, lean(command), asked), conn, command)
 
 
 def polling_info(broker: BrokerState, conn: Connection, command: Command) -> bytes:
@@ -93,7 +93,7 @@ def _invalid(complaint: str) -> RemoteProtocolError:
     return RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
 
 
-def _lean(command: Command) -> Command:
+def lean(command: Command) -> Command:
     """Only what the answer needs. A request may have some MB, and many may wait."""
     return Command(command.code, command.opaque, command.flag, command.language, command.version, serialize=command.serialize)
 

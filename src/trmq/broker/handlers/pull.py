@@ -73,6 +73,8 @@ CHARS_A_HOLD = 1024
 
 def try_pull(broker: BrokerState, conn: Connection, command: Command, has_turn: bool = False) -> Answer:
     header = command.header(PullMessage)
+    if header.lite_topic:
+        raise RemoteProtocolError("a pull cannot read one liteTopic: subscribe to it and pop", ResponseCode.INVALID_PARAMETER)
     if header.subscription and len(header.subscription) > CHARS_A_HOLD and not has_turn:
         return _pull_with_long_filter(broker, conn, command)
     try:

@@ -35,6 +35,9 @@ from trmq.message import (
     DLQ_PREFIX,
     KEY_SEPARATOR,
     KEYS,
+    LITE_QUEUE,
+    LITE_SINCE,
+    LITE_TOPIC,
     MSG_REGION,
     MULTI_TAGS,
     POP_CK,
@@ -63,7 +66,9 @@ from trmq.wire.command import Command
 from trmq.wire.headers.send import SendMessage, SendMessageV2
 from trmq.wire.names import NOT_SENDABLE_TOPICS, check_topic
 
-RARE = DETOUR_PROPERTIES | {POP_CK, PRIORITY, CLUSTER, MSG_REGION, TRACE_ON}
+ALONE = DETOUR_PROPERTIES | {LITE_TOPIC, LITE_SINCE}
+"""Properties that no message of a batch may have."""
+RARE = ALONE | {LITE_QUEUE, POP_CK, PRIORITY, CLUSTER, MSG_REGION, TRACE_ON}
 """Properties that take a message off the fast path."""
 NOT_COMMON = RARE | {UNIQ_KEY, KEYS, TAGS}
 """Batch properties that are not copied to its messages, because they would override theirs. Java gives the batch a UNIQ_KEY too."""
@@ -134,7 +139,7 @@ def _read(text: str) -> PropertySummary:
     keys = tuple(index_keys(pairs))
     return PropertySummary(
         rare=not RARE.isdisjoint(pairs) or "" in pairs,
-        alone=not DETOUR_PROPERTIES.isdisjoint(pairs),
+        alone=not ALONE.isdisjoint(pairs),
         unique=unique,
         tags_code=tags_code(tags) if tags else 0,
         keys=keys,
@@ -257,7 +262,7 @@ def _send_rare(
 ) -> Answer:
     """The slow path, for delayed, retried, forwarded and transactional messages. It encodes the properties again."""
     topic = header.topic
-    properties = {name: value for name, value in properties.items() if name and value and name != POP_CK}
+    properties = {name: value for name, value in properties.items() if name and value and name not in (POP_CK, LITE_SINCE)}
     if properties.get(WAIT) != "false":
         broker.replication.check()
     if PRIORITY in properties:
@@ -273,8 +278,9 @@ def _send_rare(
     duplicates, hashed = broker.duplicates if has_window(topic) else None, key_hash((topic, properties[UNIQ_KEY]))
     if duplicates is not None and (again := repeated(broker, duplicates, command, draft, hashed)) is not None:
         return again
-    moved = take_detour(broker.detours, draft)
-    put = broker.put_as_it_is(moved)
+    lite = _is_lite(broker, topic, properties)
+    moved = draft if lite else take_detour(broker.detours, draft)
+    put = broker.lite.append(draft) if lite else broker.put_as_it_is(moved)
     if duplicates is not None:
         duplicates.window.add(hashed, put.phy_offset)
     message_id = f"{broker.message_id_prefix}{put.phy_offset:016X}"
@@ -284,6 +290,14 @@ def _send_rare(
     return SendAnswer(
         command, answer, put.phy_offset + put.size, waits, message_id, queue_id, put.queue_offset, unique, broker.send_ok, more
     )
+
+
+def _is_lite(broker: BrokerState, topic: str, properties: dict[str, str]) -> bool:
+    """A retried or dead message keeps its properties, but is in no lite topic."""
+    if LITE_QUEUE in properties and LITE_TOPIC not in properties and broker.config.enable_lmq:
+        complaint = f"light message queues ({LITE_QUEUE}) are not supported: use a lite topic ({LITE_TOPIC})"
+        raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
+    return LITE_TOPIC in properties and not topic.startswith((RETRY_PREFIX, DLQ_PREFIX))
 
 
 def _by_priority(properties: dict[str, str], config: TopicConfig, queue_id: int) -> int:
@@ -349,7 +363,7 @@ def _batch_in_steps(
     for flag, body, properties in batch_parts(command.body, parts_max):
         unique, own = _own(properties.decode("utf-8", "replace"))
         if own.alone:
-            complaint = "a batch cannot hold delayed or transactional messages; send them one by one"
+            complaint = "a batch cannot hold delayed or transactional messages, or those of a lite topic; send them one by one"
             raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
         stored = properties + common if not properties or properties[-1] == 2 else properties + b"\x02" + common
         if len(stored) > PROPERTIES_BYTES_MAX:

@@ -80,8 +80,8 @@ class PollingInfoResponse(Header):
     polling_num: Int32
 
 
-class AckMessage(Header):
-    """200051. `extra_info` is the message's `Handle`."""
+class PoppedMessage(Header):
+    """`extra_info` is the message's `Handle`."""
 
     consumer_group: str
     topic: str
@@ -90,11 +90,18 @@ class AckMessage(Header):
     offset: Int64
 
 
-class ChangeInvisibleTime(AckMessage):
+class AckMessage(PoppedMessage):
+    """200051."""
+
+    lite_topic: str | None = None
+
+
+class ChangeInvisibleTime(PoppedMessage):
     """200053. With `suspend`, the next delivery does not count as an attempt."""
 
     invisible_time: Int64
     suspend: bool | None = None
+    lite_topic: str | None = None
 
 
 class ChangeInvisibleTimeResponse(Header):

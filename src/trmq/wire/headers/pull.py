@@ -61,6 +61,7 @@ class PullMessage(Header):
     own_place: bool | None = None
     request_source: Int32 | None = None
     proxy_froward_client_id: str | None = None
+    lite_topic: str | None = None
 
 
 class PullMessageResponse(Header):

@@ -1,0 +1,228 @@
+"""`LiteIndex`: the newest record with a key, from a cache or from the key index.
+
+    topic            key                 record
+    parent topic     L#name              the lite topic's last message, its *head*
+    parent topic     L#name$offset       one message
+    position topic   group$parent$name   the first offset that the group has not finished
+
+A lite topic that has expired begins again at offset 0. Each message says in LITE_SINCE where in the log its lite topic began. Older
+positions do not count.
+
+The key index has only dispatched records. The others are *unsettled* here: they count for the next append, but consumers do not get them.
+A method that reads raises `Held` if it needs the disk or a long search. It has changed nothing then: wait, and call it again.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from collections.abc import Callable, Generator, Iterator
+from functools import partial
+from typing import TypeAlias
+
+import msgspec
+import trio
+
+from trmq.broker.deletion import GROUP, DeletedTopics
+from trmq.errors import CorruptRecord, Unreadable
+from trmq.host import Held, NotInMemory
+from trmq.log import Put, Store
+from trmq.log.cold_reads import read_in_steps, read_nowait
+from trmq.log.dispatch import lite_keys
+from trmq.message import KEYS, LITE_OFFSET, LITE_SINCE, LITE_TOPIC, encode_properties
+from trmq.record import decode_record
+from trmq.remoting.service import Wait
+
+POSITION_QUEUE = 98
+"""Of Apache's revive topic. Neither Apache's broker nor a client uses it."""
+CACHED_MAX = 50_000
+Key: TypeAlias = tuple[str, str]
+"""Topic and key."""
+
+
+class Entry(msgspec.Struct, frozen=True, gc=False):
+    """A record. `offset` is a message's offset in its lite topic, or the value of a position."""
+
+    offset: int
+    phy: int
+    size: int
+    store_ms: int
+    since: int = 0
+
+
+class Unsettled(msgspec.Struct, frozen=True, gc=False):
+    keys: tuple[Key, ...]
+    entry: Entry
+    arrival: tuple[str, int, str] | None = None
+    """Topic, queue id and lite topic of a message."""
+
+
+class _Search:
+    """One search in the key index. `found` is a text if the record is damaged: an older one in its place would repeat an offset."""
+
+    def __init__(self, store: Store, key: Key) -> None:
+        self.found: Entry | str | None = None
+        self._store, self._key = store, key
+
+    def steps(self) -> Generator[Wait | None, None, None]:
+        """Yields None for a pause, or what it must wait for."""
+        store, disk = self._store, self._store.disk
+        assert store.index is not None
+        candidates = store.index.candidates(*self._key, 0, 1 << 62)
+        collisions = 0
+        while True:
+            phy = yield from read_in_steps(disk, partial(next, candidates, -1))
+            if isinstance(phy, NotInMemory):
+                yield partial(disk.load, phy)
+            elif phy is None:
+                yield None
+            elif phy < store.min_phy:
+                return
+            else:
+                try:
+                    self.found = yield from read_in_steps(disk, partial(self._read, phy))
+                except (CorruptRecord, Unreadable) as error:
+                    self.found = f"the record of a lite topic at log offset {phy} cannot be read ({error}): run `trmq store check`"
+                if self.found is not None:
+                    return
+                if (collisions := collisions + 1) > 2:
+                    yield None
+
+    def _read(self, phy: int) -> Entry | None:
+        """None for another key with the same hash."""
+        view, (topic, key) = self._store.stored(phy), self._key
+        if view is None:
+            if phy < self._store.min_phy:
+                return None
+            raise CorruptRecord("no record begins there")
+        record = decode_record(view, check_crc=False)
+        own = record.properties
+        try:
+            if record.topic == topic and LITE_SINCE in own and key in lite_keys(own.get(LITE_TOPIC, ""), own.get(LITE_OFFSET, "")):
+                return Entry(int(own[LITE_OFFSET]), phy, record.size, record.store_ms, int(own[LITE_SINCE]))
+            if record.topic == topic and record.queue_id == POSITION_QUEUE and own.get(KEYS) == key and not key.startswith("L#"):
+                return Entry(int(record.body), phy, record.size, record.store_ms)
+        except (KeyError, ValueError):
+            pass
+        return None
+
+
+class LiteIndex:
+    """One per round of a master. `kept_since(topic)` is the time (ms) before which a last message means that its lite topic has expired."""
+
+    def __init__(self, store: Store, deleted: DeletedTopics, position_topic: str, kept_since: Callable[[str], int]) -> None:
+        self.unsettled: deque[Unsettled] = deque()
+        self._store, self._deleted, self._position_topic, self._kept_since = store, deleted, position_topic, kept_since
+        self._newest: dict[Key, Entry] = {}  # of the unsettled records
+        self._cache: OrderedDict[Key, Entry | str | None] = OrderedDict()  # of the dispatched records; a text describes damage
+        self._searches: dict[Key, _Search] = {}  # that go on in a task; a newer record with the key ends one
+
+    # --- reading
+
+    def head(self, topic: str, name: str, *, unsettled: bool = False) -> Entry | None:
+        """The last message. None if the lite topic has none, or has expired."""
+        key = topic, lite_keys(name, "")[0]
+        found = (self._newest.get(key) if unsettled else None) or self._find(key)
+        if found is None or not self._is_kept(topic, found) or found.store_ms < self._kept_since(topic):
+            return None
+        return found
+
+    def message(self, topic: str, name: str, head: Entry, offset: int) -> Entry | None:
+        """None if the log does not have it."""
+        if offset >= head.offset:
+            return head if offset == head.offset else None
+        found = self._find((topic, lite_keys(name, str(offset))[1]))
+        return found if found is not None and found.since == head.since and self._is_kept(topic, found) else None
+
+    def first(self, topic: str, name: str, head: Entry, start: int = 0, ms: int = 0) -> int:
+        """The first offset from `start` on whose message is still in the log, and was stored at or after `ms`. The end if there is none."""
+        low, high, middle = start, head.offset + 1, start
+        while low < high:
+            found = self.message(topic, name, head, middle)
+            low, high = (middle + 1, high) if found is None or found.store_ms < ms else (low, middle)
+            middle = (low + high) // 2
+        return high
+
+    def position(self, group: str, topic: str, name: str, head: Entry) -> int | None:
+        """None if the group has none in this lite topic."""
+        key = self._position_topic, f"{group}${topic}${name}"
+        found = self._newest.get(key) or self._find(key)
+        if found is None or found.phy < head.since or self._deleted.covers(GROUP + group, found.phy):
+            return None
+        return found.offset
+
+    def record(self, entry: Entry) -> memoryview:
+        view = read_nowait(self._store.disk, partial(self._store.stored, entry.phy, entry.size))
+        if view is None:
+            raise CorruptRecord(f"the record at log offset {entry.phy} is damaged: run `trmq store check`")
+        return view
+
+    def _is_kept(self, topic: str, entry: Entry) -> bool:
+        return entry.phy >= self._store.min_phy and not self._deleted.covers(topic, entry.phy)
+
+    def _find(self, key: Key) -> Entry | None:
+        if key in self._cache:
+            self._cache.move_to_end(key)
+        else:
+            search = _Search(self._store, key)
+            for _ in search.steps():
+                raise Held(partial(self._search_long, key))
+            self._remember(key, search.found)
+        if isinstance(found := self._cache[key], str):
+            raise CorruptRecord(found)
+        return found
+
+    async def _search_long(self, key: Key) -> None:
+        """If several tasks search for one key, the first one's result counts."""
+        search = _Search(self._store, key)
+        self._searches.setdefault(key, search)
+        try:
+            for wait in search.steps():
+                await (wait or trio.lowlevel.checkpoint)()
+            if self._searches.get(key) is search:
+                self._remember(key, search.found)
+        finally:
+            if self._searches.get(key) is search:
+                del self._searches[key]
+
+    def _remember(self, key: Key, entry: Entry | str | None) -> None:
+        self._cache[key] = entry
+        self._cache.move_to_end(key)
+        if len(self._cache) > CACHED_MAX:
+            self._cache.popitem(last=False)
+
+    # --- writing
+
+    def appended(self, topic: str, queue_id: int, name: str, offset: int, since: int, put: Put) -> None:
+        keys = tuple((topic, key) for key in lite_keys(name, str(offset)))
+        self._add(Unsettled(keys, Entry(offset, put.phy_offset, put.size, self._store.last_store_ms, since), (topic, queue_id, name)))
+
+    def move(self, group: str, topic: str, name: str, offset: int) -> int:
+        """Append a position, and return the record's end in the log. Raises `Held` or `DiskFull`."""
+        store, key = self._store, f"{group}${topic}${name}"
+        content = b"%d" % offset, encode_properties({KEYS: key}), 0, 0, store.last_store_ms, store.config.store_host
+        put = store.append(self._position_topic, POSITION_QUEUE, *content, 0, 0, (key,), again=True)
+        self._add(Unsettled(((self._position_topic, key),), Entry(offset, put.phy_offset, put.size, store.last_store_ms)))
+        return put.phy_offset + put.size
+
+    def _add(self, record: Unsettled) -> None:
+        self.unsettled.append(record)
+        self._newest[record.keys[0]] = record.entry
+
+    def settle(self) -> Iterator[tuple[str, int, str]]:
+        """Call this after each dispatch. It yields the arrivals."""
+        dispatched = self._store.dispatched
+        while self.unsettled and self.unsettled[0].entry.phy < dispatched:
+            record = self.unsettled.popleft()
+            if self._newest[record.keys[0]] is record.entry:
+                del self._newest[record.keys[0]]
+            for key in record.keys:
+                self._searches.pop(key, None)
+                self._remember(key, record.entry)
+            if record.arrival is not None:
+                yield record.arrival
+
+    def refused(self) -> None:
+        """Call this after a commit that stored nothing."""
+        while self.unsettled and self.unsettled[-1].entry.phy >= self._store.log.next_phy:
+            self.unsettled.pop()
+        self._newest = {record.keys[0]: record.entry for record in self.unsettled}

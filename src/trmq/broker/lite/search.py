@@ -1,0 +1,140 @@
+"""`LiteSearch`: one pop's look through the lite topics that are ready for its subscriber. It is one step, so it may end unfinished."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import islice
+
+import attrs
+import trio
+
+from trmq.broker.offsets import OffsetTable
+from trmq.broker.pop.progress import Lease, Progress
+from trmq.errors import CorruptRecord, RemoteProtocolError
+from trmq.host import Held
+from trmq.log.cold_reads import read_nowait
+from trmq.message import LITE_SINCE, LITE_TOPIC
+from trmq.record import decode_records
+from trmq.wire.codes import ResponseCode
+
+from .index import Entry
+from .service import LiteTopics, loan_place
+from .subscribers import Cursor, Subscriber, Sweep
+
+LOOKS_MAX = 64
+"""Lite topics of one search."""
+READ_RECORDS, READ_BYTES = 64, 256 << 10
+"""One read in a queue of the parent topic."""
+LEASES_MAX = 100_000
+"""Of all groups."""
+
+
+def read_names(lite: LiteTopics, topic: str, queue_id: int, offset: int) -> tuple[list[tuple[int, str]], int]:
+    """Queue offset and lite topic of some messages from `offset` on, and the offset after them. Raises `Held`."""
+    store = lite.store
+    pull = read_nowait(store.disk, partial(store.pull, topic, queue_id, offset, READ_RECORDS, READ_BYTES))
+    records = [record for view in pull.slices for record in decode_records(view) if LITE_SINCE in record.properties]
+    return [(record.queue_offset, record.properties.get(LITE_TOPIC, "")) for record in records], pull.next_offset
+
+
+@attrs.define(eq=False)
+class LiteSearch:
+    lite: LiteTopics
+    offsets: OffsetTable
+    count_max: int
+    size_max: int
+    invisible_ms: int
+    pop_ms: int
+    records: list[memoryview] = attrs.Factory(list)
+    before: list[int] = attrs.Factory(list)
+    """The earlier deliveries of each record."""
+    size: int = 0
+    unfinished: bool = False
+
+    def run(self, one: Subscriber) -> None:
+        """Raises `Held` or a `TrmqError` only if it has found nothing."""
+        if self.lite.leased >= LEASES_MAX:
+            complaint = f"{LEASES_MAX} messages of lite topics wait for an ack: acknowledge them, and try again"
+            raise RemoteProtocolError(complaint, ResponseCode.SYSTEM_BUSY)
+        sweep = one.sweep
+        try:
+            if sweep is not None and sweep.unread and len(one.ready) < self.count_max:
+                self._read_on(one, sweep)
+            for name in list(islice(one.ready, LOOKS_MAX)):
+                if len(self.records) == self.count_max or self.size >= self.size_max:
+                    break
+                one.ready.move_to_end(name)  # a damaged lite topic must not hold up the others
+                finished = self._look(one.group, one.topic, name)
+                del one.ready[name]
+                if finished and sweep is not None:
+                    self._commit(one, sweep, sweep.close(name))
+        except (Held, CorruptRecord):
+            if not self.records:
+                raise
+        self.unfinished = bool(one.ready or (sweep is not None and sweep.unread))
+
+    def _look(self, group: str, topic: str, name: str) -> bool:
+        """Take the lite topic's next messages. Returns True if the group has finished all of them."""
+        lite, index, place = self.lite, self.lite.index, loan_place(group, topic, name)
+        if (head := index.head(topic, name)) is None:
+            lite.end_loan(place)
+            return True
+        position, room = index.position(group, topic, name, head) or 0, self.count_max - len(self.records)
+        loan = lite.loan(place, head, position)
+        if loan is not None and loan.locked:
+            return False
+        if loan is not None and index.message(topic, name, head, loan.floor) is None:
+            lite.end_loan(place)
+            loan = None
+        if loan is None:
+            start = index.first(topic, name, head, position)
+            loan = Progress(place, start, head.since)
+            loan.committed, wanted = position, list(range(start, min(start + room, head.offset + 1)))
+        else:
+            wanted = loan.first_due(room, orderly=True)
+        for offset, record in self._read(topic, name, head, wanted):
+            before = loan.leases[offset].counted if offset in loan.leases else 0
+            lite.lend(loan, (offset,), Lease(self.pop_ms, trio.current_time() + self.invisible_ms / 1000, before + 1, ""))
+            loan.next = max(loan.next, offset + 1)
+            self.records.append(record)
+            self.before.append(before)
+            self.size += len(record)
+        return not wanted
+
+    def _read(self, topic: str, name: str, head: Entry, wanted: list[int]) -> list[tuple[int, memoryview]]:
+        """At least the first record. The others only as far as they are in memory."""
+        found: list[tuple[int, memoryview]] = []
+        size = self.size
+        try:
+            for offset in wanted:
+                if size >= self.size_max or (entry := self.lite.index.message(topic, name, head, offset)) is None:
+                    break
+                found.append((offset, self.lite.index.record(entry)))
+                size += entry.size
+        except Held:
+            if not found:
+                raise
+        return found
+
+    # --- for a wildcard group
+
+    def _read_on(self, one: Subscriber, sweep: Sweep) -> None:
+        queue_id = next(iter(sweep.unread))
+        sweep.unread.move_to_end(queue_id)
+        stored, cursor = self.offsets.query(one.group, one.topic, queue_id) or 0, sweep.cursors.get(queue_id)
+        if cursor is None or cursor.committed != stored:  # a deletion or a tool has moved the group
+            cursor = sweep.cursors[queue_id] = Cursor(stored, stored)
+        found, following = read_names(self.lite, one.topic, queue_id, cursor.next)
+        if following == cursor.next:
+            del sweep.unread[queue_id]
+            return
+        cursor.next = following
+        for moved in dict.fromkeys([queue_id, *(sweep.found(name, queue_id, offset) for offset, name in found)]):
+            self._commit(one, sweep, moved)
+
+    def _commit(self, one: Subscriber, sweep: Sweep, queue_id: int | None) -> None:
+        if queue_id is not None:
+            cursor, place = sweep.cursors[queue_id], (one.group, one.topic, queue_id)
+            floor = next(iter(cursor.open), cursor.next)
+            if floor != cursor.committed == (self.offsets.query(*place) or 0) and self.offsets.commit(*place, floor):
+                cursor.committed = floor

@@ -1,0 +1,188 @@
+"""Lite topics on the wire: names, headers and bodies, and the queue that a lite topic's messages go to.
+
+Source: ref:features#lite; `LiteUtil`, `LiteShardingImpl`, `LiteSubscriptionDTO`.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Literal
+
+from msgspec import field
+
+from trmq.wire.bodies.base import Body
+from trmq.wire.bodies.report import OffsetWrapper, TopicOffset
+from trmq.wire.headers.base import Header, Int32, Int64
+
+BIND_TOPIC, MODEL, WILDCARD = "lite.bind.topic", "lite.sub.model", "lite.sub.wildcard"
+RESET_ON_TAKEOVER, RESET_ON_UNSUBSCRIBE = "lite.sub.reset.offset.exclusive", "lite.sub.reset.offset.unsubscribe"
+"""Attributes of a group."""
+EXPIRATION = "lite.topic.expiration"
+"""An attribute of a parent topic, in minutes."""
+POLICY_LAST, POLICY_MIN, POLICY_MAX = range(3)
+NAME_CHARS_MAX = 128
+_NAME = re.compile(rf"[^$,\s\x00-\x1f]{{1,{NAME_CHARS_MAX}}}")
+
+
+def check_lite_topic(name: str) -> str | None:
+    """The complaint about an invalid name. Apache uses `$` and `,` as separators."""
+    if _NAME.fullmatch(name):
+        return None
+    return f"lite topic {name[:80]!r} is illegal: use 1 to {NAME_CHARS_MAX} characters without `$`, commas and spaces"
+
+
+def lmq_name(topic: str, name: str) -> str:
+    """Apache's name for the queue of a lite topic."""
+    return f"%LMQ%${topic}${name}"
+
+
+def lite_shard(name_hash: int, count: int) -> int:
+    """Which of a route's `count` queues gets the lite topic with this `java_hash`: the jump consistent hash, as Guava computes it."""
+    state, chosen = name_hash, 0
+    while True:
+        state = (state * 2862933555777941757 + 1) % (1 << 64)
+        following = int((chosen + 1) / (((state >> 33) + 1) / (1 << 31)))
+        if following >= count:
+            return chosen
+        chosen = following
+
+
+class PopLiteMessage(Header):
+    """200070. Times are in ms. The answer has a `PopMessageResponse`; its `order_count_info` has one retry count for each message."""
+
+    client_id: str
+    consumer_group: str
+    topic: str
+    max_msg_num: Int32
+    invisible_time: Int64
+    poll_time: Int64
+    born_time: Int64 = 0
+
+
+class NotifyUnsubscribeLite(Header):
+    """200073, from the broker: another client has taken over an exclusive lite topic."""
+
+    lite_topic: str
+    consumer_group: str
+    client_id: str
+
+
+class OffsetOption(Body):
+    type: Literal["POLICY", "OFFSET", "TAIL_N", "TIMESTAMP"]
+    value: Int64 = 0
+
+
+class LiteSubscription(Body):
+    action: Literal["PARTIAL_ADD", "PARTIAL_REMOVE", "COMPLETE_ADD", "COMPLETE_REMOVE"]
+    client_id: str = ""
+    group: str = ""
+    topic: str = ""
+    lite_topic_set: list[str] | None = None
+    offset_option: OffsetOption | None = None
+
+
+class LiteSubscriptions(Body):
+    """Body of 200071."""
+
+    subscription_set: list[LiteSubscription] = field(default_factory=list)
+
+
+# --- administration
+
+
+class GetParentTopicInfo(Header):
+    """200075."""
+
+    topic: str
+
+
+class GetLiteTopicInfo(Header):
+    """200076."""
+
+    parent_topic: str
+    lite_topic: str
+
+
+class GetLiteClientInfo(Header):
+    """200077."""
+
+    parent_topic: str
+    group: str
+    client_id: str
+    max_count: Int32 = 1000
+
+
+class GetLiteGroupInfo(Header):
+    """200078."""
+
+    group: str
+    lite_topic: str | None = None
+    top_k: Int32 = 0
+
+
+class TriggerLiteDispatch(Header):
+    """200079."""
+
+    group: str
+    client_id: str | None = None
+
+
+class BrokerLiteInfo(Body):
+    store_type: str
+    max_lmq_num: int
+    current_lmq_num: int
+    lite_subscription_count: int
+    order_info_count: int
+    cq_table_size: int
+    offset_table_size: int
+    event_map_size: int
+    topic_meta: dict[str, int]
+    group_meta: dict[str, list[str]]
+
+
+class ParentTopicInfo(Body):
+    topic: str
+    ttl: int
+    lmq_num: int
+    lite_topic_count: int
+    groups: list[str] | None = None
+
+
+class ClientGroup(Body):
+    client_id: str
+    group: str
+
+
+class LiteTopicInfo(Body):
+    parent_topic: str
+    lite_topic: str
+    subscriber: list[ClientGroup]
+    topic_offset: TopicOffset
+    sharding_to_broker: bool
+
+
+class LiteClientInfo(Body):
+    parent_topic: str
+    group: str
+    client_id: str
+    last_access_time: int = -1
+    last_consume_time: int = 0
+    lite_topic_count: int = -1
+    lite_topic_set: list[str] | None = None
+
+
+class LiteLag(Body):
+    lite_topic: str
+    lag_count: int
+    earliest_unconsumed_timestamp: int
+
+
+class LiteGroupInfo(Body):
+    group: str
+    parent_topic: str
+    lite_topic: str | None = None
+    earliest_unconsumed_timestamp: int = -1
+    total_lag_count: int = 0
+    lite_topic_offset_wrapper: OffsetWrapper | None = None
+    lag_count_top_k: list[LiteLag] | None = None
+    lag_timestamp_top_k: list[LiteLag] | None = None

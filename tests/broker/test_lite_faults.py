@@ -1,0 +1,148 @@
+"""Lite topics over restarts, full disks, deletions, retention and failovers. The cache is tiny, so the key index must know everything."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from broker.harness import running
+from broker.lite_helpers import control, create_group, create_topic, drain, pop, prepared, send
+from failover.group import group
+from trmq.broker.lite import index
+from trmq.errors import DiskFull
+from trmq.message import LITE_TOPIC
+from trmq.sim.world import World
+from trmq.wire.codes import RequestCode, ResponseCode
+
+KINDS = pytest.mark.parametrize("kind", [{}, {"wildcard": "true"}], ids=["named", "wildcard"])
+
+
+@pytest.fixture(autouse=True)
+def tiny_cache(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(index, "CACHED_MAX", 12)
+
+
+@pytest.mark.slow
+@KINDS
+async def test_each_message_comes_once_and_in_order_over_stops_kills_and_power_cuts(
+    autojump_clock: MockClock, seed: int, kind: dict[str, str]
+) -> None:
+    world, dice, names = World(seed), random.Random(seed), [f"s{i}-" for i in range(20)]
+    sent: list[str] = []
+    seen: list[str] = []
+    endings: list[Any] = ["kill", "power", None, "kill"]
+    for ending in endings:
+        async with running(world, flush_disk_type="SYNC_FLUSH", max_hash_slot_num=20, max_index_num=300) as lab:
+            client = await lab.client() if sent else await prepared(await lab.client(), **kind)
+            await control(client, *names)
+            for _ in range(4):
+                for name in dice.choices(names, k=10):
+                    sent.append(f"{name}{chr(0x100 + len(sent))}")
+                    await send(client, sent[-1], queue_id=dice.randrange(4))
+                seen += await drain(client, dice.randrange(12))
+            await pop(client, maxMsgNum=3)
+            await trio.sleep(dice.choice([0, 11]))
+            if ending is not None:
+                world.host("broker").crash(ending)
+    async with running(world, max_hash_slot_num=20, max_index_num=300) as lab:
+        client = await lab.client()
+        await control(client, *names)
+        seen += await drain(client)
+        assert sorted(seen, key=lambda body: body[:-1]) == sorted(sent)
+        assert len(lab.broker.lite.index._cache) <= 12
+        assert len(lab.broker.store.queues()) == 5
+        if kind:
+            assert sum(lab.broker.offsets.queues_of("g", "T").values()) == len(sent)
+
+
+async def test_a_refused_commit_uses_up_no_offset(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    def full() -> int:
+        raise DiskFull("full")
+
+    async with running() as lab:
+        client = await prepared(await lab.client())
+        await send(client, "a0")
+        with monkeypatch.context() as patch:
+            patch.setattr(lab.broker.store.log, "commit", full)
+            assert (await client.send("T", b"lost", {LITE_TOPIC: "a"})).code == ResponseCode.SERVICE_NOT_AVAILABLE
+        await send(client, "b0", "a1")
+        await control(client, "a")
+        assert [got[1:3] for got in await pop(client)] == [(0, "a0"), (1, "a1")]
+
+
+@KINDS
+async def test_a_deleted_topic_or_group_leaves_no_position(autojump_clock: MockClock, kind: dict[str, str]) -> None:
+    async with running() as lab:
+        client = await prepared(await lab.client(), **kind)
+        await send(client, "a0", "a1", "b0")
+        await control(client, "a")
+        assert await drain(client, 2) == ["a0", "a1"]
+        await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
+        await create_topic(client)
+        await send(client, "a5")
+        for _ in range(2):
+            await control(client, "a", "b")
+            assert await drain(client) == ["a5"]
+            await control(client, action="COMPLETE_REMOVE")
+            await client.ask(RequestCode.DELETE_SUBSCRIPTIONGROUP, {"groupName": "g"})
+            await create_group(client, **kind)
+
+
+async def test_a_group_goes_on_at_the_first_message_that_retention_has_left(autojump_clock: MockClock) -> None:
+    async with running(mapped_file_size_commit_log=1 << 16, max_message_size=1 << 15) as lab:
+        client = await prepared(await lab.client())
+        await send(client, "a0", "a1", "a2", "gone0")
+        await control(client, "a", "gone")
+        await pop(client, maxMsgNum=1, invisibleTime=1_000)
+        for _ in range(4):
+            await client.send("Filler", bytes(30_000))
+        await send(client, "a3", "a4")
+        await trio.sleep(11)
+        await lab.broker.store_service.clean_expired(lab.broker.now_ms() + 10**10, at_once=True)
+        assert lab.broker.store.min_phy > 0
+        assert await drain(client) == ["a3", "a4"]
+
+
+async def test_a_damaged_lite_topic_is_refused_and_holds_up_no_other(autojump_clock: MockClock) -> None:
+    world = World(3)
+    async with running(world) as lab:
+        await send(await prepared(await lab.client()), "a0", "b0")
+    async with running(world) as lab:
+        lab.disk.flip(f"commitlog/{0:020d}", 5)
+        client = await lab.client()
+        await control(client, "a", "b")
+        assert "trmq store check" in str((await client.send("T", b"x", {LITE_TOPIC: "a"})).remark)
+        with pytest.raises(AssertionError, match="trmq store check"):
+            await pop(client)
+        assert [got.body for got in await pop(client)] == ["b0"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["vote", "controller"])
+async def test_a_new_master_continues_and_a_truncated_one_forgets_its_tail(autojump_clock: MockClock, mode: str) -> None:
+    async with group(mode) as brokers:
+        first = await brokers.master()
+        client = await prepared(await brokers.client(first))
+        await send(client, "a0", "a1", "a2")
+        await control(client, "a")
+        assert await drain(client, 1) == ["a0"]
+        brokers.cut(first)
+        for name in "a", "a", "b":
+            await client.send("T", b"lost", {LITE_TOPIC: name, "WAIT": "false"})
+        second = await brokers.master(but=first, within=60)
+        brokers.lab.world.net.heal()
+        await brokers.settled()
+        client = await brokers.client(second)
+        await send(client, "a3", "b0")
+        await control(client, "a")
+        assert await drain(client, 1) == ["a1"]
+        target = {"brokerId": str(brokers[first].config.broker_id)}
+        assert (await client.ask(RequestCode.TRMQ_TRANSFER_MASTER, target)).code == 0
+        assert await brokers.master(but=second) == first
+        client = await brokers.client(first)
+        await control(client, "a", "b")
+        assert [got[1:3] for got in await pop(client)] == [(2, "a2"), (3, "a3"), (0, "b0")]
