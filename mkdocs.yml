@@ -69,6 +69,8 @@ nav:
       - how-to/message-trace.md
       - how-to/access.md
       - how-to/tls.md
+      - how-to/dead-letters.md
+      - how-to/administration.md
       - how-to/errors.md
       - how-to/testing.md
       - testing-with-the-simulator.md

@@ -1,6 +1,6 @@
 # Generated from the Trio client by `python tests/sync_stub.py`. Do not edit.
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Generic, Literal, Self, Unpack, overload
 
@@ -13,6 +13,7 @@ from trmq.client.admin_groups import QueueProgress
 from trmq.client.admin_topics import QueueStats
 from trmq.client.client import Format
 from trmq.client.consuming import Topics
+from trmq.client.dead_letters import DeadLetter, Resent
 from trmq.client.delivery import V
 from trmq.client.health_check import Health
 from trmq.client.messages import Body, Message, MessageOptions, Received, SendResult
@@ -220,6 +221,14 @@ class Admin:
 
         Resume a transaction only once: if it has committed since, it would commit again. Raises `RemoteRefused` for any other message."""
 
+    def dead_letters_of(
+        self, group: str, *, ids: Collection[str] = ..., topic: str | None = None, since_ms: int = 0, until_ms: int = ...
+    ) -> DeadLetters:
+        """The group's dead letters, to iterate over and to resend. Reading them changes nothing.
+
+        `ids`: only those with such a `message_id` or `offset_message_id`. `topic`: only those that came from this topic. `since_ms` and
+        `until_ms`: only those that became dead letters in this time, both inclusive."""
+
     def messages_by_key(self, topic: str, key: str, *, max_count: int = 64, begin_ms: int = 0, end_ms: int = ...) -> list[Received]:
         """The messages that have this key, oldest first. The store times `begin_ms` and `end_ms` are inclusive.
 
@@ -241,8 +250,10 @@ class Admin:
     def groups(self) -> dict[str, dict[str, Any]]:
         """Settings of every consumer group, by name."""
 
-    def create_group(self, group: str, *, cluster: str | None = None, **settings: Any) -> None:
-        """Create or change a group on every master. `settings` use the protocol's names (`retryMaxTimes=3`); other settings stay."""
+    def create_group(self, group: str, *, cluster: str | None = None, retry_delays: Sequence[float] | None = None, **settings: Any) -> None:
+        """Create or change a group on every master. `settings` use the protocol's names (`retryMaxTimes=3`); other settings stay.
+
+        `retry_delays`: the seconds before the first retry, the second, and so on. The last one repeats. Empty: the delay levels."""
 
     def delete_group(self, group: str, *, clean_offsets: bool = True, cluster: str | None = None) -> None:
         """Delete a group on every master, with its offsets, retry and dead-letter topics. Raises `ConnectionLost` if a master is down."""
@@ -265,6 +276,12 @@ class Admin:
         The broker notifies online consumers. The offsets of an offline group are stored directly. Without `force`, offsets only move back.
         Raises `ConnectionLost`, and moves nothing, while a master of the topic is down.
         """
+
+    def clone_offsets(self, source: str, target: str, topic: str) -> dict[MessageQueue, int]:
+        """Move the group `target` to the offsets that `source` has in the topic, and return them. Its consumers may be online.
+
+        A queue in which `source` has no offset stays. Raises `ConfigError` if it has none at all, `RemoteRefused` if `target` does not
+        exist, and `ConnectionLost` while a master of the topic is down."""
 
     def topics(self) -> list[str]:
         """The names of all topics, sorted. System topics are included."""
@@ -763,6 +780,18 @@ class Consumer(Generic[V]):
     def __exit__(self, *error: object) -> None: ...
     def close(self) -> None:
         """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
+
+class DeadLetters:
+    """The dead letters that a group had at the first step of the iteration: broker by broker, oldest first. See `Admin.dead_letters_of`."""
+
+    def __iter__(self) -> Self: ...
+    def __next__(self) -> DeadLetter: ...
+    def resend(self, letter: DeadLetter, *, to_origin: bool = False, again: bool = False, dry_run: bool = False) -> Resent:
+        """Have the group get the message again, with all its retries. A failure is returned, not raised.
+
+        `to_origin`: send it to its original topic, where every group gets it. `again`: send it even if it was resent before. `dry_run`:
+        make all checks, and send nothing.
+        """
 
 class PendingSend:
     """The handle of a message that `Producer.enqueue` has put into the buffer."""

@@ -15,14 +15,16 @@ pytestmark = pytest.mark.slow
 
 VERBS = {
     "topic": ["list", "create", "show", "delete"],
-    "group": ["list", "create", "show", "reset", "delete"],
-    "message": ["get", "query", "resume"],
+    "group": ["list", "create", "show", "reset", "clone", "delete"],
+    "message": ["get", "query", "resume", "trace"],
     "cluster": ["list"],
     "ha": ["status", "promote", "demote", "transfer", "elect", "forget", "controllers", "epochs"],
     "store": ["check", "resync", "tail"],
     "demo": ["failover"],
     "config": ["show", "keys"],
     "spec": ["list", "show"],
+    "user": ["list", "create", "update", "delete", "allow", "deny", "revoke", "show"],
+    "dlq": ["list", "show", "resend", "export"],
 }
 PLAIN = ["serve", "namesrv", "dev", "produce", "consume", "bench", "sim"]
 

@@ -117,13 +117,18 @@ def test_both_forms_of_a_header_say_the_same() -> None:
 # -------------------------------------------------------------------------------------------------------------------- frames
 
 
+def of_our_version(frame: bytes) -> bytes:
+    """The recorded frames name the release 5.4.0, and ours name 5.5.0."""
+    return frame[:11] + (513).to_bytes(2) + frame[13:] if frame[4] else frame.replace(b'"version":493', b'"version":513')
+
+
 @pytest.mark.parametrize("key", [key for key in FRAMES if key.startswith("send_") and not key.startswith("send_ok")])
 def test_requests_are_encoded_as_java_does(key: str) -> None:
     command = decode(FRAMES[key])
     again = encode_request(
         command.code, command.opaque, command.ext, command.body, oneway=command.is_oneway, serialize=command.serialize, language="JAVA"
     )
-    assert again == FRAMES[key]
+    assert again == of_our_version(FRAMES[key])
 
 
 @pytest.mark.parametrize("form", FORMS)
@@ -141,11 +146,11 @@ def test_answers_are_encoded_as_java_does(form: str) -> None:
     def to(opaque: int) -> Command:
         return Command(code=310, opaque=opaque, serialize=FORMS[form])
 
-    assert send_ok(to(5), 0, "7F00000100002A9F00000000000004D2", 3, 7, "7F0000010001") == FRAMES[f"send_ok/{form}"]
-    assert pull_answer(to(6), 0, "FOUND", 1, 33, 2, 99, [b"\1\2", b"\3"], 3) == FRAMES[f"pull_found/{form}"]
+    assert send_ok(to(5), 0, "7F00000100002A9F00000000000004D2", 3, 7, "7F0000010001") == of_our_version(FRAMES[f"send_ok/{form}"])
+    assert pull_answer(to(6), 0, "FOUND", 1, 33, 2, 99, [b"\1\2", b"\3"], 3) == of_our_version(FRAMES[f"pull_found/{form}"])
     error = decode(FRAMES[f"error/{form}"])
     ours = encode_response(to(8), 17, remark=error.remark)
-    assert ours.replace(b'"extFields":{},', b"")[8:] == FRAMES[f"error/{form}"][8:]  # Java leaves an absent header's fields out
+    assert ours.replace(b'"extFields":{},', b"")[8:] == of_our_version(FRAMES[f"error/{form}"])[8:]  # Java omits absent fields
     empty = decode(FRAMES[f"heartbeat_empty/{form}"])
     assert (empty.code, empty.ext, empty.body, empty.version) == (34, {}, b"", 493)
 

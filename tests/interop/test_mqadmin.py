@@ -1,16 +1,11 @@
-"""Apache's own `mqadmin` 5.4.0 against trmq: each command does what it says and prints what an operator expects.
+"""Apache's own `mqadmin` against trmq: each command does what it says and prints what an operator expects.
 
 One JVM runs all commands (a start costs a second); the consumer and the producer they look at are real Java clients too.
 """
 
 from __future__ import annotations
 
-import json
-import os
-import queue
 import re
-import subprocess
-import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -20,67 +15,10 @@ from pathlib import Path
 import pytest
 
 from . import jvm
-from .cluster import Cluster, Group
+from .cluster import Cluster
+from .mqadmin import Mqadmin
 
 _names = count(1)
-NOISE = " |-"
-"""Marks the logging library's own status lines."""
-
-
-class Mqadmin:
-    """`mqadmin("topicList", "-c")` returns what the command printed; a Java exception in it fails the test."""
-
-    def __init__(self, cluster: Group, folder: Path) -> None:
-        folder.mkdir(parents=True, exist_ok=True)
-        self.process = subprocess.Popen(
-            [
-                "java",
-                "-Xmx512m",
-                *jvm.QUICK,
-                f"-Duser.home={folder}",
-                f"-Drocketmq.home.dir={folder}",
-                "-cp",
-                f"{jvm.classes()}:{jvm.jars()}/*",
-                "Mqadmin",
-            ],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            text=True,
-            cwd=folder,
-            env=dict(os.environ, ROCKETMQ_HOME=str(folder), NAMESRV_ADDR=cluster.name_server, LC_ALL="C.UTF-8"),
-        )
-        self.answers: queue.Queue[str | None] = queue.Queue()
-        threading.Thread(target=self._read, daemon=True).start()
-        assert self.answers.get(timeout=60) == '{"ready":true}'
-
-    def _read(self) -> None:
-        assert self.process.stdout is not None
-        for line in self.process.stdout:
-            if line.startswith("{"):
-                self.answers.put(line.strip())
-        self.answers.put(None)
-
-    def __call__(self, *words: str, fails: bool = False) -> str:
-        assert self.process.stdin is not None
-        self.process.stdin.write(json.dumps(words) + "\n")
-        self.process.stdin.flush()
-        answer = self.answers.get(timeout=60)
-        assert answer is not None, "mqadmin's JVM ended"
-        text = "\n".join(line for line in json.loads(answer)["ok"].splitlines() if NOISE not in line)
-        assert ("Exception" in text) == fails, text
-        return text
-
-    def close(self) -> None:
-        assert self.process.stdin is not None
-        assert self.process.stdout is not None
-        self.process.stdin.close()
-        try:
-            self.process.wait(20)
-        except subprocess.TimeoutExpired:
-            self.process.kill()
-            self.process.wait()
-        self.process.stdout.close()
 
 
 @pytest.fixture(scope="module")
@@ -237,10 +175,10 @@ def test_a_reset_group_gets_everything_again(mqadmin: Mqadmin, java: jvm.Driver,
 
 def test_the_broker_itself(mqadmin: Mqadmin, broker: str) -> None:
     row = column(mqadmin("clusterList"), "DefaultCluster", "broker-a")
-    assert row[2:5] == ["0", broker, "V5_4_0"]
+    assert row[2:5] == ["0", broker, "V5_5_0"]
     assert row[-1] == "true"
     status = mqadmin("brokerStatus", "-b", broker)
-    assert column(status, "brokerVersionDesc")[2] == "V5_4_0"
+    assert column(status, "brokerVersionDesc")[2] == "V5_5_0"
     for key in ("commitLogDirCapacity", "putTps", "getTransferredTps", "scheduleMessageOffset_18", "msgPutTotalTodayNow", "putLatency999"):
         assert column(status, key)[1] == ":"
     assert column(mqadmin("getBrokerConfig", "-b", broker), "brokerName")[2] == "broker-a"

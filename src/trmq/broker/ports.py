@@ -18,6 +18,7 @@ from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 
 from .access.gate import Gate, admin_codes
+from .declined import not_supported
 from .offset_guard import ConnectionHistory
 from .pending_acks import Stored
 from .requests import REQUESTS
@@ -70,7 +71,7 @@ class VipPort(MainPort):
 
 
 def _not_supported(command: Command) -> bytes:
-    return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, remark=f" request type {command.code} not supported")
+    return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, remark=not_supported(command.code))
 
 
 def _guarded(port: MainPort) -> Service:

@@ -1,4 +1,4 @@
-"""The table of requests. A new request needs a handler and one line here. The broker answers other codes with REQUEST_CODE_NOT_SUPPORTED.
+"""The table of requests. A new request needs a handler and one line here. The broker answers other codes as `declined.py` says.
 
     codes       names in `RequestCode`, with commas between them
     headers     the header class that the handler decodes, by its name in the handler's module; one for each code; `-` for none
@@ -144,6 +144,7 @@ TRMQ_CHANGE_ROLE                         ChangeRole                  replica.cha
 TRMQ_TRANSFER_MASTER                     TransferMaster              failover.transfer                 master both Update:cluster steps
 NOTIFY_BROKER_ROLE_CHANGED               -                           failover.role_changed             any    both Update:anyone  now
 GET_BROKER_EPOCH_CACHE                   -                           failover.epochs                   any    both Get:cluster    steps
+RESET_MASTER_FLUSH_OFFSET                -                           replica.reset_flush_offset        any    both Update:cluster steps
 GET_BROKER_HA_STATUS                     -                           replica.ha_status                 any    both Get:cluster    steps
 """
 SMALL_TABLE_MAX = 1_000

@@ -29,6 +29,7 @@ from trmq.message import (
     REPLY_TOPIC_SUFFIX,
     RETRY_PREFIX,
     REVIVE_TOPIC_PREFIX,
+    ROCKSDB_TOPICS,
     SCHEDULE_TOPIC,
     SELF_TEST_TOPIC,
     TIMER_TOPIC,
@@ -72,6 +73,7 @@ def system_topics(config: BrokerConfig) -> list[TopicConfig]:
         queues(HALF_TOPIC, 1),
         queues(OP_HALF_TOPIC, 1),
         queues(TIMER_TOPIC, 1),
+        *(queues(topic, 1) for topic in ROCKSDB_TOPICS),
     ]
     if config.auto_create_topic_enable:
         topics.append(queues(AUTO_CREATE_TOPIC, config.default_topic_queue_nums, INHERIT | READ | WRITE))

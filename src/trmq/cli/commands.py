@@ -29,6 +29,7 @@ VERBS = {
 NOUN_HELP = {
     "topic": "Create, list, describe and delete topics.",
     "group": "Consumer groups: subscriptions, lag, offsets.",
+    "dlq": "Dead letters of a group: list, show, resend, export.",
     "message": "Look messages up by id or key.",
     "user": "Users and their policies (access control).",
     "cluster": "The brokers registered at the name server.",
@@ -50,6 +51,7 @@ NOUNS: dict[str, dict[str, str]] = {
         "create": "Create a consumer group or change its settings.",
         "show": "Members, offsets and lag of a group.",
         "reset": "Set the group's offsets of a topic: earliest, latest or a time.",
+        "clone": "Give a group the offsets of another group.",
         "delete": "Delete a consumer group.",
     },
     "message": {
@@ -67,6 +69,12 @@ NOUNS: dict[str, dict[str, str]] = {
         "deny": "Deny a user actions on a resource.",
         "revoke": "Remove a user's entry for a resource.",
         "show": "The policy entries of a user, or of all.",
+    },
+    "dlq": {
+        "list": "The dead letters of a group.",
+        "show": "One dead letter with its body and properties.",
+        "resend": "Have the group get its dead letters again.",
+        "export": "Print dead letters as JSON lines.",
     },
     "cluster": {"list": "Brokers, addresses, versions and rates."},
     "ha": {

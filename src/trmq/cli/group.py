@@ -1,4 +1,4 @@
-"""`trmq group`: create, list, show (lag), reset offsets, delete."""
+"""`trmq group`: create, list, show (lag), reset and clone offsets, delete."""
 
 from __future__ import annotations
 
@@ -42,6 +42,7 @@ def create_group(
     group: str,
     *,
     retries: int | None = None,
+    retry_delays: str | None = None,
     broadcast: Change = None,
     enabled: Change = None,
     cluster: str | None = None,
@@ -55,17 +56,28 @@ def create_group(
     ----------
     retries
         Redeliveries before a message goes to the dead letters (retryMaxTimes). [new group: 16]
+    retry_delays
+        Seconds before the first retry, the second, and so on: 1,10,60. The last one repeats. [new group: levels]
     broadcast
         Whether broadcasting is allowed. [new group: True]
     enabled
         Whether the group may consume at all. [new group: True]
     """
+    delays = None if retry_delays is None else _seconds(retry_delays)
 
     async def work(mq: Client) -> None:
         settings = {"retryMaxTimes": retries, "consumeBroadcastEnable": broadcast, "consumeEnable": enabled}
-        await mq.admin.create_group(group, cluster=cluster, **{name: value for name, value in settings.items() if value is not None})
+        given = {name: value for name, value in settings.items() if value is not None}
+        await mq.admin.create_group(group, cluster=cluster, retry_delays=delays, **given)
 
     return with_client(work, namesrv)
+
+
+def _seconds(text: str) -> list[float]:
+    try:
+        return [] if text == "levels" else [float(part) for part in text.split(",")]
+    except ValueError:
+        raise ConfigError(f"--retry-delays {text}: give seconds with commas between them, such as 1,10,60, or the word levels") from None
 
 
 def show_group(group: str, *, topic: str | None = None, namesrv: NameServer = None, output: Format = Output.table) -> int:
@@ -96,7 +108,7 @@ def show_group(group: str, *, topic: str | None = None, namesrv: NameServer = No
                 empty="no member is online",
             )
             if dead := await mq.admin.dead_letters(group):
-                print(f"dead letters: {dead} (trmq consume {DLQ_PREFIX}{group} --peek)")
+                print(f"dead letters: {dead} (trmq dlq list {group})")
         return None
 
     return with_client(work, namesrv)
@@ -123,6 +135,20 @@ def reset_group(group: str, topic: str, to: str, *, yes: bool = False, namesrv: 
         moved = await mq.admin.reset_offset(group, topic, to_ms=ms)
         show([{"broker": q.broker_name, "queue": q.queue_id, "offset": offset} for q, offset in sorted(moved.items())], output)
         return None
+
+    return with_client(work, namesrv)
+
+
+def clone_group(
+    source: str, target: str, topic: str, *, yes: bool = False, namesrv: NameServer = None, output: Format = Output.table
+) -> int:
+    """Give the group TARGET the offsets that SOURCE has in a topic; needs --yes. (mqadmin cloneGroupOffset)"""
+    if not yes:
+        raise ConfigError(f"moving {target} on {topic} skips or repeats messages; add --yes to do it")
+
+    async def work(mq: Client) -> None:
+        moved = await mq.admin.clone_offsets(source, target, topic)
+        show([{"broker": q.broker_name, "queue": q.queue_id, "offset": offset} for q, offset in sorted(moved.items())], output)
 
     return with_client(work, namesrv)
 

@@ -2,6 +2,7 @@
 
 from .client import Client, connect, parse_name_servers
 from .consumer import Consumer
+from .dead_letters import DeadLetter, DeadLetters
 from .delivery import Delivery
 from .filters import Sql
 from .health_check import Health
@@ -18,6 +19,8 @@ from .transaction import Transaction
 __all__ = [
     "Client",
     "Consumer",
+    "DeadLetter",
+    "DeadLetters",
     "Delivery",
     "FromWhere",
     "Health",

@@ -10,14 +10,18 @@ Source: `DefaultMQAdminExtImpl`, `MQClientAPIImpl`; ref:protocol#11.1, #11.6.
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from trmq.errors import MessageIllegal
 from trmq.message import CHECK_MAX_TOPIC, TRACE_TOPIC, decode_message_id
 from trmq.wire.codes import RequestCode
+from trmq.wire.names import check_group
 from trmq.wire.trace import FIELDS, TraceRecord, decode_trace
 
-from .admin_cluster import BrokerInfo
+from .admin_cluster import BrokerInfo, require
 from .admin_groups import GroupAdmin, QueueProgress
 from .admin_topics import QueueStats
+from .dead_letters import DeadLetters, Selection
 from .key_query import QUERY_TIMEOUT, KeyQuery
 from .messages import Received, decode_received
 
@@ -69,6 +73,24 @@ class Admin(GroupAdmin):
         group = {info.broker_name for info in brokers if info.address == stored_at}
         master = next((info.address for info in brokers if info.broker_name in group and not info.broker_id), (ip, port))
         await self._instance.ask(master, RequestCode.RESUME_CHECK_HALF_MESSAGE, {"topic": CHECK_MAX_TOPIC, "msgId": offset_message_id})
+
+    def dead_letters_of(
+        self, group: str, *, ids: Collection[str] = (), topic: str | None = None, since_ms: int = 0, until_ms: int = (1 << 63) - 1
+    ) -> DeadLetters:
+        """The group's dead letters, to iterate over and to resend. Reading them changes nothing.
+
+        `ids`: only those with such a `message_id` or `offset_message_id`. `topic`: only those that came from this topic. `since_ms` and
+        `until_ms`: only those that became dead letters in this time, both inclusive.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq:
+        ...         print([letter.body async for letter in mq.admin.dead_letters_of("billing", topic="orders")])
+        >>> trio.run(main)
+        []
+        """
+        require(check_group(group))
+        selection = Selection(frozenset([ids] if isinstance(ids, str) else ids), topic, since_ms, until_ms)
+        return DeadLetters(self._instance, self, group, selection)
 
     async def _broker_at(self, address: str) -> str:
         return next((info.broker_name for info in await self.cluster() if info.address == address), address)

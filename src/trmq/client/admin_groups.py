@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import attrs
 
-from trmq.errors import RouteNotFound
+from trmq.errors import ConfigError, RouteNotFound, TrmqError
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue
 from trmq.wire import fastjson
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.names import check_group
+from trmq.wire.retry_policy import listed_policy
 
 from .admin_cluster import require
 from .admin_topics import TopicAdmin
 from .offset_reset import OffsetReset
+from .offsets import BrokerOffsets
 from .options import whole_ms
 
+DELAY_S_MAX = 365 * 86_400
 NEW_GROUP = {
     "brokerId": 0,
     "consumeBroadcastEnable": True,
@@ -56,12 +60,16 @@ class GroupAdmin(TopicAdmin):
             found |= fastjson.loads(answer.body).get("subscriptionGroupTable") or {}
         return dict(sorted(found.items()))
 
-    async def create_group(self, group: str, *, cluster: str | None = None, **settings: Any) -> None:
+    async def create_group(
+        self, group: str, *, cluster: str | None = None, retry_delays: Sequence[float] | None = None, **settings: Any
+    ) -> None:
         """Create or change a group on every master. `settings` use the protocol's names (`retryMaxTimes=3`); other settings stay.
+
+        `retry_delays`: the seconds before the first retry, the second, and so on. The last one repeats. Empty: the delay levels.
 
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
-        ...         await mq.admin.create_group("billing", retryMaxTimes=3)
+        ...         await mq.admin.create_group("billing", retryMaxTimes=3, retry_delays=[1, 30])
         ...         print((await mq.admin.groups())["billing"]["retryMaxTimes"])
         ...         for topic in ("orders", "%DLQ%billing"):
         ...             await mq.admin.create_topic(topic, queues=1)
@@ -81,6 +89,10 @@ class GroupAdmin(TopicAdmin):
         False
         """
         require(check_group(group))
+        if retry_delays is not None:
+            if not all(0 <= delay <= DELAY_S_MAX for delay in retry_delays):
+                raise ConfigError(f"retry_delays={retry_delays}: give seconds from 0 to {DELAY_S_MAX}")
+            settings["groupRetryPolicy"] = listed_policy([round(delay * 1000) for delay in retry_delays])
         defaults = {**NEW_GROUP, "groupName": group}
         for address in await self._available_masters(cluster, f"group {group}"):
             answer = await self._instance.ask(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
@@ -148,6 +160,18 @@ class GroupAdmin(TopicAdmin):
         except RouteNotFound:
             return 0
 
+    async def _retry_obstacle(self, group: str) -> str | None:
+        """Why the group would not get a message that is sent to its retry topic, or None."""
+        topic, remedy = RETRY_PREFIX + group, "resend to the original topic (to_origin, --to-origin)"
+        answers = await self._groups.ask(await self._broker_groups(), RequestCode.QUERY_TOPIC_CONSUME_BY_WHO, {"topic": topic})
+        if not any(group in (fastjson.loads(answer.body).get("groupList") or ()) for answer in answers.values()):
+            return f"no consumer has read {topic}, and a SimpleConsumer never does: start a consumer of the group, or {remedy}"
+        for member in (await self.members(group))[:1]:
+            with suppress(TrmqError):  # not every client reports its state
+                if (await self.running_info(group, member["clientId"])).get("properties", {}).get("PROP_CONSUMEORDERLY") == "true":
+                    return f"group {group} consumes in order, so a broker makes its retries dead letters: stop its consumers, or {remedy}"
+        return None
+
     async def reset_offset(self, group: str, topic: str, *, to_ms: float, force: bool = True) -> dict[MessageQueue, int]:
         """Move the group to a time in every queue: ms since the epoch, -1 for the end, 0 for the beginning. Returns the new offsets.
 
@@ -158,6 +182,34 @@ class GroupAdmin(TopicAdmin):
         route = await self.route(topic)
         masters = self._groups.every_master(route.brokers, self._groups.gone(route))
         return await OffsetReset(self._instance, group, route, ms, force).run(masters)
+
+    async def clone_offsets(self, source: str, target: str, topic: str) -> dict[MessageQueue, int]:
+        """Move the group `target` to the offsets that `source` has in the topic, and return them. Its consumers may be online.
+
+        A queue in which `source` has no offset stays. Raises `ConfigError` if it has none at all, `RemoteRefused` if `target` does not
+        exist, and `ConnectionLost` while a master of the topic is down.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_topic("orders", queues=1)
+        ...         await producer.send("orders", b"o-17")
+        ...         for group in ("billing", "billing-v2"):
+        ...             await mq.admin.create_group(group)
+        ...         await mq.admin.reset_offset("billing", "orders", to_ms=-1)
+        ...         print(*(await mq.admin.clone_offsets("billing", "billing-v2", "orders")).values())
+        >>> trio.run(main)
+        1
+        """
+        route = await self.route(topic)
+        self._groups.every_master(route.brokers, self._groups.gone(route))
+        stored, offsets = BrokerOffsets(self._instance, source), {}
+        for stats in await self.topic_stats(topic):
+            if stats.queue in route.subscribe and (offset := await stored.read(stats.queue)) is not None:
+                offsets[stats.queue] = min(max(offset, stats.min_offset), stats.max_offset)
+        if not offsets:
+            raise ConfigError(f"group {source} has no offsets in topic {topic}: check both names")
+        await OffsetReset(self._instance, target, route, -1, True).move(offsets)
+        return offsets
 
 
 def _progress(queue: MessageQueue, stats: Mapping[str, Any]) -> QueueProgress:

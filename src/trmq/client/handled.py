@@ -28,7 +28,7 @@ Digest = tuple[int, int]
 ADDED_ON_THE_WAY = frozenset(
     {names.CLUSTER, names.MSG_REGION, names.TRACE_ON, names.WAIT, names.DELAY, names.REAL_TOPIC, names.REAL_QID}
     | {names.RETRY_TOPIC, names.ORIGIN_MESSAGE_ID, names.RECONSUME_TIME, names.MAX_RECONSUME_TIMES}
-    | {names.TIMER_OUT_MS, names.TIMER_ROLL_TIMES, "TIMER_ENQUEUE_MS", "TIMER_DEQUEUE_MS"}
+    | names.TIMER_PROPERTIES
 )
 """The properties in which the copies and retries of one message may differ."""
 

@@ -1,6 +1,8 @@
-"""`OffsetReset`: moves a consumer group to a time in every queue of a topic, for `Admin.reset_offset`."""
+"""`OffsetReset`: moves a consumer group to a time in every queue of a topic, or to given offsets."""
 
 from __future__ import annotations
+
+from collections.abc import Mapping
 
 import attrs
 
@@ -41,14 +43,20 @@ class OffsetReset:
             await offsets.store(queue, offset)
         return moved | rest
 
-    async def _reset_at(self, address: str, queue_id: int) -> dict[MessageQueue, int]:
+    async def move(self, offsets: Mapping[MessageQueue, int]) -> None:
+        """Move these queues to these offsets."""
+        for queue, offset in offsets.items():
+            if not await self._reset_at(self.route.brokers[queue.broker_name][MASTER], queue.queue_id, offset):
+                await BrokerOffsets(self.instance, self.group).store(queue, offset)
+
+    async def _reset_at(self, address: str, queue_id: int, offset: int = -1) -> dict[MessageQueue, int]:
         fields = {
             "topic": self.route.topic,
             "group": self.group,
             "timestamp": str(self.ms),
             "isForce": "true" if self.force else "false",
             "queueId": str(queue_id),
-            "offset": "-1",
+            "offset": str(offset),
         }
         try:
             answer = await self.instance.ask(address, RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, fields, timeout=5.0)

@@ -15,11 +15,13 @@ from trmq.errors import TrmqError
 from trmq.signals import Broadcast
 
 from .delivery import Delivery
+from .group_policy import GroupPolicy
 from .parallel import ask_together
 from .pop_requests import PopRequests
 
 logger = logging.getLogger("trmq.client")
 
+INVISIBLE_S_MAX = 3 * 86_400
 ACKS_MAX = 256
 """Of one request."""
 Request = Callable[[], Awaitable[None]]
@@ -38,12 +40,19 @@ class PopDecisions:
         self._requests, self._timeout = requests, timeout
         self._waiting: dict[str, _Waiting] = {}
         self._sent = Broadcast()
+        self._policy = GroupPolicy(requests.instance, requests.group)
 
     def ack(self, message: Delivery) -> None:
         self._of(message).acks.append(message)
 
-    def delay(self, message: Delivery, invisible_ms: int) -> None:
-        self._of(message).others.append(partial(self._requests.change, message, invisible_ms, self._timeout))
+    def delay(self, message: Delivery, invisible_ms: int, *, by_policy: bool) -> None:
+        """`by_policy`: the group's retry policy, if it has one, replaces `invisible_ms`."""
+
+        async def change() -> None:
+            own_ms = await self._policy.delay_ms(message.queue, message.reconsume_times) if by_policy else None
+            await self._requests.change(message, invisible_ms if own_ms is None else min(own_ms, INVISIBLE_S_MAX * 1000), self._timeout)
+
+        self._of(message).others.append(change)
 
     def give_back(self, message: Delivery) -> None:
         """Make the message visible at once, without counting an attempt."""

@@ -134,15 +134,15 @@ class PullSource:
         return True
 
 
-async def start_trail(instance: Instance, queue: MessageQueue, offset: int, trail: Trail) -> None:
-    """Add the message before `offset` to the trail. It identifies the log of an offset that no read led to. Raises `TrmqError`."""
-    fields = {
+def plain_pull(queue: MessageQueue, offset: int, count: int) -> dict[str, str]:
+    """The header of a pull without a group, a filter or a wait."""
+    return {
         "consumerGroup": READER_GROUP,
         "topic": queue.topic,
         "queueId": str(queue.queue_id),
         "bname": queue.broker_name,
-        "queueOffset": str(offset - 1),
-        "maxMsgNums": "1",
+        "queueOffset": str(offset),
+        "maxMsgNums": str(count),
         "sysFlag": str(PULL_SUBSCRIPTION),
         "commitOffset": "0",
         "suspendTimeoutMillis": "0",
@@ -153,6 +153,11 @@ async def start_trail(instance: Instance, queue: MessageQueue, offset: int, trai
         OFFSET_CHOSEN: "true",
         OWN_PLACE: "true",
     }
+
+
+async def start_trail(instance: Instance, queue: MessageQueue, offset: int, trail: Trail) -> None:
+    """Add the message before `offset` to the trail. It identifies the log of an offset that no read led to. Raises `TrmqError`."""
+    fields = plain_pull(queue, offset - 1, 1)
     answer = await instance.ask_group(queue.topic, queue.broker_name, RequestCode.PULL_MESSAGE, fields)
     for message in decode_pulled(answer.body, queue, Received, offset - 1, offset)[0]:
         trail.add(message.offset, message.phy_offset, message.store_ms)

@@ -19,9 +19,11 @@ import trio
 from trmq.errors import MessageIllegal, TrmqError
 from trmq.message import DEAD_LETTER_REASON, DELAY, DELAY_LEVELS_MS, DLQ_PREFIX, UNIQ_KEY
 from trmq.wire.codes import RequestCode
+from trmq.wire.retry_policy import BY_POLICY, level_for
 
 from .broker_tasks import BrokerTasks
 from .delivery import Delivery
+from .group_policy import GroupPolicy
 from .messages import BODY_BYTES_MAX, Message, SendStatus
 from .options import ConsumerOptions
 from .ready_queues import ReadyQueues
@@ -45,6 +47,7 @@ class Redelivery:
         self._tasks = tasks
         self._timers = timers
         self._unconfirmed = Unconfirmed()
+        self._policy = GroupPolicy(sender.instance, options.group)
 
     async def give_back(self, message: Delivery, delay_level: int) -> None:
         """Carry out the nack of a concurrent consumer."""
@@ -116,12 +119,19 @@ class Redelivery:
         if address is None or self._instance.health.is_lost(address):
             return False
         fields = self._send_back_fields(message, delay_level)
+        if not delay_level and (level := await self._policy_level(message)):
+            fields |= {"delayLevel": str(level), BY_POLICY: "true"}
         try:
             await self._instance.ask(address, RequestCode.CONSUMER_SEND_MSG_BACK, fields, timeout=5.0)
         except TrmqError as error:
             logger.info("%r was not taken back by %s: %s", message, message.queue.broker_name, error)
             return False
         return True
+
+    async def _policy_level(self, message: Delivery) -> int:
+        """The delay level for the group's retry policy, or 0 if it has none."""
+        delay_ms = await self._policy.delay_ms(message.queue, message.reconsume_times)
+        return 0 if delay_ms is None else level_for(delay_ms)
 
     def _send_back_fields(self, message: Delivery, delay_level: int) -> dict[str, str]:
         fields = {
@@ -145,7 +155,7 @@ class Redelivery:
         if reason:
             properties[DEAD_LETTER_REASON] = reason
         if not self._options.orderly and delay_level >= 0:
-            properties[DELAY] = str(delay_level or retry_level(message.reconsume_times))
+            properties[DELAY] = str(delay_level or await self._policy_level(message) or retry_level(message.reconsume_times))
         key = properties.setdefault(UNIQ_KEY, self._instance.new_key())
         encoded, dropped = fit_properties(properties)
         if dropped:

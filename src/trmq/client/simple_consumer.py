@@ -26,10 +26,8 @@ from .instance import Instance
 from .options import FromWhere
 from .parallel import ask_each
 from .pop_buffer import PopBuffer
-from .pop_decisions import PopDecisions
+from .pop_decisions import INVISIBLE_S_MAX, PopDecisions
 from .pop_requests import PopRequests
-
-INVISIBLE_S_MAX = 3 * 86_400
 
 
 def milliseconds(name: str, seconds: float, least: float) -> int:
@@ -156,7 +154,7 @@ class SimpleConsumer:
             self._decisions.dead_letter(message)
         else:
             level = delay_level or (1 if self.options.orderly else FIRST_RETRY_LEVEL + message.reconsume_times)
-            self._decisions.delay(message, DELAY_LEVELS_MS[min(level, len(DELAY_LEVELS_MS)) - 1])
+            self._decisions.delay(message, DELAY_LEVELS_MS[min(level, len(DELAY_LEVELS_MS)) - 1], by_policy=not delay_level)
 
     def put_back(self, message: Delivery) -> None:
         self._decisions.give_back(message)

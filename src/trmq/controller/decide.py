@@ -42,7 +42,7 @@ def set_of(group: BrokerGroup) -> SyncStateSet:
     return SyncStateSet(list(group.in_sync), group.set_epoch)
 
 
-@attrs.frozen
+@attrs.define
 class Rules:
     """Reads the state, and never changes it. The state must have every entry of the log."""
 

@@ -15,7 +15,7 @@ from typing import Any
 
 import trio
 
-from trmq.config import ControllerConfig
+from trmq.config import ControllerConfig, properties_text
 from trmq.errors import ConfigError, DiskFailed, RemoteProtocolError
 from trmq.host import Address, Host
 from trmq.raft.election import Timeouts
@@ -34,6 +34,7 @@ from trmq.wire.headers.route import BrokerHeartbeat
 
 from .decide import Decision, Rules
 from .liveness import Liveness
+from .settings import UPDATABLE, updated
 from .state import State
 from .watch import MasterWatch
 
@@ -126,6 +127,10 @@ class Controller:
             return self._metadata(command)
         if code == RequestCode.TRMQ_CHANGE_CONTROLLERS:
             return Job(partial(self._change_members, command, command.header(headers.ChangeControllers).peers))
+        if code == RequestCode.GET_CONTROLLER_CONFIG:
+            return encode_response(command, ResponseCode.SUCCESS, body=properties_text(self.config).encode())
+        if code == RequestCode.UPDATE_CONTROLLER_CONFIG:
+            return self._update_config(conn, command)
         if code in WITHOUT_BODY:
             kind, rule = WITHOUT_BODY[code]
             return Job(partial(self._answer, command, partial(rule, self._rules, command.header(kind))))
@@ -167,6 +172,13 @@ class Controller:
         address = group.address_text(leader) if leader is not None and leader in group.addresses else None
         header = headers.GetControllerMetadataResponse(group.name, leader, address, leader == group.me, group.metadata)
         return encode_response(command, ResponseCode.SUCCESS, header)
+
+    def _update_config(self, conn: Connection, command: Command) -> bytes:
+        self.config = updated(self.config, bytes(command.body))
+        self._rules.unclean = self.config.enable_elect_unclean_master
+        log.warning("%s:%s has set %s=%s, until this controller restarts", *conn.peer, UPDATABLE, str(self._rules.unclean).lower())
+        self._watch.wake.set()
+        return encode_response(command, ResponseCode.SUCCESS)
 
     # --- requests for the leader
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-VERSION = 493
-"""MQVersion ordinal of V5_4_0: goes into every answer, since clients read the broker's abilities from it (ref:protocol#T3)."""
+VERSION = 513
+"""MQVersion ordinal of V5_5_0: goes into every answer, since clients read the broker's abilities from it (ref:protocol#T3)."""
 
 VERSION_REGISTER_BODY = 37
 """From this version on, REGISTER_BROKER carries a RegisterBrokerBody (V3_0_11)."""

@@ -6,6 +6,9 @@ import java.io.ByteArrayOutputStream;
 import java.io.InputStreamReader;
 import java.io.PrintStream;
 import java.nio.charset.StandardCharsets;
+import java.util.Arrays;
+import java.util.Timer;
+import java.util.TimerTask;
 import org.apache.rocketmq.tools.command.MQAdminStartup;
 
 /**
@@ -21,9 +24,24 @@ public class Mqadmin extends MQAdminStartup {
         }
     }
 
+    /** A client that shuts down waits for a thread that sleeps up to 3 s. This wakes that thread. */
+    private static void hurryShutdowns(Thread main) {
+        new Timer(true).schedule(new TimerTask() {
+            public void run() {
+                if (main.getState() != Thread.State.TIMED_WAITING) return;
+                if (Arrays.stream(main.getStackTrace()).noneMatch(frame -> frame.getClassName().endsWith("ServiceThread"))) return;
+                Thread[] threads = new Thread[Thread.activeCount() + 16];
+                for (int i = Thread.enumerate(threads) - 1; i >= 0; i--) {
+                    if (threads[i].getName().equals("NettyEventExecutor")) threads[i].interrupt();
+                }
+            }
+        }, 30, 30);
+    }
+
     private static void serve() throws Exception {
         PrintStream real = System.out;
         BufferedReader in = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
+        hurryShutdowns(Thread.currentThread());
         real.println("{\"ready\":true}");
         String line;
         while ((line = in.readLine()) != null) {

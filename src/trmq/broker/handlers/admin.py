@@ -28,6 +28,7 @@ UPDATABLE = frozenset(
         "notifyConsumerIdsChangedEnable",
         "enablePropertyFilter",
         "strictSubscriptions",
+        "slaveReadEnable",
         "longPollingEnable",
         "shortPollingTimeMills",
         "holdMsMax",
@@ -54,11 +55,13 @@ UPDATABLE = frozenset(
     }
 )
 """Keys that take effect at once in a running broker."""
+CORES = "clientCallbackExecutorThreads=1\n"
+"""`mqadmin exportMetrics` reports this key as the number of cores that the broker uses."""
 
 
 def get_config(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    version = encode_body(broker.config_version).decode()
-    return encode_response(command, ResponseCode.SUCCESS, GetBrokerConfigResponse(version), body=properties_text(broker.config).encode())
+    version, text = encode_body(broker.config_version).decode(), properties_text(broker.config) + CORES
+    return encode_response(command, ResponseCode.SUCCESS, GetBrokerConfigResponse(version), body=text.encode())
 
 
 def update_config(broker: BrokerState, conn: Connection, command: Command) -> Answer:

@@ -207,7 +207,11 @@ def clone_offsets(broker: BrokerState, conn: Connection, command: Command) -> St
     header = command.header(CloneGroupOffset)
     if (complaint := check_group(header.dest_group)) is not None:
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
-    topics: Iterable[str] = [header.topic] if header.topic else (yield from broker.offsets.topics_of(header.src_group))
+    consumed = yield from broker.offsets.topics_of(header.src_group)
+    if not consumed and broker.groups.get(header.src_group) is None:
+        remark = f"srcGroup {header.src_group[:255]} does not exist and has no offsets: check its name"
+        raise RemoteProtocolError(remark, ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
+    topics: Iterable[str] = [header.topic] if header.topic else consumed
     if not header.offline:
         topics = list(_consumed(broker, header.src_group, topics))
     for topic in topics:

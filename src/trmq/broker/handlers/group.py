@@ -28,6 +28,7 @@ from trmq.wire.headers.admin import (
 )
 from trmq.wire.lite import BIND_TOPIC
 from trmq.wire.names import check_group
+from trmq.wire.retry_policy import check_policy
 
 from .topic import QUEUES_MAX, page
 
@@ -98,6 +99,8 @@ def _checked(broker: BrokerState, config: SubscriptionGroupConfig) -> Subscripti
         complaint = too_much
     if complaint is None and not _is_standard_json(repeated):
         complaint = f"retry policy and subscriptions of group {config.group_name} may have only texts as keys"
+    if complaint is None and (problem := check_policy(policy)) is not None:
+        complaint = f"groupRetryPolicy of group {config.group_name} is not valid: {problem}"
     if complaint is None and not _numbers_fit(config):
         complaint = f"a number of group {config.group_name} is too large: ids of brokers have 64 bits, the others 32"
     if complaint is not None:

@@ -73,7 +73,7 @@ def all_producers(broker: BrokerState, conn: Connection, command: Command) -> St
     table, listed = {}, 0
     for group, members in list(broker.clients.producers.items()):
         table[group] = [
-            ProducerInfo(one.client_id, one.conn.peer[0], one.language, one.version, now_ms - int((now - one.heard) * 1000))
+            ProducerInfo(one.client_id, f"/{address_text(one.conn)}", one.language, one.version, now_ms - int((now - one.heard) * 1000))
             for one in members.values()
         ]
         listed += len(members)

@@ -54,6 +54,14 @@ def change_role(broker: BrokerState, conn: Connection, command: Command) -> Answ
     return Job(change)
 
 
+def reset_flush_offset(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """Apache's slave stores this offset, for acting as the master. A master ignores the request."""
+    if broker.is_slave:
+        remark = "a trmq slave keeps no flush offset of its master, because it never acts as the master: use `trmq ha promote`"
+        raise RemoteProtocolError(remark, ResponseCode.REQUEST_CODE_NOT_SUPPORTED)
+    return encode_response(command, ResponseCode.SUCCESS)
+
+
 def ha_status(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     """The replication status, in Apache's format."""
     slave, end = broker.replication.slave, broker.store.max_phy

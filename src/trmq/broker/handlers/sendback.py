@@ -4,6 +4,8 @@ The copy goes to the group's retry topic with a delay level that grows with the 
 schedule topic; after the group's maximum it goes to the dead-letter topic, and there it stays. The copy keeps body, keys,
 UNIQ_KEY, flags and born data; RETRY_TOPIC names the topic the message first came from, ORIGIN_MESSAGE_ID its first record.
 
+A group's own retry policy sets the delay, unless the consumer asks for a level. Apache's broker leaves policies to its gRPC proxy.
+
 The answer waits for the flush and the slaves, as for a send. The consumer then commits past the message, so a lost copy would be a lost
 message. After a timeout the answer is an error, as with Apache, and the client sends a copy itself or keeps the message. If no slave is
 connected, the answer is SUCCESS with a remark, unlike Apache's: a second copy would not be replicated either.
@@ -22,6 +24,7 @@ from trmq.broker.access.records import permitted_record
 from trmq.broker.detours import Draft
 from trmq.broker.pending_acks import Stored
 from trmq.broker.state import BrokerState
+from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
 from trmq.log.cold_reads import read_nowait
 from trmq.log.dispatch import index_keys
@@ -31,6 +34,8 @@ from trmq.message import (
     ORIGIN_MESSAGE_ID,
     RETRY_PREFIX,
     RETRY_TOPIC,
+    TIMER_DELAY_MS,
+    TIMER_PROPERTIES,
     UNIQ_KEY,
     UNIT_SUBSCRIPTION,
     WAIT,
@@ -46,6 +51,7 @@ from trmq.wire.codes import VERSION_MAX_RECONSUME_TIMES, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.send import ConsumerSendMsgBack
 from trmq.wire.names import dlq_topic, retry_topic
+from trmq.wire.retry_policy import BY_POLICY, level_for, policy_delay_ms
 
 from .send import slow_to_index, wait_for_index
 
@@ -123,7 +129,9 @@ def _store_copy(
         queue_id = 0
     else:
         topic, queue_id = retry_topic(header.group), broker.host.random.randrange(group.retry_queue_nums)
-        properties[DELAY] = str(level)
+        by_policy = not header.delay_level or BY_POLICY in command.ext
+        delay_ms = policy_delay_ms(group.group_retry_policy, message.reconsume_times) if by_policy else None
+        properties = properties | {DELAY: str(level)} if delay_ms is None else delayed(properties, delay_ms, broker.config)
     put = broker.put(Draft.copy_of(message, topic, queue_id, properties, reconsume_times=message.reconsume_times + 1))
     broker.stats.sent_back(header.group, properties[RETRY_TOPIC])
     answer = None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
@@ -152,6 +160,15 @@ def next_level(asked: int, times: int, times_max: int) -> int | None:
     if asked < 0 or times >= times_max:
         return None
     return asked or FIRST_RETRY_LEVEL + times
+
+
+def delayed(properties: dict[str, str], delay_ms: int, config: BrokerConfig) -> dict[str, str]:
+    """The properties of a copy that waits for `delay_ms`. It uses a delay level if one is exact, or if timers are off."""
+    level = level_for(delay_ms, config.delay_levels_ms)
+    if config.delay_levels_ms[level - 1] == delay_ms or not config.timer_wheel_enable:
+        return properties | {DELAY: str(level)}
+    kept = {name: value for name, value in properties.items() if name not in TIMER_PROPERTIES}  # those of its last delay
+    return kept | {TIMER_DELAY_MS: str(min(delay_ms, config.timer_max_delay_sec * 1000))}
 
 
 def matches_origin(message: StoredMessage, origin_id: str | None, origin_topic: str | None) -> bool:

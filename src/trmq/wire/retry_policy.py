@@ -1,0 +1,79 @@
+"""A group's `groupRetryPolicy`: how long a failed message waits for its next delivery.
+
+    {"type": "CUSTOMIZED", "customizedRetryPolicy": {"next": [0, 0, 1000, 30000]}}
+    {"type": "EXPONENTIAL", "exponentialRetryPolicy": {"initial": 1000, "multiplier": 2, "max": 60000}}
+
+All times are ms. The first retry uses the third entry of `next`, as it uses the third delay level. The last entry repeats. A policy without
+its inner object means the delay levels.
+
+Source: `GroupRetryPolicy`, `CustomizedRetryPolicy`, `ExponentialRetryPolicy`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Any, Literal
+
+import msgspec
+
+from trmq.message import DELAY_LEVELS_MS, FIRST_RETRY_LEVEL
+
+BY_POLICY = "byRetryPolicy"
+"""trmq's own field of a send-back: its `delayLevel` is only the policy's delay, rounded for a broker that ignores policies."""
+UNUSED = FIRST_RETRY_LEVEL - 1
+EXPONENT_MAX = 32
+Long = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
+
+
+class Listed(msgspec.Struct, frozen=True):
+    next: Annotated[tuple[Long, ...], msgspec.Meta(min_length=1)] = DELAY_LEVELS_MS
+
+    def delay_ms(self, reconsume_times: int) -> int:
+        return self.next[min(max(0, reconsume_times) + UNUSED, len(self.next) - 1)]
+
+
+class Exponential(msgspec.Struct, frozen=True):
+    initial: Long = 5_000
+    multiplier: Long = 2
+    max: Long = 7_200_000
+
+    def delay_ms(self, reconsume_times: int) -> int:
+        factor: int = self.multiplier ** min(max(0, reconsume_times), EXPONENT_MAX)
+        return min(self.max, self.initial * factor)
+
+
+class _Policy(msgspec.Struct, rename="camel"):
+    type: Literal["CUSTOMIZED", "EXPONENTIAL"] | None = "CUSTOMIZED"
+    customized_retry_policy: Listed | None = None
+    exponential_retry_policy: Exponential | None = None
+
+
+def check_policy(policy: Mapping[str, Any]) -> str | None:
+    """Why `policy` is not valid, or None if it is."""
+    try:
+        msgspec.convert(policy, _Policy)
+    except msgspec.ValidationError as error:
+        return str(error)[:200]
+    return None
+
+
+def policy_delay_ms(policy: Mapping[str, Any], reconsume_times: int) -> int | None:
+    """The delay of a message that was retried this often. None if the policy sets no delays, or is not valid: Apache stores any."""
+    try:
+        found = msgspec.convert(policy, _Policy)
+    except msgspec.ValidationError:
+        return None
+    chosen = {"CUSTOMIZED": found.customized_retry_policy, "EXPONENTIAL": found.exponential_retry_policy, None: None}[found.type]
+    return None if chosen is None else chosen.delay_ms(reconsume_times)
+
+
+def listed_policy(delays_ms: Sequence[int]) -> dict[str, Any]:
+    """The policy with these delays for the first retry, the second, and so on. Without any: the delay levels."""
+    listed = {"customizedRetryPolicy": {"next": [*delays_ms[:1]] * UNUSED + [*delays_ms]}} if delays_ms else {}
+    return {"type": "CUSTOMIZED"} | listed
+
+
+def level_for(delay_ms: int, levels_ms: Sequence[int] = DELAY_LEVELS_MS) -> int:
+    """The shortest delay level that is not shorter than `delay_ms`, or else the longest."""
+    levels = sorted((ms, level) for level, ms in enumerate(levels_ms, 1))
+    return next((level for ms, level in levels if ms >= delay_ms), levels[-1][1])

@@ -1,0 +1,104 @@
+"""`Admin.dead_letters_of`: reading dead letters, and sending them again."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import trio
+import trio.testing
+
+import trmq
+from trmq.client.dead_letters import Outcome
+
+from .lab import running
+
+
+async def bury(mq: trmq.Client, count: int, topic: str = "T", **options: Any) -> None:
+    """Group G makes dead letters of `count` new messages."""
+    await mq.admin.create_topic(topic, queues=1)
+    async with mq.producer() as producer, mq.consumer(topic, group="G", from_where="first") as consumer:
+        for number in range(count):
+            await producer.send(topic, b"%d" % number, **options)
+        for _ in range(count):
+            await (await anext(consumer)).nack(delay_level=-1)
+
+
+async def outcomes(mq: trmq.Client, **options: bool) -> list[Outcome]:
+    letters = mq.admin.dead_letters_of("G")
+    return [(await letters.resend(letter, **options)).outcome async for letter in letters]
+
+
+async def bodies(mq: trmq.Client, **which: Any) -> list[bytes]:
+    return [letter.body async for letter in mq.admin.dead_letters_of("G", **which)]
+
+
+async def test_dead_letters_of_all_brokers_are_selected_by_topic_id_and_time(autojump_clock: trio.testing.MockClock) -> None:
+    async with running("a", "b") as lab, lab.connect() as mq:
+        assert await bodies(mq) == []
+        await bury(mq, 70)
+        await trio.sleep(10)
+        await bury(mq, 1, "U")
+        assert sorted(map(int, await bodies(mq, topic="T"))) == list(range(70))
+        (last,) = [letter async for letter in mq.admin.dead_letters_of("G", topic="U")]
+        for which in ({"ids": [last.message_id]}, {"ids": last.offset_message_id}, {"since_ms": last.store_ms}):
+            assert await bodies(mq, **which) == [b"0"]
+        assert len(await bodies(mq, until_ms=last.store_ms - 1)) == 70
+
+
+async def test_only_the_group_gets_a_resent_message_once_and_with_all_its_retries(autojump_clock: trio.testing.MockClock) -> None:
+    async with running() as lab, lab.connect() as mq:
+        await bury(mq, 1, tag="paid", keys="k", properties={"own": "kept"}, delay_level=1)
+        assert await outcomes(mq, dry_run=True) == [Outcome.WOULD_RESEND]
+        assert await outcomes(mq) == [Outcome.RESENT]
+        assert await outcomes(mq) == await outcomes(mq, to_origin=True) == [Outcome.ALREADY_RESENT]
+        assert [one.max_offset for topic in ("T", "%RETRY%G") for one in await mq.admin.topic_stats(topic)] == [1, 1]
+        async with mq.consumer("T", group="G") as consumer:
+            message = await anext(consumer)
+            assert (message.topic, message.tag, message.keys, message.properties["own"]) == ("T", "paid", ("k",), "kept")
+            assert message.reconsume_times == 0
+            await message.nack(delay_level=-1)
+        assert await outcomes(mq) == [Outcome.ALREADY_RESENT, Outcome.RESENT]
+        assert await outcomes(mq, again=True) == [Outcome.RESENT] * 2
+
+
+async def test_a_copy_for_the_original_topic_is_no_duplicate_for_the_broker(autojump_clock: trio.testing.MockClock) -> None:
+    async with running() as lab, lab.connect() as mq:
+        lab.crash("a")
+        await lab.start_broker("a", duplicate_window_keys=1_000)
+        await bury(mq, 1)
+        assert await outcomes(mq, to_origin=True) == [Outcome.RESENT]
+        assert [one.max_offset for one in await mq.admin.topic_stats("T")] == [2]
+
+
+async def test_a_group_that_consumes_in_order_is_not_sent_what_would_die_at_once(autojump_clock: trio.testing.MockClock) -> None:
+    async with running() as lab, lab.connect() as mq:
+        await bury(mq, 1)
+        async with mq.consumer("T", group="G", orderly=True):
+            await trio.sleep(5)
+            assert await outcomes(mq, dry_run=True) == await outcomes(mq) == [Outcome.FAILED]
+        assert await mq.admin.dead_letters("G") == 1
+        await trio.sleep(5)
+        assert await outcomes(mq) == [Outcome.RESENT]
+
+
+async def test_a_copy_that_dies_at_once_is_a_failure(autojump_clock: trio.testing.MockClock, monkeypatch: Any) -> None:
+    async with running() as lab, lab.connect() as mq:
+        await bury(mq, 1)
+        monkeypatch.setattr(type(lab.brokers["a"].locks), "any_held", lambda *args: True)
+        assert await outcomes(mq) == [Outcome.FAILED]
+
+
+async def test_each_failure_has_its_reason_and_stops_nothing(autojump_clock: trio.testing.MockClock) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        for topic in ("%DLQ%G", "T"):
+            await mq.admin.create_topic(topic, queues=1)
+        for origin in ({}, {"RETRY_TOPIC": "gone"}, {"RETRY_TOPIC": "T"}):
+            await producer.send("%DLQ%G", b"x", properties=origin)
+        letters = mq.admin.dead_letters_of("G")
+        found = [letter async for letter in letters]
+        assert "SimpleConsumer" in (await letters.resend(found[2])).detail
+        unknown, gone, good = [await letters.resend(letter, to_origin=True) for letter in found]
+        assert (unknown.outcome, gone.outcome, good.outcome) == (Outcome.FAILED, Outcome.FAILED, Outcome.RESENT)
+        assert "RETRY_TOPIC" in unknown.detail
+        assert "gone" in gone.detail
+        assert "gone" not in await mq.admin.topics()
