@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from process.server import CLEAN_ENV, Finished, Server, trmq, wait_until
+from trmq.sync import connect
 
 pytestmark = pytest.mark.slow
 
@@ -144,6 +145,17 @@ def test_consume_by_tag(server: Server) -> None:
     by_sql = ("consume", "tags", "--peek", "--sql", "TAGS ENDSWITH 'd'")
     assert "enablePropertyFilter=true" in cli(server, *by_sql).err
     assert "exclude each other" in cli(server, *by_sql, "--filter", "red").err
+
+
+def test_the_trace_of_a_message(server: Server) -> None:
+    where = ("--trace-topic", "traces")
+    assert "traceTopicEnable" in cli(server, "message", "trace", "k", *where).err
+    assert cli(server, "topic", "create", "traces").code == 0
+    with connect(server.name_server, message_trace="traces") as mq, mq.producer(group="shop") as producer:
+        sent = producer.send("traced", "x", keys="k")
+    assert all(word in cli(server, "message", "trace", "k", *where).out for word in ("Pub", "shop", sent.message_id))
+    assert json.loads(cli(server, "message", "trace", sent.message_id, *where, "-o", "json").out)[0]["topic"] == "traced"
+    assert cli(server, "message", "trace", "other", *where).code == 1
 
 
 @pytest.mark.parametrize(

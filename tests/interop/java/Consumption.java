@@ -40,6 +40,7 @@ public class Consumption {
         client.setNamesrvAddr(nameServer);
         client.setInstanceName("shared");
         client.setPollNameServerInterval(1000);
+        client.setHeartbeatBrokerInterval(1000);  // a lite pull consumer sends none at its start
         return client;
     }
 
