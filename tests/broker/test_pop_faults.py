@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -12,6 +13,7 @@ from broker.harness import Client, running
 from broker.popping import STALE, ack, change, fill, pop, seen
 from broker.test_step_cost import Reader
 from trmq.broker.pop.journal import QUEUE_ID, READER
+from trmq.errors import Unreadable
 from trmq.sim.world import World
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode
@@ -91,6 +93,17 @@ async def test_a_spent_message_stays_until_its_dead_letter_is_stored(autojump_cl
         assert lab.broker.offsets.query("g", "T", 0) == 0
         lab.broker.store.refuse_writes = None
         await trio.sleep(2)
+        assert (lab.broker.offsets.query("g", "T", 0), (await client.pull("%DLQ%g")).ext["maxOffset"]) == (1, "1")
+
+
+async def test_a_broken_journal_causes_no_second_dead_letter(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running() as lab:
+        lab.broker.groups.update(SubscriptionGroupConfig("g", retry_max_times=0))
+        client = await lab.client()
+        await fill(client, 1)
+        monkeypatch.setattr(lab.broker.pops.journal, "append", Mock(side_effect=Unreadable("a bad sector")))
+        await pop(client, invisibleTime=500)
+        await trio.sleep(5)
         assert (lab.broker.offsets.query("g", "T", 0), (await client.pull("%DLQ%g")).ext["maxOffset"]) == (1, "1")
 
 

@@ -94,6 +94,14 @@ def test_text_there_and_back(server: Server) -> None:
     assert (got.code, sorted(got.out.split()), got.err) == (0, ["one", "three", "two"], "")
 
 
+def test_a_priority_topic_is_popped_from_the_highest_priority(server: Server) -> None:
+    assert cli(server, "topic", "create", "urgent", "--queues", 4, "--priority").code == 0
+    source = "\n".join(json.dumps({"body": str(priority), "priority": priority}) for priority in (1, 3, 0, 2))
+    assert cli(server, "produce", "urgent", "--jsonl", stdin=source.encode()).code == 0
+    got = cli(server, "consume", "urgent", "--pop", "--from", "first", "--count", 4, "--timeout", 20)
+    assert (got.code, got.out.split(), got.err) == (0, ["3", "2", "1", "0"], "")
+
+
 def test_jsonl_there_and_back_with_any_bytes(server: Server) -> None:
     """`produce --jsonl` reads the output of `consume -o jsonl`, and the copy equals the original."""
 

@@ -167,8 +167,8 @@ def _warn_of_unserved(broker: BrokerState) -> None:
     found = sorted({topic for topic, queue_id in broker.store.queues() if topic.startswith(UNSERVED) and queue_id != journal.QUEUE_ID})
     if found and broker.store_service.report.how.startswith("apache"):
         logger.warning(
-            "Apache's broker may have left undelivered messages in %s. trmq does not deliver them, because "
-            "pop consumption is not supported yet. If you need them, start Apache's broker again and let it finish",
+            "Apache's broker may have left popped messages without an ack: it has check points in %s, which trmq does not read. If you "
+            "need them, start Apache's broker again and let its consumers finish, or reset the offsets of the groups that pop",
             ", ".join(found),
         )
 

@@ -130,7 +130,7 @@ class Poll:
         return self.header.invisible_time
 
     def terms(self) -> Terms:
-        """Raises the refusal of the first rule that fails. Permissions are those of a pull. As with Apache, SQL92 needs no switch."""
+        """Raises the refusal of the first rule that fails. Permissions are those of a pull."""
         broker, header = self.broker, self.header
         if not 0 < header.max_msg_nums <= MESSAGES_MAX:
             raise _invalid(f"maxMsgNums is {header.max_msg_nums}: a pop may ask for 1 to {MESSAGES_MAX} messages")

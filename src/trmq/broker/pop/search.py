@@ -152,8 +152,6 @@ class Search:
                 break
             self._misses += pull.effort * MISSES_MAX
             self.rest -= pull.next_offset - at
-            if terms.filter is not None and terms.filter.accepts is not None and pull.next_offset - at > pull.count:
-                self._misses += MISSES_MAX // 2  # it has read the rejected records
             at = pull.next_offset
             if pull.count:
                 offsets = range(at - pull.count, at) if terms.filter is None else _offsets_in(pull.slices)

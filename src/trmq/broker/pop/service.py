@@ -298,12 +298,12 @@ class Pops:
             self.put(msgspec.structs.replace(draft, properties=own))
 
     async def _finish_dead_letters(self, written: list[tuple[Progress, int, Lease]]) -> bool:
+        """Returns False if the disk was full. A journal that cannot be written must not cause more copies."""
+        noted = self.journal.note([Span(one.place, at, at + 1) for one, at, lease in written if self._holds(one, at, lease)])
+        end = 0 if noted is None else self.journal.end
         try:
-            self.journal.append([Span(one.place, at, at + 1) for one, at, lease in written if self._holds(one, at, lease)])
-            end = self.journal.end
             await self.commits.commit()
-        except (Held, *UNWRITABLE):
-            self.commits.commit_soon()
+        except DiskFull:
             return False
         await self.journal.visible.reach(end)
         for progress, offset, lease in written:
