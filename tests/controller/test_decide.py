@@ -207,3 +207,15 @@ def test_a_slave_that_was_connected_all_the_time_replaces_a_killed_master_at_onc
     desk.beat(2)
     desk.kill(1)
     assert desk.repair() == 2
+
+
+def test_a_master_that_registers_again_is_not_replaced_while_another_member_is_awaited():
+    desk = Desk()
+    assert desk.alter([1, 2, 3]) == 0
+    desk.kill(1, 2, 3)
+    desk.now = 0.3
+    desk.beat(2, epoch=1, offset=100)
+    assert (desk.register(1, "b1:1"), desk.repair()) == (0, None)
+    desk.beat(1, epoch=1, offset=100)
+    desk.beat(3, epoch=1, offset=200)
+    assert desk.repair() == 3

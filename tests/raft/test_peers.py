@@ -168,3 +168,19 @@ async def test_another_list_must_share_a_majority_with_that_of_the_last_vote(aut
         for other in refused:
             with pytest.raises(StoreMismatch, match=f"a group of {', '.join(saved)}, but dLegerPeers has {', '.join(other)}:"):
                 file(other).load()
+
+
+async def test_the_former_list_counts_until_the_member_has_caught_up_under_the_new_one(autojump_clock):
+    def loaded(members: str) -> VoteFile:
+        file = VoteFile(disk, "trmq/vote.json", parse_group("g", ";".join(f"{one}-{one}:1" for one in members), "a"))
+        file.load()
+        return file
+
+    disk = World(1).host("a").disk
+    await loaded("abc").save(Vote(1, "a"))
+    for term in 2, 3:
+        await loaded("abd").save(Vote(term, None, Position(1, 100)))
+        with pytest.raises(StoreMismatch, match="a group of a, b, c, but dLegerPeers has a, d, e:"):
+            loaded("ade")
+    await loaded("abd").save(Vote(3, None))
+    loaded("ade")

@@ -96,7 +96,7 @@ class Rules:
             return refusal(Code.CONTROLLER_BROKER_ID_INVALID, f"the broker at {old.address} has the id {id} of {name}: {remedy}")
         has_master = elector.has_master
         if group.master == id:
-            group = elector.led_by(elector.best(set(group.in_sync) - {id}))
+            group = elector.led_by(None if set(elector.awaited) - {id} else elector.best(set(group.in_sync) - {id}))
             has_master = group.master is not None
         group = replace(group, members=group.members | {id: replace(old, address=address)})
         master = (group.master, group.master_address, group.master_epoch, group.set_epoch) if has_master else ()

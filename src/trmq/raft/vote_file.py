@@ -16,7 +16,7 @@ class _Content(Owned):
     vote: Vote
     members: list[str] | None = None
     former: list[str] | None = None
-    """The list of the last vote, while `members` is empty because another list has made that vote void."""
+    """The last list under which this member had all that was committed, until it has caught up under a new one."""
 
 
 class VoteFile:
@@ -35,21 +35,22 @@ class VoteFile:
         So the next election needs all of them, like the first. Raises `StoreMismatch`."""
         found = self._group.read_own(self._disk, self._path, msgspec.json.Decoder(_Content).decode)
         self.term = 0 if found is None else found.vote.term
-        self._former = None if found is None else found.members or found.former
-        self._check_members()
+        self._former = None if found is None else found.former or found.members
+        for former in () if found is None else (found.members, found.former):
+            self._check_members(former)
         self._other_list = found is not None and found.members not in (None, sorted(self._group.addresses))
         if found is None or self._other_list:
             return None
         self._has_floor = found.vote.floor is not None
         return found.vote
 
-    def _check_members(self) -> None:
+    def _check_members(self, former: list[str] | None) -> None:
         """The members that both lists have must be a majority of each.
 
         Of the former list: then one of them has all that was committed, and the others cannot elect. Of the new list: a store that has
         served apart from a group must not return to it, because its later epoch would win against the group's committed records.
         """
-        former, listed = self._former, sorted(self._group.addresses)
+        listed = sorted(self._group.addresses)
         if former and 2 * len(set(former) & set(listed)) <= max(len(former), len(listed)):
             raise StoreMismatch(
                 f"{self._path} belongs to a group of {', '.join(former)}, but {self._group.keys}Peers has {', '.join(listed)}: "
@@ -76,6 +77,7 @@ class VoteFile:
 
     async def save(self, vote: Vote) -> None:
         """Raises `DiskFull` or `DiskFailed`. The member must then send nothing more."""
-        content = _Content(self._group.name, self._group.me, vote, sorted(self._group.addresses))
-        await replace_file(self._disk, self._path, msgspec.json.encode(content))
-        self._has_floor = vote.floor is not None
+        listed = sorted(self._group.addresses)
+        former = None if vote.floor is None or self._former == listed else self._former
+        await replace_file(self._disk, self._path, msgspec.json.encode(_Content(self._group.name, self._group.me, vote, listed, former)))
+        self._has_floor, self._former = vote.floor is not None, former
