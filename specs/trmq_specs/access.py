@@ -11,7 +11,7 @@ Sources: ref:features#5.1, #5.2.
 - That a signature of Apache's clients is valid only once. It has no nonce.
 - That traffic is secret, or that answers are genuine. That needs TLS.
 - That a slave or a former master which is cut off from its group knows a change.
-- Any protection of name servers, controllers, and the ports for votes.
+- Any protection of name servers.
 """
 
 from __future__ import annotations

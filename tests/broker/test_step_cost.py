@@ -18,6 +18,9 @@ import trio
 from trio.testing import MockClock
 
 from broker.harness import BrokerRig, Client, running
+from broker.secured import ROOT, SECURED, grant, signing, user
+from trmq.broker.access.policy import Entry
+from trmq.broker.access.users import User
 from trmq.broker.deletion import DeletedTopics
 from trmq.broker.ports import MainPort
 from trmq.broker.requests import REQUESTS
@@ -148,6 +151,25 @@ async def test_no_request_makes_a_long_step(autojump_clock: MockClock) -> None:
                 if watch.seconds >= STEP_S:
                     long.append(f"{RequestCode(code).name} with {name}: {watch.seconds:.2f} s")
     assert long == []
+
+
+@pytest.mark.slow
+async def test_access_control_makes_no_long_step(autojump_clock: MockClock) -> None:
+    """The table of users is full, and the user's policy has a prefix of each length."""
+    async with running(**SECURED) as lab:
+        prefixes = [Entry(f"{kind}:{'x' * length}*", ("All",), False) for kind in ("Topic", "Group") for length in range(1, 200)]
+        lab.broker.users.save(User("many", entries=(*prefixes, Entry("*", ("All",), True))), user("many").secret_key.encode())
+        for number in range(9_000):
+            lab.broker.users.save(User(f"u{number}", entries=tuple(prefixes[:15])), b"secret")
+        await lab.broker.metadata.write()
+        client, root, watch = await signing(lab, user("many")), await signing(lab, ROOT), LongestStep()
+        trio.lowlevel.add_instrument(watch)
+        assert (await client.ask(RequestCode.LOCK_BATCH_MQ, None, BODIES["locks"])).code == 0
+        for code in (RequestCode.AUTH_LIST_USER, RequestCode.AUTH_LIST_ACL, RequestCode.TRMQ_GET_USERS):
+            assert len((await root.ask(code)).body) > 400_000
+        assert (await grant(root, "many", "Topic:T", "Pub")).code == 0
+        trio.lowlevel.remove_instrument(watch)
+        assert watch.seconds < STEP_S, watch.name
 
 
 @pytest.mark.slow

@@ -31,6 +31,7 @@ from .policy import Entry, Policy, invalid, may_have_lost
 PATH = "trmq/users.json"
 USERS_MAX, USER_BYTES_MAX, TABLE_BYTES_MAX = 10_000, 64 << 10, 8 << 20
 """A user is one change in the log, and the table is one answer."""
+TOO_LARGE = f"the policies of one user may take {USER_BYTES_MAX} bytes: use prefixes, such as Topic:shop-*"
 BYTES_A_STEP = 64 << 10
 TAG_BYTES, BLOCK_BYTES = 16, 32
 
@@ -126,7 +127,7 @@ class UserTable:
         size, before = len(msgspec.json.encode(sealed)), self._sizes.get(user.name, 0)
         grows = size > before + 2  # `false` is longer than `true`
         if grows and size > USER_BYTES_MAX:
-            raise invalid(f"the policies of one user may take {USER_BYTES_MAX} bytes: use prefixes, such as Topic:shop-*")
+            raise invalid(TOO_LARGE)
         if grows and (self._bytes + size - before > TABLE_BYTES_MAX or (not before and len(self.table) >= USERS_MAX)):
             raise invalid(f"a broker keeps {USERS_MAX} users and {TABLE_BYTES_MAX} bytes of policies: delete some")
         self.put(user.name, sealed)

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable
 from msgspec.structs import replace
 
 from trmq.broker.access.policy import SUPER, Entry, Need, checked_entry, checked_resource, invalid, is_default_type, one_of
-from trmq.broker.access.users import PATH, USER_BYTES_MAX, User
+from trmq.broker.access.users import PATH, TOO_LARGE, USER_BYTES_MAX, User
 from trmq.broker.replication import TELL_S
 from trmq.broker.state import BrokerState
 from trmq.broker.turns import gathered
@@ -77,8 +77,7 @@ def delete_user(broker: BrokerState, conn: Connection, command: Command) -> Answ
 def update_acl(broker: BrokerState, conn: Connection, command: Command) -> Steps:
     """Create and update are the same: each entry replaces the one for its resource."""
     subject = command.header(OneAcl).subject
-    if len(command.body) > 2 * USER_BYTES_MAX:
-        raise invalid(f"the policies of one user may take {USER_BYTES_MAX} bytes: use prefixes, such as Topic:shop-*")
+    _check_size(command)
     info = yield from decode_in_steps(command.body, AclInfo)
     if info.subject and _name_of(info.subject) != _name_of(subject):
         raise invalid("the header and the body name different subjects: give the same")
@@ -106,11 +105,11 @@ def delete_acl(broker: BrokerState, conn: Connection, command: Command) -> Answe
 
 
 def pass_on(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    """A slave's handler for the changes."""
+    """A slave's handler for the changes. Only a trmq master gives a token. Apache's would make the change with this broker's rights."""
     master = None if broker.replication.slave is None else broker.replication.slave.master
-    if master is None or not (address := master.name):
-        remark = f"the broker at {broker.public_address} is a slave, and follows no master now: ask the master of its group"
-        raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
+    if master is None or master.token is None:
+        raise invalid(f"the broker at {broker.public_address} is a slave, and follows no trmq master now: ask the master of its group")
+    _check_size(command)
     fields = {name: command.ext[name][:1_000] for name in PASSED_ON if name in command.ext}
     caller = broker.guard.caller(command)
     name = "" if caller is None else caller.user.name
@@ -118,10 +117,15 @@ def pass_on(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     body = command.body
 
     async def ask() -> bytes:
-        answer = await broker.remoting.request(address, command.code, fields, body, timeout=MASTER_S)
+        answer = await broker.remoting.request(master.name, command.code, fields, body, timeout=MASTER_S)
         return encode_response(command, answer.code, remark=answer.remark)
 
     return Job(ask)
+
+
+def _check_size(command: Command) -> None:
+    if len(command.body) > 2 * USER_BYTES_MAX:
+        raise invalid(TOO_LARGE)
 
 
 def _name_of(subject: str) -> str:
