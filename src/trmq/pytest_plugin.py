@@ -9,6 +9,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack, suppress
+from traceback import walk_tb
 from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
@@ -19,8 +20,10 @@ if TYPE_CHECKING:
 
 _REPORTED: WeakSet[Exception] = WeakSet()
 """The crashes that have failed a test, and need no second report when the broker stops."""
-in_test = False
-"""While this is true, `with message:` and `serve` raise a failed `assert`."""
+_FAILED: list[Exception] = []
+"""The failed `assert`s of handlers during the current test."""
+current_test: pytest.Item | None = None
+"""The test that runs, or whose own fixture is being set up."""
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -66,25 +69,36 @@ def _running(options: dict[str, Any]) -> Iterator[RunningBroker]:
 
 def _around_test(item: pytest.Item) -> Generator[None, None, None]:
     """A crash of its broker fails the test itself. It is probably the cause of any other failure. So does a swallowed `assert`."""
-    global in_test
+    global current_test
     _check_marker(item)
-    _take_swallowed()
-    before, in_test = in_test, True
+    before, current_test = current_test, item
     try:
         yield
-        if (error := _take_swallowed()) is not None:
+        if (error := next((error for error in _FAILED if not _has_reached(item, error)), None)) is not None:
             error.add_note("this failed in a handler or in `with message:`, and did not reach the test")
             raise error
     finally:
-        in_test = before
+        current_test = before
+        _FAILED.clear()
         if (kind := getattr(sys.modules.get("trmq.testing"), "RunningBroker", None)) is not None:
             for value in (getattr(item, "funcargs", None) or {}).values():
                 if issubclass(type(value), kind):  # `isinstance` would wake another fixture's lazy object
                     _check(value)
 
 
-with suppress(TypeError):  # pluggy before 1.1 has no such wrappers; the fixtures work without this one
+def _around_fixture(request: pytest.FixtureRequest) -> Generator[None, object, object]:
+    """A consumer belongs to the test if a fixture of that test alone opens it."""
+    global current_test
+    before, current_test = current_test, request.node if request.scope == "function" else None
+    try:
+        return (yield)
+    finally:
+        current_test = before
+
+
+with suppress(TypeError):  # pluggy before 1.1 has no such wrappers; the fixtures work without them
     pytest_runtest_call = pytest.hookimpl(wrapper=True)(_around_test)
+    pytest_fixture_setup = pytest.hookimpl(wrapper=True)(_around_fixture)
 
 
 def _check_marker(item: pytest.Item) -> None:
@@ -94,9 +108,20 @@ def _check_marker(item: pytest.Item) -> None:
         pytest.fail(f"the marker trmq_broker cannot change the shared trmq_session_broker: {remedy}", pytrace=False)
 
 
-def _take_swallowed() -> Exception | None:
-    swallowed = getattr(sys.modules.get("trmq.client.delivery"), "SWALLOWED", None)
-    return swallowed.pop() if swallowed else None
+def must_raise(error: Exception, opened_in_test: str | None, *, retry: bool) -> bool:
+    """For `with message:`. A failed `assert` ends a loop of the test, or the test may wait for ever. A shared consumer goes on."""
+    failed = isinstance(error, AssertionError) or (isinstance(error, ExceptionGroup) and error.subgroup(AssertionError))
+    if (item := current_test) is None or not failed:
+        return False
+    own = opened_in_test == item.nodeid or _has_reached(item, error)
+    if own or not retry:  # a shared consumer's retry may be of an earlier test's message
+        _FAILED.append(error)
+    return own
+
+
+def _has_reached(item: pytest.Item, error: Exception) -> bool:
+    """Whether the error came to the test's function. That may catch it."""
+    return any(frame.f_code.co_name == getattr(item, "originalname", None) for frame, _ in walk_tb(error.__traceback__))
 
 
 def _check(running: Any) -> None:

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import multiprocessing
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -148,7 +149,13 @@ def test_a_close_that_a_signal_interrupts_logs_the_failures(caplog: pytest.LogCa
     assert losses(caplog) == 1
 
 
-@pytest.mark.parametrize("name", log_relay.LOGGERS)
+def test_every_logger_outside_the_name_server_is_relayed() -> None:
+    source = ROOT / "src" / "trmq"
+    texts = [path.read_text() for path in source.rglob("*.py") if path.parent != source / "route"]
+    assert {name.strip('"') for text in texts for name in re.findall(r"getLogger\(([^)]+)\)", text)} == set(log_relay.LOGGERS)
+
+
+@pytest.mark.parametrize("name", ["trmq.client", "trmq.remoting", "trmq.tls"])
 def test_the_client_goes_on_while_its_caller_holds_a_log_handler(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:

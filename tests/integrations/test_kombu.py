@@ -5,6 +5,7 @@ from __future__ import annotations
 import doctest
 import os
 import re
+import threading
 import warnings
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -188,6 +189,60 @@ def test_an_unconfirmed_send_fails(connection: Connection, monkeypatch: pytest.M
     monkeypatch.setattr(trmq.Producer, "send", unconfirmed)
     with pytest.raises(OperationalError, match=status.name):
         publish(connection, "x", retry=True, retry_policy={"max_retries": 1, "interval_start": 0})
+
+
+@pytest.mark.parametrize("unknown", [True, False])
+def test_a_message_is_not_passed_on_again_after_an_unknown_outcome(
+    connection: Connection, monkeypatch: pytest.MonkeyPatch, unknown: bool
+) -> None:
+    def send(*args: object) -> None:
+        sends.append(args)
+        raise trmq.SendFailed("no answer", "key", unknown=unknown)
+
+    publish(connection, "x")
+    Inbox(connection)
+    sends, session = [], connection.transport.session
+    feed = session.consumers[JOBS.name]
+    monkeypatch.setattr(session.cluster, "send", send)
+    monkeypatch.setattr(session.cluster, "queues", lambda topic: [trmq.MessageQueue(topic, "other", 0)])
+    for _ in range(3):
+        wait_until(lambda: feed._next, "the message")
+        assert not feed._pass_one()
+    assert len(sends) == (1 if unknown else 3)
+
+
+def test_an_ack_during_consume_leaves_the_feed_open(connection: Connection, monkeypatch: pytest.MonkeyPatch) -> None:
+    def start_during_an_ack() -> None:
+        start()
+        acking.start()
+        acking.join(0.2)
+
+    publish(connection, 1)
+    inbox = Inbox(connection)
+    acking, feed = threading.Thread(target=inbox.next().ack), connection.transport.session.consumers[JOBS.name]
+    inbox.consumer.cancel()
+    start = feed.start
+    monkeypatch.setattr(feed, "start", start_during_an_ack)
+    inbox.consumer.consume()
+    acking.join()
+    publish(connection, 2)
+    assert inbox.next().payload == 2
+
+
+def test_a_failed_feed_and_one_with_other_options_are_not_shared(trmq_broker: trmq.testing.RunningBroker, connection: Connection) -> None:
+    replies = Queue("replies", auto_delete=True)
+    inbox = Inbox(connection, replies)
+    failed = connection.transport.session.consumers["replies"]
+    failed._cluster.close()
+    with pytest.raises(trmq.TrmqError):
+        inbox.next()
+    with connect(trmq_broker) as again, connect(trmq_broker) as other:
+        inbox = Inbox(again, replies, no_ack=True)
+        again.Producer().publish("reply", routing_key="replies")
+        assert inbox.next().payload == "reply"
+        other.transport_options["connect"] = {"credentials": trmq.Credentials("other", "secret")}
+        Inbox(other, replies)
+        assert other.transport.session.consumers["replies"] is not again.transport.session.consumers["replies"]
 
 
 def test_size_purge_and_get(connection: Connection) -> None:

@@ -138,8 +138,9 @@ class Channel(virtual.Channel):
         return feeds
 
     def basic_consume(self, queue: str, no_ack: bool, callback: Callable[[Any], object], consumer_tag: str, **options: Any) -> None:
-        self._feeds(queue)
-        self._subscriptions[consumer_tag] = Subscription(queue, no_ack, callback)
+        with self._session.lock:  # another thread's ack must not close the feed in between
+            self._feeds(queue)
+            self._subscriptions[consumer_tag] = Subscription(queue, no_ack, callback)
         self._session.bell.ring()
 
     def basic_cancel(self, consumer_tag: str) -> None:
@@ -225,13 +226,14 @@ class Channel(virtual.Channel):
 
     def _leave(self, queue: str) -> None:
         """A cancelled consumer stays in its group until its messages are decided. Otherwise a stopping worker's tasks would run twice."""
-        channels = list(self.connection.channels)
-        if any(channel.takes(queue) for channel in channels):
-            return
-        if any(channel.holds(queue) for channel in channels):
-            self._session.pass_on(queue)
-        else:
-            self._session.leave(queue)
+        with self._session.lock:
+            channels = list(self.connection.channels)
+            if any(channel.takes(queue) for channel in channels):
+                return
+            if any(channel.holds(queue) for channel in channels):
+                self._session.pass_on(queue)
+            else:
+                self._session.leave(queue)
 
     def close(self) -> None:
         if not self.closed and self.connection is not None and self.connection.owns_session:

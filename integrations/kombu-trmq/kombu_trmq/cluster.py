@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
+from collections import deque
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from typing import Any
@@ -19,6 +20,7 @@ logger = logging.getLogger("trmq.kombu")
 QUEUES = 8
 """Per topic and broker. Each belongs to one worker, so further workers get no tasks."""
 UNCONFIRMED = (trmq.SendStatus.FLUSH_DISK_TIMEOUT, trmq.SendStatus.FLUSH_SLAVE_TIMEOUT)
+UNSURE_MAX = 1000
 
 
 class Cluster:
@@ -27,6 +29,8 @@ class Cluster:
     def __init__(self, namesrv: list[str], options: dict[str, Any]) -> None:
         self._options = options
         self._known: set[str] = set()
+        self._unsure: deque[str] = deque(maxlen=UNSURE_MAX)
+        """The last messages whose copy has an unknown outcome."""
         with ExitStack() as stack:
             self._mq = stack.enter_context(trmq.sync.connect(namesrv, **options.get("connect", {})))
             if not self._mq.admin.cluster():
@@ -95,8 +99,12 @@ class Cluster:
                 logger.error("%r becomes a dead letter: %s", delivery, error)
                 delivery.nack(delay_level=-1)
                 continue
-            if not (envelopes.delay_level(envelope, time.time()) and self.move_to_end(delivery, envelope)):
+            if not (envelopes.delay_level(envelope, time.time()) and self.move_once(delivery, envelope)):
                 yield envelope, delivery
+
+    def move_once(self, delivery: trmq.sync.Delivery, envelope: Envelope, queue: trmq.MessageQueue | None = None) -> bool:
+        """`move_to_end`, unless an earlier copy may be stored. Each further try could run the task once more."""
+        return delivery.offset_message_id not in self._unsure and self.move_to_end(delivery, envelope, queue)
 
     def move_to_end(self, delivery: trmq.sync.Delivery, envelope: Envelope, queue: trmq.MessageQueue | None = None) -> bool:
         """Store a copy, and then ack the message. Returns False if the copy failed; the message is then still undecided."""
@@ -104,6 +112,8 @@ class Cluster:
             self.send(delivery.topic, envelope, queue)
         except trmq.TrmqError as error:
             logger.warning("%r stays with this consumer, because no broker confirmed its copy: %s", delivery, error)
+            if not error.definite:
+                self._unsure.append(delivery.offset_message_id)
             return False
         delivery.ack()
         return True

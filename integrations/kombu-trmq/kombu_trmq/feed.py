@@ -143,7 +143,7 @@ class QueueFeed(Feed):
         envelope, delivery = (self.take() if others else None) or ({}, None)
         if delivery is None:
             return False
-        if delivery.queue in mine and self._cluster.move_to_end(delivery, envelope, random.choice(others)):
+        if delivery.queue in mine and self._cluster.move_once(delivery, envelope, random.choice(others)):
             return True
         delivery.put_back()
         return False
@@ -165,23 +165,29 @@ class SharedFeed(QueueFeed):
     Celery's `rpc://` polls its replies on one connection, and waits for them on another. As two members, each would see only half.
     """
 
-    _open: ClassVar[dict[tuple[str, ...], SharedFeed]] = {}
+    _open: ClassVar[list[tuple[object, SharedFeed]]] = []
+    """Each feed with its key. A key has options, which cannot be hashed."""
     _lock = threading.RLock()
 
     @classmethod
     def forget_all(cls) -> None:
-        cls._open, cls._lock = {}, threading.RLock()
+        cls._open, cls._lock = [], threading.RLock()
 
     @classmethod
     def join(cls, bell: Bell, namesrv: list[str], options: dict[str, Any], topic: str) -> SharedFeed:
-        key = (topic, *sorted(namesrv))
+        """Only connections with the same credentials and settings share a feed. A failed feed is replaced."""
+        key = (topic, sorted(namesrv), dict(options.get("connect", {})), dict(options.get("consumer", {})))
         with cls._lock:
-            if key not in cls._open:
-                with ExitStack() as stack:
-                    cls._open[key] = cls(bell, stack.enter_context(closing(Cluster(namesrv, options))), topic)
-                    stack.pop_all()
-            cls._open[key]._bells.add(bell)
-            return cls._open[key]
+            for feed in (feed for its_key, feed in cls._open if its_key == key):
+                if not isinstance(feed._next, Exception):
+                    feed._bells.add(bell)
+                    return feed
+                feed.close()  # or it would keep its share of the queue
+            with ExitStack() as stack:
+                feed = cls(bell, stack.enter_context(closing(Cluster(namesrv, options))), topic)
+                stack.pop_all()
+            cls._open.append((key, feed))
+            return feed
 
     def start(self) -> None:
         with self._lock:
@@ -194,7 +200,7 @@ class SharedFeed(QueueFeed):
         with self._lock:
             self._bells.discard(bell)
             if not self._bells:
-                SharedFeed._open = {key: feed for key, feed in self._open.items() if feed is not self}
+                SharedFeed._open = [(key, feed) for key, feed in self._open if feed is not self]
                 with closing(self._cluster):
                     self.close()
 

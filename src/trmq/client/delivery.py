@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections import deque
 from copy import copy
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self
@@ -36,14 +35,12 @@ logger = logging.getLogger("trmq.client")
 OPEN, DECIDED, LINED_UP = 0, 1, 2
 """The states of a delivery. One that is lined up waits in `serve` for an earlier message with its key."""
 
-SWALLOWED: deque[Exception] = deque(maxlen=1)
-"""The last failed `assert` that a delivery has seen under pytest. The pytest plugin fails its test."""
-
 
 class DeliveryOwner(Protocol):
     """The part of a consumer that a delivery uses."""
 
     raise_errors: bool
+    opened_in_test: str | None
 
     def acked(self, message: Delivery) -> None: ...
     def nacked(self, message: Delivery, delay_level: int) -> None: ...
@@ -117,7 +114,7 @@ class Delivery(Received, Generic[V]):
             if not isinstance(error, Exception) or self.owner.raise_errors:
                 return False
             logger.warning("the handler of %r failed after its ack, nack or put_back; that decision stands", self, exc_info=error)
-            return not _fails_test(error)
+            return not _fails_test(self, error)
         if error is None:
             self.state = DECIDED
             self.owner.acked(self)
@@ -129,16 +126,17 @@ class Delivery(Received, Generic[V]):
                 return False
             logger.warning("handling %r failed; %s", self, self.owner.after_failure(self), exc_info=error)
             self.owner.nacked(self, 0)
-            return not _fails_test(error)
+            return not _fails_test(self, error)
         self.owner.abandoned(self)
         return False
 
 
-def _fails_test(error: Exception) -> bool:
-    """Whether this is a failed `assert` in a test of the pytest plugin. It must end its loop, or the test may wait for ever."""
-    if not getattr(sys.modules.get("trmq.pytest_plugin"), "in_test", False):
+def running_test() -> str | None:
+    """The id of the test that the pytest plugin runs now."""
+    return getattr(getattr(sys.modules.get("trmq.pytest_plugin"), "current_test", None), "nodeid", None)
+
+
+def _fails_test(message: Delivery, error: Exception) -> bool:
+    if running_test() is None:
         return False
-    if isinstance(error, AssertionError) or (isinstance(error, ExceptionGroup) and error.subgroup(AssertionError)):
-        SWALLOWED.append(error)
-        return True
-    return False
+    return bool(sys.modules["trmq.pytest_plugin"].must_raise(error, message.owner.opened_in_test, retry=message.reconsume_times > 0))

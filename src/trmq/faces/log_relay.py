@@ -16,7 +16,9 @@ from queue import SimpleQueue
 
 logger = logging.getLogger("trmq.client")
 
-LOGGERS = ("trmq.client", "trmq.remoting")
+_PARTS = ("access", "broker", "cli", "client", "controller", "raft", "remoting", "replica", "testing", "tls")
+LOGGERS = ("trmq", *(f"trmq.{part}" for part in _PARTS))
+"""Every logger outside the name server, whether a client uses it or not. A test compares this with the source."""
 RECORDS_MAX = 10_000
 """The most records that wait. Further ones are dropped and counted."""
 STUCK_S = 1.0
