@@ -1,4 +1,4 @@
-"""trmq and Apache RocketMQ 5.4.0 in turn on this machine, with the official Java client as the load, as a table of ratios.
+"""trmq and Apache RocketMQ in turn on this machine, with the official Java client as the load, as a table of ratios.
 
     python benchmarks/compare.py [--only sync1,async256,...] [--rounds 2] [--secs 4] [--markdown FILE] [--json FILE]
     python benchmarks/compare.py --only replication        SYNC_MASTER with a slave: both brokers write before a send is answered

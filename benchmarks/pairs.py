@@ -1,4 +1,4 @@
-"""A name server, a master and its slave, of trmq or of Apache RocketMQ 5.4.0, as processes with one interface; and raw requests to them.
+"""A name server, a master and its slave, of trmq or of Apache RocketMQ, as processes with one interface; and raw requests to them.
 
 The replication benchmarks share this module. Settings are the defaults of either system except for ports, addresses, file sizes,
 `inSyncReplicas=2` (under which Apache's SYNC_MASTER waits for its slave, as trmq's does by default) and the caller's settings.

@@ -2,7 +2,7 @@
 
     python benchmarks/replication.py [--only catchup,start,takeover,topic] [--kinds trmq,apache] [--runs 3] [--markdown FILE] [--json FILE]
 
-trmq and Apache RocketMQ 5.4.0 in turn, each in processes of its own (name server, master, slave), on this machine.
+trmq and Apache RocketMQ in turn, each in processes of its own (name server, master, slave), on this machine.
 
 catchup   A master with `--mib` MiB of 1 KiB messages gets an empty slave. MB/s by the slave's reports to the master, from the first
           report seen above 0 to the end of the log; the same bytes through a loopback socket into a file; and the time until the

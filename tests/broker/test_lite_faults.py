@@ -59,6 +59,25 @@ async def test_each_message_comes_once_and_in_order_over_stops_kills_and_power_c
             assert sum(lab.broker.offsets.queues_of("g", "T").values()) == len(sent)
 
 
+async def test_senders_that_wait_for_the_disk_together_get_different_offsets(autojump_clock: MockClock, seed: int) -> None:
+    world = World(seed)
+    async with running(world) as lab:
+        await send(await prepared(await lab.client()), "a0")
+        await (await lab.client()).send("Filler", bytes(500_000))
+    async with running(world) as lab:
+        clients = [await lab.client(f"c{number}") for number in range(8)]
+        await control(clients[0], "a")
+        for path in lab.disk.paths():
+            lab.disk.evict(path)
+        async with trio.open_nursery() as nursery:
+            for number, client in enumerate(clients, 1):
+                nursery.start_soon(send, client, f"a{number}")
+        lab.broker.lite.index._cache.clear()
+        for path in lab.disk.paths():
+            lab.disk.evict(path)
+        assert sorted(await drain(clients[0], pollTime=1_000)) == [f"a{number}" for number in range(9)]
+
+
 async def test_a_refused_commit_uses_up_no_offset(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     def full() -> int:
         raise DiskFull("full")

@@ -196,6 +196,7 @@ def test_tag_filter(java: Driver, topic: str, group: str) -> None:
 
 def test_reconsume_later_comes_back_and_ends_in_the_dead_letter_topic(java: Driver, topic: str, group: str) -> None:
     (sent,) = java(do="send", topic=topic, messages=[{"body": "poison", "keys": "bad", "tag": "T"}])
+    java(do="create_topic", topic=f"%RETRY%{group}", queues=1)  # since 5.5.0, the client needs 40 s to find one that is made later
     java(do="subscribe", topic=topic, group=group, member="m", failing=["bad"], max_reconsume=2, retry_level=1)
     got = java(do="received", member="m", count=3, seconds=40)
     assert [m["reconsume"] for m in got] == [0, 1, 2]

@@ -100,4 +100,5 @@ async def test_our_client_sends_and_consumes(cluster: Cluster, seen: Seen) -> No
             await consumer.ack(second := await anext(consumer))
             await consumer.subscribe("a", from_where=1)
             found = [(one.lite_topic, one.offset, one.body, one.reconsume_times) for one in (first, second, await anext(consumer))]
-    assert found == [("p", 0, b"p0", 1), ("p", 1, b"p1", 0), ("a", 1, b"a1", 0)]
+    retries = 2 if cluster.kind == "apache" else 1  # Apache counts a first delivery also if it was put back
+    assert found == [("p", 0, b"p0", retries), ("p", 1, b"p1", 0), ("a", 1, b"a1", 0)]
