@@ -60,6 +60,7 @@ nav:
       - how-to/typed-messages.md
       - how-to/batching.md
       - how-to/transactions.md
+      - how-to/timers.md
       - how-to/filters.md
       - how-to/pop.md
       - how-to/lite-topics.md

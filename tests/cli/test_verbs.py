@@ -102,6 +102,15 @@ def test_a_priority_topic_is_popped_from_the_highest_priority(server: Server) ->
     assert (got.code, got.out.split(), got.err) == (0, ["3", "2", "1", "0"], "")
 
 
+def test_produce_sends_timer_messages(server: Server) -> None:
+    source = b'{"body": "tomorrow"}\n{"body": "soon", "delay": 0.2}\n{"body": "past", "deliver_at": "2001-01-31T08:00:00+08:00"}\n'
+    places = lines(cli(server, "produce", "later", "--delay", 86_400, "--jsonl", "-o", "jsonl", stdin=source))
+    assert sorted("recall_handle" in place for place in places) == [False, True, True]
+    got = cli(server, "consume", "later", "--from", "first", "--count", 2, "--timeout", 20)
+    assert sorted(got.out.split()) == ["past", "soon"]
+    assert "is no time" in cli(server, "produce", "later", "--deliver-at", "noon", stdin=b"x").err
+
+
 def test_jsonl_there_and_back_with_any_bytes(server: Server) -> None:
     """`produce --jsonl` reads the output of `consume -o jsonl`, and the copy equals the original."""
 

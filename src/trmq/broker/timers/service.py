@@ -100,7 +100,8 @@ class TimerService:
 
     async def run(self) -> None:
         """Deliver until `stop`. It may run again after a role change. Raises `DiskFailed`."""
-        self._scope, self._ended, self._eras = trio.CancelScope(), trio.Event(), self._new_eras()
+        self._scope, self._ended = trio.CancelScope(), trio.Event()
+        self._eras, self._roll_below = self._new_eras(), 0
         try:
             with self._scope:
                 while True:
@@ -188,9 +189,13 @@ class TimerService:
 
     def disk_is_filling(self) -> None:
         """Roll the timers out of the oldest file of the log, because it may soon be deleted by force."""
-        if len(self._store.log.segments) > 2 and self._roll_below != (end := self._store.log.segments[0].end):
-            self._roll_below = end
-            self._wake.set()
+        if len(self._store.log.segments) > 2:
+            self.roll(self._store.log.segments[0].end)
+
+    def roll(self, below: int) -> None:
+        """Have the pending records below this log offset copied to the log's end."""
+        self._roll_below = below
+        self._wake.set()
 
     def checkpoint(self) -> Checkpoint | None:
         """The progress in Apache's terms. None while it is unknown."""

@@ -1,0 +1,102 @@
+"""Timer messages and recalls under faults. The masters also roll their timers, as they do before a log file expires."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import trio
+
+from trmq.message import encode_properties
+from trmq.record import decode_records
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.pull import PullMessage
+from trmq.wire.headers.send import RecallMessage, SendMessageV2
+from trmq_lab.features.play import Feature, Run
+from trmq_specs import timer
+
+TOPIC = "Later"
+DELAYS_S = (0.05, 0.7, 2.5, 6.0, 15.0)
+WRONG_CLOCK_S = 62.0
+"""A timer that was stored under a wrong clock may wait a minute longer in the next term."""
+SUBSCRIPTION, HOLD = 4, 2
+
+
+class Story:
+    def __init__(self, run: Run) -> None:
+        self.run = run
+        self.ids = count()
+        self.terms: list[object] = []
+        self.copies: list[tuple[str, int]] = []
+
+    def term(self) -> int:
+        """A number for the master's present round, -1 without a master."""
+        servers = self.run.servers
+        if not (masters := servers.masters()):
+            return -1
+        if (mark := servers.serving[masters[0]].replication) not in self.terms:
+            self.terms.append(mark)
+        return self.terms.index(mark)
+
+    async def produce(self) -> None:
+        run = self.run
+        while run.striking:
+            run.nursery.start_soon(self.send, run.rng.choice(DELAYS_S), run.rng.random() < 0.3)
+            await trio.sleep(run.rng.expovariate(4))
+            if run.rng.random() < 0.05:
+                for name in run.servers.masters():
+                    broker = run.servers.serving[name]
+                    broker.timers.roll(run.rng.randrange(broker.store.max_phy + 1))
+
+    async def send(self, delay_s: float, recalled: bool, calm: bool = False) -> None:
+        run, id = self.run, f"t{next(self.ids)}"
+        properties = encode_properties({"TIMER_DELAY_MS": str(int(delay_s * 1000)), "UNIQ_KEY": id}).decode()
+        run.note(timer.TimerSent(id, trio.current_time() + delay_s, self.term(), calm))
+        answer = await run.ask(RequestCode.SEND_MESSAGE_V2, SendMessageV2("p", TOPIC, "TBW102", 1, 0, 0, 0, 0, properties), id.encode())
+        if answer is None or answer.code != ResponseCode.SUCCESS:
+            return
+        run.note(timer.TimerAccepted(id, trio.current_time()))
+        if recalled:
+            await trio.sleep(delay_s * run.rng.random() ** 2)
+            run.note(timer.RecallSent(id))
+            answer = await run.ask(RequestCode.RECALL_MESSAGE, RecallMessage(TOPIC, answer.ext["recallHandle"]))
+            if answer is not None and answer.code == ResponseCode.SUCCESS:
+                run.note(timer.RecallAccepted(id))
+
+    async def pull(self, offset: int) -> list[tuple[str, int]] | None:
+        header = PullMessage("g", TOPIC, 0, offset, 32, SUBSCRIPTION | HOLD, 0, 2_000, 0, subscription="*", expression_type="TAG")
+        answer = await self.run.ask(RequestCode.PULL_MESSAGE, header)
+        if answer is None or answer.code not in (ResponseCode.SUCCESS, ResponseCode.PULL_NOT_FOUND):
+            return None
+        return [(message.body.decode(), message.store_ms) for message in decode_records(answer.body)]
+
+    async def consume(self) -> None:
+        """Each term is read from the start, because a manual failover may give offsets out again."""
+        term, seen = -1, set()
+        while True:
+            if term != self.term():
+                term, self.copies = self.term(), []
+            found = await self.pull(len(self.copies))
+            if found is None:
+                await trio.sleep(0.2)
+                continue
+            self.copies += found
+            for id, _ in found:
+                if id not in seen:
+                    seen.add(id)
+                    self.run.note(timer.TimerConsumed(id, trio.current_time(), self.term()))
+
+
+async def story(run: Run) -> None:
+    told = Story(run)
+    await run.create_topic(TOPIC)
+    run.nursery.start_soon(told.produce)
+    run.nursery.start_soon(told.consume)
+    await run.strike()
+    await trio.sleep(max(DELAYS_S) + 6 + (WRONG_CLOCK_S if "jump" in run.plan.kinds else 0))
+    for delay_s in DELAYS_S[:3]:
+        await told.send(delay_s, recalled=False, calm=True)
+    await trio.sleep(DELAYS_S[2] + 1)
+    run.note(timer.TimersSettled(tuple(told.copies), len(told.terms)))
+
+
+FEATURE = Feature(story, page=timer)
