@@ -23,15 +23,15 @@ from .wheel import TimerLog, WheelEntry, write_files
 
 logger = logging.getLogger("trmq.broker")
 
-WRITE_S = 5.0
-"""The rest of a stop needs time too."""
+WRITE_S, RECORDS_A_SECOND = 5.0, 20_000
+"""The time limit grows with the timer queue, also beyond the usual limit of a stop. A healthy machine is many times faster."""
 
 
 async def hand_back(service: StoreService, config: BrokerConfig) -> None:
     """Call it after the last append, in any role. Raises `DiskFailed`."""
-    queue, problem = TimerQueue(service.store), f"it took more than {WRITE_S:g} s"
+    queue, problem = TimerQueue(service.store), "it took too long"
     try:
-        with trio.move_on_after(WRITE_S):
+        with trio.move_on_after(WRITE_S + len(queue.span()) / RECORDS_A_SECOND, shield=True):
             if queue.next_offset():
                 await _write(service, config, queue)
             return
