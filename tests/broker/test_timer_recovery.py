@@ -85,10 +85,12 @@ async def test_a_torn_end_of_the_log_loses_no_timer(autojump_clock: MockClock, t
 
 
 async def test_after_a_restart_a_clock_that_was_years_ahead_costs_a_minute(autojump_clock: MockClock) -> None:
-    world = World(7)
-    world.host("broker").clock.skew_ms = 10**11
-    async with running(world) as lab:
-        await later(await lab.client(), 10)
+    async with running(world := World(7)) as lab:
+        client = await lab.client()
+        await later(client, 9000, b"before")
+        world.host("broker").clock.skew_ms = 10**11
+        await later(client, 10)
+        await trio.sleep(1)
     world.host("broker").clock.skew_ms = 0
     async with running(world) as lab:
         assert await after(lab.broker, 9) == []

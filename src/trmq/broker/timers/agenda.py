@@ -68,9 +68,13 @@ class Agenda:
 
     def oldest_block(self) -> list[int]:
         """The offsets in the lowest block, in no order."""
-        if not self._blocks:
-            return []
-        number = min(self._blocks)
+        return self._offsets(min(self._blocks)) if self._blocks else []
+
+    def ends(self) -> tuple[int, int]:
+        """The lowest and the highest offset. It must not be empty."""
+        return min(self.oldest_block()), max(self._offsets(max(self._blocks)))
+
+    def _offsets(self, number: int) -> list[int]:
         start = number << BLOCK_BITS
         return [start | -key & IN_BLOCK for key in self._blocks[number]]
 

@@ -4,12 +4,13 @@ A timer is due by the wall clock as it was set when the timer was stored (`log.c
 range of queue offsets with its own clock. A jump ahead makes no timer early, and a large step back makes none late. After a small step back
 the timers wait for the wall clock, so that none is delivered before the time that it names.
 
-The first era has the timers from before this broker became the master. Only their store times tell how the clock was set.
+The progress records list where the eras begin. So a new master *inherits* them, but only their store times tell how the clock was set.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 
 import attrs
 
@@ -25,22 +26,26 @@ class Era:
     """It begins at queue offset `start`. Its clock is `ahead_ms` ahead of the steady clock."""
 
     start: int
-    ahead_ms: int
+    ahead_ms: int = -(1 << 62)
     inherited_ms: int | None = None
-    """For the first era: a store time of its timers. Then `ahead_ms` gives only the time that has certainly passed since."""
+    """For an inherited era: a store time of its timers, 0 until it is known.
+    Then `ahead_ms` gives only the time that has certainly passed since."""
 
 
 class Eras:
     """`slowest_ms(stored_ms)` is `SlowestClock.now_ms`. `steady_ms` is Trio's clock."""
 
     def __init__(self, slowest_ms: Callable[[int], int]) -> None:
-        self.all = [Era(0, -(1 << 62), inherited_ms=0)]
+        self.all = [Era(0, inherited_ms=0)]
         self._slowest_ms = slowest_ms
 
-    def inherit(self, stored_ms: int, steady_ms: int) -> None:
-        first = self.all[0]
-        if first.inherited_ms == 0:
-            first.inherited_ms, first.ahead_ms = stored_ms, stored_ms - steady_ms
+    def inherit(self, starts: list[int]) -> None:
+        """Add the eras of earlier masters. Half of the places stay free for new ones."""
+        end = self.all[1].start if len(self.all) > 1 else inf
+        self.all[1:1] = [Era(start, inherited_ms=0) for start in starts[-ERAS_MAX // 2 :] if 0 < start < end]
+
+    def starts(self, end: int) -> list[int]:
+        return [era.start for era in self.all if 0 < era.start < end]
 
     def storing(self, offset: int, wall_ms: int, steady_ms: int) -> None:
         """A timer is about to get this queue offset."""

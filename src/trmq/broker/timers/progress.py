@@ -1,6 +1,6 @@
 """`Progress`: which timers are done. It is the body of the records in queue 1 of the timer topic.
 
-    {"floor": 120, "done": [[0, 900, [1800000000000, 512]]], "owed": []}
+    {"floor": 120, "done": [[0, 900, [1800000000000, 512]]], "owed": [], "eras": [700]}
 
 Timers are delivered in the order of (time, queue offset). So one `Done` describes all deliveries while the clock is steady. A later timer
 with an earlier time, as after a step back of the clock, lies outside its range of offsets. A `Done` stays true for ever, and forgetting one
@@ -33,6 +33,8 @@ class Progress(msgspec.Struct):
     floor: int = 0
     done: list[Done] = []
     owed: list[int] = []
+    eras: list[int] = []
+    """The offsets at which the wall clock may have been set anew."""
 
     def add(self, new: Done) -> None:
         def is_covered(old: Done) -> bool:

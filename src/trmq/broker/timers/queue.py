@@ -92,6 +92,7 @@ class TimerQueue:
         progress, apache = await loaded(self._store.disk, self.last_progress)
         if apache is not None:
             progress.add(apache)
+        eras.inherit(progress.eras)
         pending = Pending(progress, eras)
         await self.scan(pending)
         return pending, apache is not None

@@ -162,11 +162,11 @@ class TimerService:
                 await self._wake.wait()
 
     async def _inherit(self, pending: Pending) -> None:
-        """Set the clock of the first era. Its first or last timer may have been stored under a wrong clock, so the earlier time counts."""
-        end = self._eras.at(0, pending.scanned)[1]
-        if (floor := pending.floor()) < end:
-            times = [await self._queue.store_ms(offset) for offset in (floor, end - 1)]
-            self._eras.inherit(min(filter(None, times), default=1), steady_ms())
+        """Set the clocks of the inherited eras. A crash may have hidden the beginning of an era, so the earlier of two times counts."""
+        for era, agenda in pending.timers.items():
+            if era.inherited_ms == 0 and agenda:
+                stored_ms = min(filter(None, [await self._queue.store_ms(offset) for offset in agenda.ends()]), default=1)
+                era.inherited_ms, era.ahead_ms = stored_ms, stored_ms - steady_ms()
 
     # --- for retention, Apache's slaves and operators
 

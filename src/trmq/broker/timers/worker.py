@@ -79,6 +79,8 @@ class Worker:
                 if (first := agenda.first()) is not None:
                     wake_at = min(wake_at, known_at + (first[0] - now_ms) / 1000)
         wake_at = min(wake_at, await self._forget_cancels(), await self._retry_owed(), await self._roll())
+        if not set(pending.progress.eras).issuperset(pending.eras.starts(pending.scanned)):
+            await self.write([])
         pending.forget_eras()
         return wake_at
 
@@ -193,8 +195,8 @@ class Worker:
     def _rolls_in_s(self, offset: int, phy: int, store_ms: int) -> float:
         age_s = min(max(self._store.config.reserve_ms / 2000, ROLL_AGE_MIN_S), ROLL_AGE_MAX_S)
         now_ms = self._now_ms(self._pending.eras.at(offset, offset + 1)[0])
-        if self._service.host.wall_ms() - now_ms > STEP_BACK_MS:
-            return age_s  # the copy would follow the present clock, and be early
+        if abs(self._service.host.wall_ms() - now_ms) > STEP_BACK_MS:
+            return age_s  # the copy would follow the present clock, and be early or late
         return 0.0 if phy < self.roll_below else age_s - (now_ms - store_ms) / 1000
 
     def _put_again(self, message: StoredMessage) -> None:
@@ -230,5 +232,5 @@ class Worker:
 
     def _put_progress(self) -> None:
         progress = self._pending.progress
-        progress.floor = self._pending.floor()
+        progress.floor, progress.eras = self._pending.floor(), self._pending.eras.starts(self._pending.scanned)
         self._outlet.put(Draft(TIMER_TOPIC, PROGRESS_QUEUE, msgspec.json.encode(progress), {}))
