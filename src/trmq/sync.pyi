@@ -219,7 +219,7 @@ class Admin:
     def resume_transaction(self, offset_message_id: str) -> None:
         """Let the broker ask again about a transaction that had too many checks. The id names its message in TRANS_CHECK_MAX_TIME_TOPIC.
 
-        Resume a transaction only once: if it has committed since, it would commit again. Raises `RemoteRefused` for any other message."""
+        Raises `RemoteRefused` for any other message, and if the broker's key index shows that the transaction has committed since."""
 
     def dead_letters_of(
         self, group: str, *, ids: Collection[str] = ..., topic: str | None = None, since_ms: int = 0, until_ms: int = ...
@@ -496,8 +496,8 @@ class Producer:
         """Send a message that consumers get only if the block's work succeeds. The producer needs a `checker`.
 
         The block begins when the broker has stored the message, and its end commits. After an exception, a cancellation or a crash, the
-        work may be done or not. So the broker asks the checker: first after `check_after` seconds, by default after its
-        transactionTimeOut. A delay begins at the commit. Raises the errors of `send`; then the block has not run."""
+        work may be done or not. So the broker asks the checker: first after its transactionTimeOut, or after a longer
+        `check_after` (seconds). A delay begins at the commit. Raises the errors of `send`; then the block has not run."""
 
     def queues(self, topic: str) -> tuple[MessageQueue, ...]:
         """The queues a send may choose from now. Raises `RouteNotFound`."""

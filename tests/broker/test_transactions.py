@@ -298,6 +298,63 @@ async def test_the_window_recognises_a_repeated_half_message(autojump_clock: Moc
     assert answers == answers[:1] * 4
 
 
+@pytest.mark.parametrize("ending", ["rollback", "rollback and restart", "discard"])
+async def test_a_half_message_that_was_dropped_can_be_sent_again(autojump_clock: MockClock, ending: str) -> None:
+    """The producer tries its work a second time, with the same message. The window must not answer with the dead transaction."""
+    world, config = World(1), {"duplicate_window_keys": 100, "transaction_check_max": 1}
+
+    async def again(lab: BrokerRig) -> None:
+        sent = await begin(client := await producer(lab, "second"))
+        assert (await begin(client)).ext == sent.ext
+        assert ((await end(client, sent)).code, bodies(lab)) == (0, [b"K"])
+
+    async with running(world, **config) as lab:
+        sent = await begin(client := await producer(lab))
+        await (trio.sleep(40) if ending == "discard" else end(client, sent, ROLLBACK))
+        if "restart" not in ending:
+            return await again(lab)
+    async with running(world, **config) as lab:
+        await again(lab)
+
+
+async def test_one_message_for_two_topics_is_two_transactions(autojump_clock: MockClock) -> None:
+    world = World(1)
+    async with running(world) as lab:
+        client = await producer(lab)
+        for topic in "TU":
+            await client.send(topic, b"K", {"TRAN_MSG": "true", "PGROUP": "p", "UNIQ_KEY": "K"})
+        await trio.sleep(7)
+    async with running(world) as lab:
+        client = await producer(lab)
+        await trio.sleep(31)
+        assert [one.ext["topic"] for one in client.told] == ["T", "U"]
+
+
+async def test_a_producer_that_reads_nothing_holds_up_no_check(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client, _ = await producer(lab), await producer(lab, "second")
+        for born_ms in 0, 1:
+            await client.send("T", b"K", {"TRAN_MSG": "true", "PGROUP": "p"}, born_timestamp=born_ms)
+        (stuck,) = (conn for conn in lab.broker.clients.producers["p"] if conn.peer[0] == lab.world.host("second").ip)
+        stuck.counted = service.UNSENT_BYTES_MAX + 1
+        await trio.sleep(7)
+        assert len(client.told) == 2
+
+
+async def test_a_resume_after_the_commit_is_refused(autojump_clock: MockClock) -> None:
+    async with running(transaction_check_max=1) as lab:
+        await begin(client := await producer(lab))
+        await trio.sleep(40)
+        (discarded,) = stored(lab, CHECK_MAX_TOPIC)
+        header = ResumeCheckHalfMessage("T", message_id(encode_host(discarded.store_host), discarded.phy_offset))
+        await client.ask(RequestCode.RESUME_CHECK_HALF_MESSAGE, header)
+        await trio.sleep(7)
+        await end(client, client.told[1])
+        assert (await client.ask(RequestCode.RESUME_CHECK_HALF_MESSAGE, header)).code == ResponseCode.TRANSACTION_FAILED
+        await trio.sleep(7)
+        assert (len(client.told), bodies(lab)) == (2, [b"K"])
+
+
 def test_the_ledger_forgets_old_outcomes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ledger, "REMEMBERED", 4)
     book = ledger.Ledger(100)

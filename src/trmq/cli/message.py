@@ -79,7 +79,7 @@ def query_message(
 
 
 def resume_message(id: str, *, namesrv: NameServer = None) -> int:
-    """Ask the producers again about a transaction that had too many checks. Do this once for each transaction.
+    """Ask the producers again about a transaction that had too many checks.
 
     Parameters
     ----------

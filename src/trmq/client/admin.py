@@ -57,7 +57,7 @@ class Admin(GroupAdmin):
     async def resume_transaction(self, offset_message_id: str) -> None:
         """Let the broker ask again about a transaction that had too many checks. The id names its message in TRANS_CHECK_MAX_TIME_TOPIC.
 
-        Resume a transaction only once: if it has committed since, it would commit again. Raises `RemoteRefused` for any other message.
+        Raises `RemoteRefused` for any other message, and if the broker's key index shows that the transaction has committed since.
 
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:

@@ -258,8 +258,8 @@ class Producer:
         """Send a message that consumers get only if the block's work succeeds. The producer needs a `checker`.
 
         The block begins when the broker has stored the message, and its end commits. After an exception, a cancellation or a crash, the
-        work may be done or not. So the broker asks the checker: first after `check_after` seconds, by default after its
-        transactionTimeOut. A delay begins at the commit. Raises the errors of `send`; then the block has not run.
+        work may be done or not. So the broker asks the checker: first after its transactionTimeOut, or after a longer
+        `check_after` (seconds). A delay begins at the commit. Raises the errors of `send`; then the block has not run.
 
         >>> paid = set()
         >>> async def checker(message):

@@ -78,11 +78,16 @@ def repeated(broker: BrokerState, duplicates: Duplicates, command: Command, draf
     Raises `Held` while the first copy is not committed or not in memory, and the errors of a detour.
     """
     first = _read(broker, draft, _candidate(duplicates, hashed))
-    if first is None or not _same(first, _as_stored(broker, draft, first)):
+    if first is None or not _same(first, _as_stored(broker, draft, first)) or _is_dropped(broker, first):
         duplicates.window.remove(hashed)
         return None
     duplicates.answered += 1
     return _answer(broker, command, first, _id(first), draft.properties[UNIQ_KEY], waits=draft.properties.get(WAIT) != "false")
+
+
+def _is_dropped(broker: BrokerState, first: StoredMessage) -> bool:
+    """After a rollback, a producer may try its work again with the same message. That needs a new transaction."""
+    return first.topic == HALF_TOPIC and not broker.transactions.may_deliver(first)
 
 
 def _as_stored(broker: BrokerState, draft: Draft, first: StoredMessage) -> Draft:

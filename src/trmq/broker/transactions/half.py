@@ -61,7 +61,8 @@ def as_half(draft: Draft) -> Draft:
 def identity(message: StoredMessage) -> int:
     """Equal for a half message, its copies and its committed message. The key alone is not enough: Java can send one `Message` again."""
     properties = message.properties
-    return hash((properties.get(UNIQ_KEY), properties.get(PRODUCER_GROUP), message.born_ms, message.born_host, message.body_crc))
+    names = properties.get(UNIQ_KEY), properties.get(PRODUCER_GROUP), properties.get(REAL_TOPIC, message.topic)
+    return hash((names, message.born_ms, message.born_host, message.body_crc))
 
 
 def is_copy(half: StoredMessage) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from functools import partial
 
@@ -12,10 +12,11 @@ from trmq.broker.offsets import OffsetTable
 from trmq.broker.queue_cursor import unit_at
 from trmq.errors import Unreadable
 from trmq.log import Store
-from trmq.log.cold_reads import loaded
+from trmq.log.cold_reads import loaded, read_nowait
 from trmq.log.index_files import UNUSABLE
 from trmq.log.key_index import QUERY_MAX
 from trmq.log.queue_index import QueueIndex
+from trmq.log.reader import KeySearch
 from trmq.message import (
     CHECK_MAX_TOPIC,
     HALF_TOPIC,
@@ -127,22 +128,44 @@ async def _state(store: Store, message: StoredMessage) -> State:
 
     Apache's broker may copy a half message after its commit (ref:features#T6). So for a copy, an earlier commit counts too.
     """
-    properties, identity = message.properties, half.identity(message)
-    waits_in = () if RELEASED.keys().isdisjoint(properties) else (SCHEDULE_TOPIC, TIMER_TOPIC)
-    for topic in properties.get(REAL_TOPIC, HALF_TOPIC), *waits_in, HALF_TOPIC, CHECK_MAX_TOPIC:
-        for found in await _with_key(store, topic, properties.get(UNIQ_KEY, "")):
-            if half.identity(found) == identity:
-                is_later = found.phy_offset > message.phy_offset
-                if found.sys_flag & TRANSACTION_MASK == TRANSACTION_COMMIT and (is_later or half.is_copy(message)):
-                    return State.COMMITTED
-                if is_later and topic in (HALF_TOPIC, CHECK_MAX_TOPIC) and half.is_copy(found):
-                    return State.ENDED
+    for topic in *_committed_into(message), HALF_TOPIC, CHECK_MAX_TOPIC:
+        search = _search(store, topic, message)
+        with suppress(Unreadable):
+            while not await loaded(store.disk, search.step):
+                await trio.lowlevel.checkpoint()
+        for found in _of_transaction(search, message):
+            is_later = found.phy_offset > message.phy_offset
+            if _is_commit(found) and (is_later or half.is_copy(message)):
+                return State.COMMITTED
+            if is_later and topic in (HALF_TOPIC, CHECK_MAX_TOPIC) and half.is_copy(found):
+                return State.ENDED
     return State.OPEN
 
 
-async def _with_key(store: Store, topic: str, key: str) -> list[StoredMessage]:
-    search = store.search(topic, key, QUERY_MAX, 0, FOR_EVER)
-    with suppress(Unreadable):
-        while not await loaded(store.disk, search.step):
-            await trio.lowlevel.checkpoint()
-    return [decode_record(view, check_crc=False) for view in search.found]
+def shows_commit(store: Store, message: StoredMessage) -> bool:
+    """Whether one step of a search finds the commit of this half message. False proves nothing. Raises `Held`."""
+    for topic in _committed_into(message):
+        search = _search(store, topic, message)
+        with suppress(Unreadable):
+            read_nowait(store.disk, search.step)
+        if any(map(_is_commit, _of_transaction(search, message))):
+            return True
+    return False
+
+
+def _committed_into(message: StoredMessage) -> tuple[str, ...]:
+    waits_in = () if RELEASED.keys().isdisjoint(message.properties) else (SCHEDULE_TOPIC, TIMER_TOPIC)
+    return message.properties.get(REAL_TOPIC, HALF_TOPIC), *waits_in
+
+
+def _search(store: Store, topic: str, message: StoredMessage) -> KeySearch:
+    return store.search(topic, message.properties.get(UNIQ_KEY, ""), QUERY_MAX, 0, FOR_EVER)
+
+
+def _of_transaction(search: KeySearch, message: StoredMessage) -> Iterator[StoredMessage]:
+    found, identity = (decode_record(view, check_crc=False) for view in search.found), half.identity(message)
+    return (one for one in found if half.identity(one) == identity)
+
+
+def _is_commit(message: StoredMessage) -> bool:
+    return message.sys_flag & TRANSACTION_MASK == TRANSACTION_COMMIT

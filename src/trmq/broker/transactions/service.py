@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from itertools import islice
 from math import inf
 
 import attrs
@@ -55,7 +54,7 @@ from trmq.wire.transaction import CHECK_TIMES, RELEASED, renamed
 
 from . import half
 from .ledger import Copy, Ledger, State
-from .recovery import Position, recover
+from .recovery import Position, recover, shows_commit
 
 logger = logging.getLogger("trmq.broker")
 
@@ -143,6 +142,13 @@ class Transactions:
 
         raise Held(wait)
 
+    def may_deliver(self, message: StoredMessage) -> bool:
+        """Whether this half message is known to be open or committed. Raises like `ready`."""
+        ledger = self.ready()
+        if (state := ledger.state(message.queue_offset)) == State.ENDED:
+            return half.identity(message) in ledger.copies or shows_commit(self._store, message)
+        return state in (State.OPEN, State.COMMITTED)
+
     # --- ending them; each method appends its records and changes the ledger in one step
 
     def end(self, ledger: Ledger, message: StoredMessage, wanted: State) -> int:
@@ -165,7 +171,9 @@ class Transactions:
         return wanted
 
     def resume(self, ledger: Ledger, discarded: StoredMessage) -> None:
-        """Open a discarded transaction again, unless it is open."""
+        """Open a discarded transaction again, unless it is open. Raises `RemoteProtocolError` if it has committed since."""
+        if shows_commit(self._store, discarded):
+            raise RemoteProtocolError("the transaction has ended: it was resumed before, and committed", ResponseCode.TRANSACTION_FAILED)
         if (identity := half.identity(discarded)) not in ledger.copies:
             offset = self._put(half.copy_of(discarded, {CHECK_TIMES: "0"})).queue_offset
             self._note(ledger, identity, None, State.ENDED, Copy(offset, offset, 0))
@@ -316,20 +324,19 @@ class Transactions:
             self._move(ledger, message, 0, {half.WAIT_LEFT_MS: str(round((due - now) * 1000))})
         elif checks >= config.transaction_check_max:
             self._discard(ledger, message, checks)
-        elif (producer := self._next_producer(message)) is not None and producer.counted > UNSENT_BYTES_MAX:
-            ledger.look_again(now + RETRY_S, message.queue_offset, since)
         else:
-            self._move(ledger, message, checks + 1, {CHECK_TIMES: str(checks + 1)})
-            return producer
+            producers = self._producers(message)
+            free = [conn for conn in producers if conn.counted <= UNSENT_BYTES_MAX]
+            if free or not producers:
+                self._move(ledger, message, checks + 1, {CHECK_TIMES: str(checks + 1)})
+                return free[(message.born_ms + checks) % len(free)] if free else None  # in turn, because one may never answer
+            ledger.look_again(now + RETRY_S, message.queue_offset, since)
         return None
 
-    def _next_producer(self, message: StoredMessage) -> Connection | None:
-        """Each check of a transaction goes to another producer of the group, so one that never answers cannot get them all."""
-        producers: Collection[Connection] = self._clients.producers.get(message.properties.get(PRODUCER_GROUP, ""), ())
-        if self._guard.authorizes:  # any user can join the group, and a check shows the message
-            producers = [conn for conn in producers if self._guard.may_be_told(conn, message.properties[REAL_TOPIC], "Pub")]
-        turn = message.born_ms + half.checks_of(message)
-        return next(islice(producers, turn % len(producers), None)) if producers else None
+    def _producers(self, message: StoredMessage) -> list[Connection]:
+        """Those who may be asked. Any user can join the group, and a check shows the message."""
+        members = self._clients.producers.get(message.properties.get(PRODUCER_GROUP, ""), ())
+        return [conn for conn in members if self._guard.may_be_told(conn, message.properties[REAL_TOPIC], "Pub")]
 
     def _ask(self, producer: Connection, message: StoredMessage) -> None:
         """The header has the message's own topic, because the producer copies it into its answer (ref:features#T9)."""
