@@ -115,10 +115,14 @@ def encode_properties(properties: Mapping[str, str]) -> bytes:
 
     0x01 is allowed inside a value. Brokers store it, and decoded properties must be encodable again.
     """
-    for name, value in properties.items():
-        if NAME_SEPARATOR in name or PROPERTY_SEPARATOR in name or PROPERTY_SEPARATOR in value:
-            raise MessageIllegal(f"property {name!r} contains a reserved control character (0x01 or 0x02)")
-    return "".join(f"{name}\x01{value}\x02" for name, value in properties.items()).encode()
+    if not properties:
+        return b""
+    encoded = ("\x02".join(map("\x01".join, properties.items())) + "\x02").encode()
+    if encoded.count(1) + encoded.count(2) != 2 * len(properties):
+        for name, value in properties.items():
+            if NAME_SEPARATOR in name or PROPERTY_SEPARATOR in name or PROPERTY_SEPARATOR in value:
+                raise MessageIllegal(f"property {name!r} contains a reserved control character (0x01 or 0x02)")
+    return encoded
 
 
 def decode_properties(text: str | bytes | bytearray | memoryview) -> dict[str, str]:
@@ -196,7 +200,11 @@ def encode_host(address: tuple[str, int]) -> bytes:
 
 def decode_host(data: bytes | memoryview) -> tuple[str, int]:
     """The inverse of `encode_host`: 8 bytes are IPv4, 20 are IPv6."""
-    raw = bytes(data)
+    return _decode_host(bytes(data))
+
+
+@lru_cache(maxsize=8192)
+def _decode_host(raw: bytes) -> tuple[str, int]:
     return str(ipaddress.ip_address(raw[:-4])), int.from_bytes(raw[-4:], "big")
 
 

@@ -120,9 +120,8 @@ def decode_record(
     head = HEADS[bool(sys_flag & BORN_HOST_V6), bool(sys_flag & STORE_HOST_V6)]
     if size < head.size:
         raise CorruptRecord(f"record size {size} is shorter than its header")
-    fields = head.unpack_from(view)[2:]
-    crc, queue_id, flag, queue_offset, phy_offset, sys_flag, born_ms, born_host = fields[:8]
-    store_ms, store_host, reconsume, prepared, body_size = fields[8:]
+    fields = head.unpack_from(view)
+    _, _, crc, queue_id, flag, queue_offset, phy, _, born_ms, born_host, store_ms, store_host, times, prepared, body_size = fields
     body_at = head.size
     topic_len_size = 2 if magic == MAGIC_V2 else 1
     topic_at = body_at + body_size + topic_len_size
@@ -138,23 +137,10 @@ def decode_record(
     body = bytes(view[body_at : body_at + body_size])
     if check_crc and zlib.crc32(body) & CRC_MASK != crc:
         raise CorruptRecord("the body does not match its CRC")
-    return StoredMessage(
-        topic=bytes(view[topic_at : topic_at + topic_size]).decode("utf-8", "replace"),
-        queue_id=queue_id,
-        queue_offset=queue_offset,
-        phy_offset=phy_offset,
-        body=body,
-        properties=read_properties(view[properties_at:size]),
-        flag=flag,
-        sys_flag=sys_flag,
-        body_crc=crc,
-        born_ms=born_ms,
-        born_host=decode_host(born_host),
-        store_ms=store_ms,
-        store_host=decode_host(store_host),
-        reconsume_times=reconsume,
-        prepared_offset=prepared,
-        size=size,
+    topic, properties = str(view[topic_at : topic_at + topic_size], "utf-8", "replace"), read_properties(view[properties_at:size])
+    born, stored = decode_host(born_host), decode_host(store_host)
+    return StoredMessage(  # by position, which is faster
+        topic, queue_id, queue_offset, phy, body, properties, flag, sys_flag, crc, born_ms, born, store_ms, stored, times, prepared, size
     )
 
 

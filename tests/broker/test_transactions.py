@@ -301,7 +301,7 @@ async def test_the_window_recognises_a_repeated_half_message(autojump_clock: Moc
 @pytest.mark.parametrize("ending", ["rollback", "rollback and restart", "discard"])
 async def test_a_half_message_that_was_dropped_can_be_sent_again(autojump_clock: MockClock, ending: str) -> None:
     """The producer tries its work a second time, with the same message. The window must not answer with the dead transaction."""
-    world, config = World(1), {"duplicate_window_keys": 100, "transaction_check_max": 1}
+    world, config = World(1), dict[str, Any](duplicate_window_keys=100, transaction_check_max=1)
 
     async def again(lab: BrokerRig) -> None:
         sent = await begin(client := await producer(lab, "second"))
@@ -312,9 +312,10 @@ async def test_a_half_message_that_was_dropped_can_be_sent_again(autojump_clock:
         sent = await begin(client := await producer(lab))
         await (trio.sleep(40) if ending == "discard" else end(client, sent, ROLLBACK))
         if "restart" not in ending:
-            return await again(lab)
-    async with running(world, **config) as lab:
-        await again(lab)
+            await again(lab)
+    if "restart" in ending:
+        async with running(world, **config) as lab:
+            await again(lab)
 
 
 async def test_one_message_for_two_topics_is_two_transactions(autojump_clock: MockClock) -> None:

@@ -23,6 +23,8 @@ from .topics import TopicTable
 
 DETOUR_PROPERTIES = frozenset({TRAN_MSG, DELAY, *TIMERS})
 """The properties that ask for a detour. No detour sees a message without one of them, and no message of a batch may have one."""
+TIMED = DETOUR_PROPERTIES - {TRAN_MSG}
+"""Those that count for a message that was accepted before. A committed message keeps TRAN_MSG."""
 
 
 class Draft(msgspec.Struct, frozen=True):
@@ -60,7 +62,7 @@ Detour: TypeAlias = Callable[[Draft], Draft | None]
 
 def take_detour(detours: Iterable[Detour], draft: Draft) -> Draft:
     """The draft that is to be stored."""
-    if not DETOUR_PROPERTIES.isdisjoint(draft.properties):
+    if not (TIMED if draft.again else DETOUR_PROPERTIES).isdisjoint(draft.properties):
         for detour in detours:
             if (moved := detour(draft)) is not None:
                 return moved

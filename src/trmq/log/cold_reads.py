@@ -41,9 +41,10 @@ async def loaded(disk: Disk, read: Callable[[], T]) -> T:
 
 def read_nowait(disk: Disk, read: Callable[[], T]) -> T:
     """Return the result of `read` without waiting. Raises `Held` if it needs the disk: wait for that, then call again."""
+    disk.memory_only = True
     try:
-        load = next(read_in_steps(disk, read))
-    except StopIteration as end:
-        found: T = end.value
-        return found
-    raise Held(load)
+        return read()
+    except NotInMemory as missing:
+        raise Held(partial(disk.load, missing)) from None
+    finally:
+        disk.memory_only = False

@@ -23,7 +23,6 @@ from trmq.message import (
     SCHEDULE_TOPIC,
     TAGS,
     TIMER_TOPIC,
-    TRANSACTION_MASK,
     TRANSACTION_PREPARED,
     TRANSACTION_ROLLBACK,
     UNIQ_KEY,
@@ -36,8 +35,8 @@ UNQUEUED = frozenset({TRANSACTION_PREPARED, TRANSACTION_ROLLBACK})
 """The transaction types of records that consumers never get. They have no queue unit, and queue offset 0."""
 UNINDEXED = frozenset({TRANSACTION_ROLLBACK})
 """The transaction types of records that the key index leaves out."""
-UNCOMMON = TRANSACTION_MASK | HOSTS_V6
-"""The sysFlag bits of records that need the general path: they belong to no queue or have a longer head."""
+UNCOMMON = TRANSACTION_PREPARED | HOSTS_V6
+"""The sysFlag bits of records that need the general path: they belong to no queue (a rollback has that bit too) or have a longer head."""
 TIMED_TOPICS = frozenset({SCHEDULE_TOPIC, TIMER_TOPIC})
 """Topics whose queue units hold the time of delivery instead of a tags code. `unit_tags` computes it."""
 

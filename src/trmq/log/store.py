@@ -200,7 +200,7 @@ class Store(StoreReader):
         prepared_offset: int,
         store_ms: int,
     ) -> Put:
-        """The general path of `append`, for long topics, IPv6 hosts and transactions."""
+        """The general path of `append`, for long topics, IPv6 hosts and records without a queue."""
         transaction = sys_flag & TRANSACTION_MASK
         queued = transaction not in UNQUEUED
         store_host = self.config.store_host

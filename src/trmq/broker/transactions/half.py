@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -119,6 +118,10 @@ def read(store: Store, queue: QueueIndex | None, offset: int) -> StoredMessage |
     """None if the queue has no such message, or if its record is gone or damaged. Raises one of `UNUSABLE`."""
     if queue is not None and queue.min_offset <= offset < queue.max_offset:
         unit = unit_at(queue, offset)
-        with suppress(CorruptRecord):
-            return None if (view := store.stored(unit.phy, unit.size)) is None else decode_record(view)
+        try:
+            message = decode_record(store.log.read(unit.phy, unit.size) or b"")
+        except CorruptRecord:
+            return None
+        if message.phy_offset == unit.phy and message.size == unit.size:
+            return message
     return None
