@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import sys
 
 import pytest
 import trio
@@ -10,11 +11,15 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from broker.harness import running
-from broker.secured import DENIED, ROOT, SECURED, create, grant, member, signing, user
+from broker.secured import DENIED, INNER, ROOT, SECURED, create, grant, member, signing, user
 from client.lab import pair
 from failover.group import MODES, group
 from trmq.broker.access import users
+from trmq.broker.access.policy import Entry
+from trmq.broker.access.seal import Seal
+from trmq.config import BrokerConfig
 from trmq.durable_file import read_file
+from trmq.errors import ConfigError
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode
 
@@ -52,6 +57,23 @@ async def test_the_seal_covers_the_rights(autojump_clock: MockClock) -> None:
         client = await member(lab, "shop")
         lab.broker.users.put("shop", replace(lab.broker.users.table["shop"], is_super=True))
         assert (await client.send("T")).code == DENIED
+
+
+def test_a_sealed_password_stays_readable() -> None:
+    """Stores have these bytes. Any other rights or bytes open nothing."""
+    seal, shop = Seal(INNER), users.User("shop", entries=(Entry("Topic:T", ("Pub",), True),))
+    sealed = bytes.fromhex("bdd6723e2d4cb1fefab65611b3cee5da5a46af56a198e3e0d9c0249cf0c003d6e74b79851a3149fe08755930aec847cd")
+    assert (seal.close(b"s3cret\0", shop.rights), seal.open(sealed, shop.rights)) == (sealed, b"s3cret\0")
+    others = replace(shop, name="x"), replace(shop, enabled=False), replace(shop, entries=())
+    assert {seal.open(sealed, one.rights) for one in others} | {seal.open(sealed[:size], shop.rights) for size in (0, 5, 16, 47)} == {None}
+
+
+def test_only_a_broker_with_the_inner_secret_needs_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delitem(sys.modules, Seal.__module__)
+    monkeypatch.setitem(sys.modules, "cryptography.exceptions", None)
+    assert not users.UserTable(BrokerConfig(), lambda: None).can_seal
+    with pytest.raises(ConfigError, match=r"trmq\[acl\]"):
+        users.UserTable(BrokerConfig(**SECURED), lambda: None)
 
 
 async def test_a_new_inner_secret_needs_the_former_one_once(autojump_clock: MockClock, caplog: pytest.LogCaptureFixture) -> None:
@@ -101,7 +123,6 @@ async def test_a_slave_passes_a_change_on_with_the_rights_of_its_user(autojump_c
 
 async def test_a_second_master_is_still_noticed(autojump_clock: MockClock) -> None:
     from trmq.broker.cluster_lookup import refuse_duplicate_broker
-    from trmq.errors import ConfigError
 
     async with pair(slave=SECURED, **SECURED) as lab:
         with pytest.raises(ConfigError, match="already has a master"):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 import trio
 from trio.testing import MockClock
@@ -75,3 +77,41 @@ def test_credentials_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) 
         entry.connect("127.0.0.1:1")
     monkeypatch.setenv("TRMQ_SECRET_KEY", "shop-secret")
     assert environment_credentials() == user("shop")
+
+
+async def test_the_rights_of_a_namespace_suffice_for_its_features(autojump_clock: MockClock) -> None:
+    """Transactions with a check, timers with a recall, pop, dead letters, and a reply."""
+
+    async def commit(message: trmq.Received) -> bool:
+        return True
+
+    config = SECURED | {"recall_message_enable": True}
+    async with pair(slave=config, **config) as lab, lab.connect("admin", credentials=ROOT) as root:
+        await root.admin.create_topic("ns%T", queues=1)
+        await root.admin.access.create_user("shop", user("shop").secret_key)
+        for resource in "Topic:ns%*", "Group:ns%*", "Topic:C_REPLY_TOPIC":
+            await root.admin.access.allow("shop", resource, "Pub", "Sub")
+        async with lab.connect(credentials=user("shop"), namespace="ns") as mq, mq.producer(checker=commit) as producer:
+            async with producer.transaction("T", b"ended"):
+                pass
+            with suppress(KeyError):
+                async with producer.transaction("T", b"checked"):
+                    raise KeyError
+            await producer.send("T", b"timer", delay=70)
+            await producer.recall(await producer.send("T", b"recalled", delay=70))
+            await trio.sleep(100)
+            async with mq.simple_consumer("T", group="popping") as popping:
+                popped = await popping.receive(32)
+                assert [one.body for one in popped] == [b"ended", b"checked", b"timer"]
+                await popping.ack(*popped[1:])
+                await popped[0].nack(delay_level=-1)
+            assert lab.brokers["a"].store.queue("%DLQ%ns%popping", 0).max_offset == 1
+
+            async def answer() -> None:
+                await producer.reply(await anext(consumer), b"pong")
+
+            async with mq.consumer("T", group="g", filter="ask") as consumer, trio.open_nursery() as nursery:
+                nursery.start_soon(answer)
+                await trio.sleep(5)
+                assert (await producer.request("T", b"ping", tag="ask")).body == b"pong"
+        assert {count for broker in lab.brokers.values() for count in broker.guard.report().values()} == {"0"}

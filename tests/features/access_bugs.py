@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from features.registry import mutant
-from trmq.broker.access import guard, users
+from trmq.broker.access import guard, seal, users
 from trmq.broker.failover import changes
 from trmq.broker.state import BrokerState
 from trmq.wire import signature
@@ -50,7 +50,8 @@ def users_are_not_replicated(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("P-ACC-4")
 def password_is_not_sealed(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(users.Seal, "_masked", lambda seal, tag, data: data)
+    patch.setattr(seal.Seal, "close", lambda self, password, rights: password)
+    patch.setattr(seal.Seal, "open", lambda self, sealed, rights: sealed)
 
 
 @mutant("P-ACC-5")

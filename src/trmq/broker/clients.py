@@ -196,13 +196,14 @@ class Clients(Generic[C]):
         finally:
             self._asked -= size
 
-    def register_producer(self, group: str, member: ClientMembership[C]) -> None:
+    def register_producer(self, group: str, member: ClientMembership[C], *, gets_replies: bool = True) -> None:
         """Raises `RemoteProtocolError` if there is no room."""
         self._join(member, ("p", group))
         self.producers.setdefault(group, {})[member.conn] = member
         self._forget_producer_id(member.conn)
-        self._producer_ids[member.conn] = member.client_id
-        self._by_producer_id[member.client_id] = member.conn
+        if gets_replies:
+            self._producer_ids[member.conn] = member.client_id
+            self._by_producer_id[member.client_id] = member.conn
 
     def find_producer(self, client_id: str) -> C | None:
         """The connection on which this client last announced a producer group, until that connection has left all groups."""

@@ -222,7 +222,7 @@ class RemotingClient:
             peer.error = str(error)
             peer.scope.cancel()
             return
-        conn.signer, conn.state[BROKER_NAME] = Signer(credentials, told.get(NONCE, "")[:100]), told.get(BROKER_NAME)
+        conn.signer, conn.state[BROKER_NAME] = Signer(credentials, told.get(NONCE, "")), told.get(BROKER_NAME)
         peer.conn = conn
         peer.settled.set()
 

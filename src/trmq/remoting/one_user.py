@@ -15,7 +15,7 @@ from trmq.remoting.connection import Connection
 from trmq.remoting.service import Answer, Service
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import FIELDS_MAX, Command, encode_response
-from trmq.wire.signature import ACCESS_KEY, NONCE, NOT_AUTHENTICATED, SIGNATURE, Stamps, is_stamped, signature, signed_values
+from trmq.wire.signature import ACCESS_KEY, NONCE, NOT_AUTHENTICATED, SIGNATURE, Stamps, is_stamped, new_nonce, signature, signed_values
 
 log = logging.getLogger("trmq.access")
 
@@ -33,7 +33,7 @@ class OneUser:
         self._refused, self._quiet_until = 0, -math.inf
 
     def opened(self, conn: Connection) -> None:
-        conn.state[NONCE] = Stamps(nonce=f"{self._host.secret_bits(96):024x}")
+        conn.state[NONCE] = Stamps(nonce=new_nonce(self._host))
         self._service.opened(conn)
 
     def handle(self, conn: Connection, command: Command) -> Answer:

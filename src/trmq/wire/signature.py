@@ -27,13 +27,14 @@ from hashlib import blake2s
 import attrs
 
 from trmq.credentials import Credentials
-from trmq.host import Buffer
+from trmq.host import Buffer, Host
 
 ACCESS_KEY, SIGNATURE, STAMP = "AccessKey", "Signature", "AccessFresh"
 MARK = b"#trmq:"
 NOT_AUTHENTICATED = "authentication failed: check the access key and the secret key"
 NONCE, BROKER_NAME = "nonce", "brokerName"
 """Fields of the answer to TRMQ_NONCE."""
+NONCE_CHARS_MAX = 100
 ADMIN_PORT = "adminPort"
 """A field of the refusal of a request that only the admin listener serves."""
 QUERY_FLAG, VERSION_UNSIGNED_FLAG = "_UNIQUE_KEY_QUERY", 399
@@ -59,6 +60,10 @@ def stamp(nonce: str, number: int, code: int, fields: Mapping[str, str]) -> str:
 
 def is_stamped(values: bytes, body: Buffer) -> bool:
     return (values[: len(MARK)] + body[: len(MARK)]).startswith(MARK)
+
+
+def new_nonce(host: Host) -> str:
+    return f"{host.secret_bits(96):024x}"
 
 
 @attrs.define
@@ -87,6 +92,8 @@ class Signer:
     __slots__ = ("_name", "_nonce", "_number", "_secret")
 
     def __init__(self, credentials: Credentials, nonce: str) -> None:
+        if len(nonce) > NONCE_CHARS_MAX or not nonce.isalnum():  # with a colon, the peer could write the rest of the stamp, and a request
+            nonce = ""
         self._name, self._secret, self._nonce, self._number = credentials.access_key, credentials.secret_key.encode(), nonce, 0
 
     def sign(self, code: int, fields: dict[str, str], body: Buffer) -> dict[str, str]:

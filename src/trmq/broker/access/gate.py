@@ -46,7 +46,8 @@ class Gate:
         self._unsigned = self._guard.unsigned_codes | {code for code, request in REQUESTS.items() if request.resource == "anyone"}
         self._subscribing = {code for code, request in REQUESTS.items() if request.action == "Sub"}
         cluster = broker.config.broker_cluster_name
-        self._rules = {code: rule_of(request, cluster) for code, request in REQUESTS.items()} if self._guard.authorizes else {}
+        checked = [request for request in REQUESTS.values() if self._guard.authorizes or request.resource == "super"]
+        self._rules = {int(request.code): rule_of(request, cluster) for request in checked}
         self._after_body = in_steps(self._check_body, copies_table=False)
 
     def opened(self, conn: Connection) -> None:

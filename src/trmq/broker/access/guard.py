@@ -25,7 +25,7 @@ from trmq.host import Host
 from trmq.remoting import Connection
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import FIELDS_MAX, Command
-from trmq.wire.signature import ACCESS_KEY, NOT_AUTHENTICATED, SIGNATURE, Stamps, is_stamped, signature, signed_values
+from trmq.wire.signature import ACCESS_KEY, NOT_AUTHENTICATED, SIGNATURE, Stamps, is_stamped, new_nonce, signature, signed_values
 
 from .policy import SUPER, Need, on_topic
 from .users import Account, UserTable
@@ -51,7 +51,6 @@ class Guard:
         self.authenticates, self.authorizes = config.authentication_enabled, config.authorization_enabled
         self._needs_stamp = config.signature_nonce_required
         self.unsigned_codes, self.open_codes = parse_codes(config.authentication_whitelist), parse_codes(config.authorization_whitelist)
-        self._own_secret = config.inner_client_authentication_credentials.encode()
         self.sessions: dict[Connection, Session] = {}
         self._refused, self._untold = Counter[str](), Counter[str]()
         self._quiet_until: dict[str, float] = {}
@@ -60,10 +59,9 @@ class Guard:
     # --- who
 
     def nonce(self, conn: Connection) -> str:
-        """The host's random numbers can be predicted, so they pass through a secret."""
         session = self.sessions[conn]
         if not session.nonce:
-            session.nonce = hmac.digest(self._own_secret, self._host.random.randbytes(16), "sha256")[:12].hex()
+            session.nonce = new_nonce(self._host)
         return session.nonce
 
     def authenticate(self, conn: Connection, command: Command) -> Account:
@@ -113,10 +111,10 @@ class Guard:
         """Whether policies apply to this request."""
         return self.authorizes and command.code not in self.open_codes and not ((one := self.caller(command)) and one.user.is_super)
 
-    def check_topic(self, conn: Connection, command: Command, topic: str, *actions: str) -> None:
-        """For a handler that finds the real topic in a record. Raises `RemoteProtocolError`."""
+    def check_topic(self, conn: Connection, command: Command, topic: str, *actions: str, hidden: bool = True) -> None:
+        """For a handler that finds the real topic itself, as in a record. Raises `RemoteProtocolError`."""
         if self.limits(command):
-            self.require(conn, command, self.caller(command), on_topic(actions, topic), hidden=True)
+            self.require(conn, command, self.caller(command), on_topic(actions, topic), hidden=hidden)
 
     def may_be_told(self, conn: Connection, topic: str, *actions: str) -> bool:
         """For a request of the broker that shows a client a message of `topic`."""
@@ -124,6 +122,11 @@ class Guard:
             return True
         names = self.sessions[conn].subscribers if conn in self.sessions else ()
         return any(_allows(self._users.account(name), on_topic(actions, topic), conn) for name in names)
+
+    def is_of_another_user(self, conn: Connection | None, command: Command) -> bool:
+        """Whether `conn` is open, and only other users than that of the request have sent heartbeats on it."""
+        caller = self.caller(command) if conn in self.sessions else None
+        return conn is not None and caller is not None and caller.user.name not in self.sessions[conn].subscribers
 
     def _disconnect(self, name: str) -> None:
         for conn, session in self.sessions.items():

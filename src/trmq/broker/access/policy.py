@@ -24,6 +24,8 @@ from trmq.wire.names import SYSTEM_TOPIC_PREFIX
 RESOURCE_CHARS_MAX, SOURCE_IPS_MAX = 300, 100
 DETOUR_TOPICS = frozenset({SCHEDULE_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, CHECK_MAX_TOPIC})
 REGION_TRACE_PREFIX = f"{SYSTEM_TOPIC_PREFIX}TRACE_DATA_"
+NEVER_ASKED = {"Namespace:": "Topic:NAMESPACE%* and Group:NAMESPACE%*", f"Topic:{RETRY_PREFIX}": "Group:NAME, which owns its retry topic"}
+"""No request needs these resources. Each comes with the one that is meant."""
 
 
 class Need(NamedTuple):
@@ -150,6 +152,8 @@ def checked_entry(info: PolicyEntryInfo, policy_type: str | None) -> Entry:
             raise invalid(f"sourceIps has {text[:50]!r}: give addresses or networks, such as 10.0.0.0/8") from None
     actions = tuple(one_of(ACTIONS, action, "an action") for action in info.actions)
     allows = one_of(("Allow", "Deny"), info.decision, "decision") == "Allow"
-    return Entry(
-        checked_resource(info.resource), actions, allows, tuple(text[:100] for text in info.source_ips), is_default_type(policy_type)
-    )
+    resource = checked_resource(info.resource)
+    for prefix, instead in NEVER_ASKED.items():
+        if not allows and resource.startswith(prefix):
+            raise invalid(f"a Deny on {resource[:40]} would deny nothing: deny {instead}")
+    return Entry(resource, actions, allows, tuple(text[:100] for text in info.source_ips), is_default_type(policy_type))

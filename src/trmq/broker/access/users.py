@@ -1,8 +1,8 @@
 """The table of users with their policies. No Trio.
 
 A broker needs the passwords themselves to check a signature. So it keeps them *sealed*: in the file, in the log and on the way to a slave.
-The key comes from innerClientAuthenticationCredentials, which all brokers of a group share. The seal is an HMAC of the whole user, and also
-the IV of a SHAKE stream that hides the password (SIV). So nobody without the key can read a password, or give a user other rights.
+The key comes from innerClientAuthenticationCredentials, which all brokers of a group share. Nobody without it can read a password, or
+give a user other rights.
 
 The two users of the configuration are not in the table. They are Super users, and work on a broker with an empty store.
 
@@ -11,29 +11,29 @@ Source: ref:features#5.2, #A2. Upholds P-ACC-3, P-ACC-4.
 
 from __future__ import annotations
 
-import hmac
 from collections.abc import Callable, Iterable, Mapping
-from hashlib import shake_256
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from trmq.config import BrokerConfig
-from trmq.config.broker import FIRST_USER, INNER_USER
-from trmq.config.fields import parse_credentials
+from trmq.config.broker import FIRST_USER
+from trmq.config.fields import INNER_USER, parse_credentials
 from trmq.credentials import Credentials
 from trmq.wire.bodies import Body, body_pieces, decode_body
 from trmq.wire.fastjson import Steps
 
 from .policy import Entry, Policy, invalid, may_have_lost
 
+if TYPE_CHECKING:
+    from .seal import Seal
+
 PATH = "trmq/users.json"
 USERS_MAX, USER_BYTES_MAX, TABLE_BYTES_MAX = 10_000, 64 << 10, 8 << 20
 """A user is one change in the log, and the table is one answer."""
 TOO_LARGE = f"the policies of one user may take {USER_BYTES_MAX} bytes: use prefixes, such as Topic:shop-*"
 BYTES_A_STEP = 64 << 10
-TAG_BYTES, BLOCK_BYTES = 16, 32
 
 
 class User(msgspec.Struct, frozen=True, rename="camel"):
@@ -42,6 +42,11 @@ class User(msgspec.Struct, frozen=True, rename="camel"):
     enabled: bool = True
     entries: tuple[Entry, ...] = ()
     sealed: bytes = b""
+
+    @property
+    def rights(self) -> object:
+        """The seal opens only with these values."""
+        return self.name, self.is_super, self.enabled, self.entries
 
 
 class Users(Body):
@@ -61,28 +66,12 @@ class Account(NamedTuple):
         return f"<Account {self.user.name}>"
 
 
-class Seal:
-    def __init__(self, credentials: Credentials) -> None:
-        secret = credentials.secret_key.encode()
-        self._tag_key, self._stream_key = (hmac.digest(secret, use, "sha256") for use in (b"trmq users: tag", b"trmq users: stream"))
+def _seal_of(credentials: Credentials | None) -> Seal | None:
+    if credentials is None:
+        return None
+    from .seal import Seal
 
-    def close(self, user: User, password: bytes) -> User:
-        padded = password + b"\x80" + bytes(-(len(password) + 1) % BLOCK_BYTES)
-        tag = self._tag(user, padded)
-        return replace(user, sealed=tag + self._masked(tag, padded))
-
-    def open(self, user: User) -> bytes | None:
-        """The password. None if the user was sealed with another key, or was changed since."""
-        tag = user.sealed[:TAG_BYTES]
-        padded = self._masked(tag, user.sealed[TAG_BYTES:])
-        return padded.rstrip(b"\0")[:-1] if hmac.compare_digest(tag, self._tag(user, padded)) else None
-
-    def _tag(self, user: User, padded: bytes) -> bytes:
-        text = msgspec.json.encode([user.name, user.is_super, user.enabled, user.entries, padded])
-        return hmac.digest(self._tag_key, text, "sha256")[:TAG_BYTES]
-
-    def _masked(self, tag: bytes, data: bytes) -> bytes:
-        return (int.from_bytes(data) ^ int.from_bytes(shake_256(self._stream_key + tag).digest(len(data)))).to_bytes(len(data))
+    return Seal(credentials)
 
 
 class UserTable:
@@ -91,7 +80,7 @@ class UserTable:
     def __init__(self, config: BrokerConfig, changed: Callable[[], None]) -> None:
         self._changed = changed
         former = parse_credentials(config.former_inner_client_authentication_credentials, INNER_USER)
-        self._seal, self._former = (None if one is None else Seal(one) for one in (config.inner_credentials, former))
+        self._seal, self._former = _seal_of(config.inner_credentials), _seal_of(former)
         self.configured = {
             one.access_key: Account(User(one.access_key, is_super=True), one.secret_key.encode(), Policy(()))
             for one in (parse_credentials(config.init_authentication_user, FIRST_USER), config.inner_credentials)
@@ -116,14 +105,14 @@ class UserTable:
     def account(self, name: str) -> Account | None:
         """None for an unknown user, and for one whose seal does not open."""
         if name not in self._accounts and (user := self.table.get(name)) is not None:
-            secret = None if self._seal is None else self._seal.open(user)
+            secret = None if self._seal is None else self._seal.open(user.sealed, user.rights)
             self._accounts[name] = Account(user, secret, Policy(user.entries)) if secret else None
         return self._accounts.get(name)
 
     def save(self, user: User, password: bytes) -> None:
         """Seal and keep a new or changed user. Raises `RemoteProtocolError` if it would grow beyond a limit."""
         assert self._seal is not None
-        sealed = self._seal.close(user, password)
+        sealed = replace(user, sealed=self._seal.close(password, user.rights))
         size, before = len(msgspec.json.encode(sealed)), self._sizes.get(user.name, 0)
         grows = size > before + 2  # `false` is longer than `true`
         if grows and size > USER_BYTES_MAX:
@@ -136,8 +125,8 @@ class UserTable:
         """Set or remove a sealed user."""
         if self.on_entry is not None:  # also without a change: the record of a repeated request may be missing
             self.on_entry(name)
-        if user is not None and self._seal is not None and self._former is not None and (password := self._former.open(user)):
-            user = self._seal.close(user, password)
+        if user and self._seal and self._former and (password := self._former.open(user.sealed, user.rights)):
+            user = replace(user, sealed=self._seal.close(password, user.rights))
         if user != self.table.get(name):
             old = self._accounts.get(name)
             self._set(name, user)

@@ -58,7 +58,8 @@ def heart_beat(broker: BrokerState, conn: Connection, command: Command) -> Steps
             done = 0
             yield
     for number, producer in enumerate(data.producer_data_set, 1):
-        broker.clients.register_producer(producer.group_name, _member(conn, command, data.client_id))
+        taken = broker.guard.is_of_another_user(broker.clients.find_producer(data.client_id), command)
+        broker.clients.register_producer(producer.group_name, _member(conn, command, data.client_id), gets_replies=not taken)
         if not number % PRODUCERS_A_STEP:
             yield
     if refusal is not None:

@@ -34,7 +34,7 @@ UNITS_MAX = 10_000
 def view_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     """The record at a physical offset, as it is stored."""
     header = command.header(ViewMessage)
-    if header.checked and broker.store.is_damaged(header.offset):
+    if header.checked and not broker.guard.limits(command) and broker.store.is_damaged(header.offset):  # any topic may be there
         remark = "it is damaged: stop this broker and run `trmq store check` on its store, or make an undamaged broker the master"
         raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
     view = permitted_record(broker, conn, command, header.offset, "Get", "Sub")

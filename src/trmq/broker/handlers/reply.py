@@ -17,7 +17,7 @@ from contextlib import ExitStack, contextmanager
 from trmq.broker.pending_acks import SendAnswer
 from trmq.broker.state import BrokerState
 from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError, TrmqError
-from trmq.message import PROPERTIES_BYTES_MAX, decode_properties, encode_properties
+from trmq.message import PROPERTIES_BYTES_MAX, REPLY_TOPIC_SUFFIX, decode_properties, encode_properties
 from trmq.remoting import Answer, Connection
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
@@ -38,6 +38,9 @@ NAME_CHARS_MAX = 255
 
 def send_reply(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     header = command.header(SendMessage if command.code == RequestCode.SEND_REPLY_MESSAGE else SendMessageV2)
+    reply_topic = broker.config.broker_cluster_name + REPLY_TOPIC_SUFFIX
+    if header.topic.rpartition("%")[2] != reply_topic:  # the push reaches its client whatever the topic is
+        broker.guard.check_topic(conn, command, reply_topic, "Pub", hidden=False)
     _check(broker, command, header)
     properties = decode_properties(header.properties or "")
     client_id = properties.get(REPLY_TO_CLIENT)

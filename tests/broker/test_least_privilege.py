@@ -1,0 +1,82 @@
+"""What a user with few rights, or a false server, must not achieve."""
+
+from __future__ import annotations
+
+import pytest
+from trio.testing import MockClock
+
+from broker.harness import running
+from broker.secured import DENIED, ROOT, SECURED, create, grant, member, signing
+from trmq.message import TRACE_TOPIC
+from trmq.wire.codes import RequestCode
+from trmq.wire.signature import NONCE, SIGNATURE, STAMP, Signer, stamp
+
+REPLY = RequestCode.SEND_REPLY_MESSAGE_V2
+TO_CLIENT = {"REPLY_TO_CLIENT": "client", "CORRELATION_ID": "1"}
+
+
+async def test_a_false_server_cannot_have_its_own_request_signed(autojump_clock: MockClock) -> None:
+    """It gives a whole request as the nonce. The rest of the signed text goes into a field that nobody reads."""
+    async with running(**SECURED, signature_nonce_required=True) as lab:
+        await (await signing(lab, ROOT)).send("T")
+        raw, delete = await lab.client(), RequestCode.DELETE_TOPIC_IN_BROKER
+        nonce = (await raw.ask(RequestCode.TRMQ_NONCE)).ext[NONCE]
+        rest = stamp("", 1, RequestCode.GET_BROKER_CONFIG, {"AccessKey": "root"}).removeprefix("#trmq:") + "root"
+        forged = {"AccessKey": "root", "topic": "T", "zz": rest}
+        forged[STAMP] = stamp(nonce, 1, delete, forged)
+        seen = Signer(ROOT, forged[STAMP].removeprefix("#trmq:") + "rootT").sign(RequestCode.GET_BROKER_CONFIG, {}, b"")
+        assert (await raw.ask(delete, forged | {SIGNATURE: seen[SIGNATURE]})).code == DENIED
+        assert "T" in lab.broker.topics
+
+
+async def test_a_reply_needs_the_right_on_the_reply_topic(autojump_clock: MockClock) -> None:
+    async with running(**SECURED, trace_topic_enable=True) as lab:
+        requester, shop = await member(lab, "requester"), await member(lab, "shop", "Topic:T Pub")
+        await requester.heartbeat("", producer="p")
+        assert [(await shop.send(topic, b"false", TO_CLIENT, REPLY)).code for topic in (TRACE_TOPIC, "T")] == [DENIED] * 2
+        assert requester.told == []
+        for name, topic in ("plain", "C_REPLY_TOPIC"), ("tenant", "ns%C_REPLY_TOPIC"):
+            assert (await (await member(lab, name, f"Topic:{topic} Pub")).send(topic, b"true", TO_CLIENT, REPLY)).code != DENIED
+        assert len(requester.told) == 2
+
+
+async def test_another_user_cannot_take_over_the_replies_of_a_connected_client(autojump_clock: MockClock) -> None:
+    async with running(**SECURED) as lab:
+        root, thief = await signing(lab, ROOT), await member(lab, "thief")
+        old, new = await signing(lab, ROOT), await signing(lab, ROOT)
+        for client in old, new, thief:  # all have one client id
+            assert (await client.heartbeat("", producer="p")).code == 0
+        await root.send("C_REPLY_TOPIC", b"secret", TO_CLIENT, REPLY)
+        assert [len(client.told) for client in (old, new, thief)] == [0, 1, 0]
+
+
+async def test_only_a_super_user_replicates_also_without_policies(autojump_clock: MockClock) -> None:
+    async with running(**SECURED | {"authorization_enabled": False}) as lab:
+        shop = await member(lab, "shop")
+        assert (await shop.send("T")).code == 0
+        assert [(await shop.ask(code)).code for code in (RequestCode.TRMQ_GET_USERS, RequestCode.TRMQ_JOIN)] == [DENIED] * 2
+
+
+async def test_the_check_for_damage_tells_nothing_about_other_bytes(autojump_clock: MockClock) -> None:
+    """The head of a record in a body can cover the messages of others. Its checksum would then test a guess about them."""
+    async with running(**SECURED) as lab:
+        client = await member(lab, "shop", "Topic:T All")
+        await client.send("T", b"x")
+        start, forged = lab.broker.store.max_phy, bytearray(lab.broker.store.record(0))
+        at = start + forged.index(b"x\x01T")
+        forged[8:12], forged[28:36] = bytes(4), at.to_bytes(8)
+        await client.send("T", bytes(forged))
+        fields = {"offset": str(at), "checked": "true"}
+        assert "damaged" in (await (await signing(lab, ROOT)).ask(RequestCode.VIEW_MESSAGE_BY_ID, fields)).remark, "the forgery works"
+        assert "can not find" in (await client.ask(RequestCode.VIEW_MESSAGE_BY_ID, fields)).remark
+
+
+@pytest.mark.parametrize(("resource", "advice"), [("Namespace:ns", "Topic:NAMESPACE%*"), ("Topic:%RETRY%g", "Group:")])
+async def test_a_deny_that_would_deny_nothing_is_refused(resource: str, advice: str, autojump_clock: MockClock) -> None:
+    async with running(**SECURED) as lab:
+        root = await signing(lab, ROOT)
+        await create(root, "shop")
+        answer = await grant(root, "shop", resource, "All", "Deny")
+        assert answer.code == DENIED
+        assert advice in answer.remark
+        assert (await grant(root, "shop", resource, "All")).code == 0, "policies that are copied from Apache have such entries"
