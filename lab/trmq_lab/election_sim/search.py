@@ -58,7 +58,7 @@ def search(seeds: Sequence[int]) -> Tally:
     return tally
 
 
-def search_all(seeds: range, jobs: int) -> Iterator[Tally]:
+def search_all(seeds: Sequence[int], jobs: int) -> Iterator[Tally]:
     pool = ProcessPoolExecutor(jobs, initializer=collect_less_often)
     try:
         yield from pool.map(search, [seeds[at : at + CHUNK] for at in range(0, len(seeds), CHUNK)])
@@ -80,18 +80,20 @@ def figures(tally: Tally, wall_s: float) -> dict[str, Any]:
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = seeds_parser("election_sim", "Strike the decisions of automatic failover.", ENOUGH[LEVEL])
     parser.add_argument("--show", action="store_true", help="print the events of the first seed")
+    parser.add_argument("--mode", choices=("controller", "vote"), help="skip the seeds of the other mode")
     given = parser.parse_args(arguments)
+    seeds = [seed for seed in range(given.first, given.first + given.seeds) if given.mode in (None, draw(seed).mode)]
     if given.show:
         show(given.first)
     tally, began = Tally(), time.monotonic()
-    for part in search_all(range(given.first, given.first + given.seeds), given.jobs):
+    for part in search_all(seeds, given.jobs):
         tally.merge(part)
         for found in part.violations:
             say(violation_line(found))
         if tally.distinct() >= DISTINCT_MAX:
             break
         if not tally.seeds % 5_000:
-            say(f"{tally.seeds} of {given.seeds} seeds, {tally.distinct()} violations")
+            say(f"{tally.seeds} of {len(seeds)} seeds, {tally.distinct()} violations")
     write_figures(given, LEVEL, figures(tally, time.monotonic() - began))
     say(f"{tally.seeds} seeds, {tally.events} events, {tally.simulated_s:.0f} simulated s, {tally.busy_s:.1f} s of processor time")
     say(f"fault hits: {counts(tally.hits)}\ncoverage goals reached: {counts(tally.sometimes)}\nwitnesses: {counts(tally.witnesses)}")

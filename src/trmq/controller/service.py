@@ -131,6 +131,8 @@ class Controller:
             return encode_response(command, ResponseCode.SUCCESS, body=properties_text(self.config).encode())
         if code == RequestCode.UPDATE_CONTROLLER_CONFIG:
             return self._update_config(conn, command)
+        if code == RequestCode.CONTROLLER_REGISTER_BROKER:
+            return Job(partial(self._answer, command, partial(self._register, command.header(headers.RegisterToController))))
         if code in WITHOUT_BODY:
             kind, rule = WITHOUT_BODY[code]
             return Job(partial(self._answer, command, partial(rule, self._rules, command.header(kind))))
@@ -181,6 +183,14 @@ class Controller:
         return encode_response(command, ResponseCode.SUCCESS)
 
     # --- requests for the leader
+
+    def _register(self, request: headers.RegisterToController, now: float) -> Decision:
+        """A master that registers has restarted. Its last heartbeat may name records that it has lost, so it must not win with that."""
+        group, decision = self.state.groups.get(request.broker_name), self._rules.register(request, now)
+        liveness = self._rules.liveness
+        if not decision.code and group is not None and group.master == request.broker_id and (last := liveness.last(group, group.master)):
+            liveness.closed(group.name, last.link)
+        return decision
 
     def _with_body(self, command: Command) -> Steps:
         size_max = min(BODY_BYTES_MAX, self.config.request_body_bytes_max)
