@@ -150,3 +150,13 @@ async def test_of_two_requests_for_one_id_only_one_succeeds(autojump_clock, seed
             nursery.start_soon(apply, "a:1;0")
             nursery.start_soon(apply, "b:1;0")
         assert sorted(codes) == [0, ResponseCode.CONTROLLER_BROKER_ID_INVALID]
+
+
+async def test_a_restarted_master_does_not_win_with_the_heartbeat_from_before_its_power_cut(autojump_clock, seed):
+    async with controllers(seed) as rig:
+        await rig.group(2)
+        rig.crash("b2")
+        rig.crash("b1", "power")
+        await rig.ask(RequestCode.CONTROLLER_REGISTER_BROKER, headers.RegisterToController("c", "g", 1, "b1:1"))
+        await trio.sleep(0.2)
+        assert (await rig.info())[0] is None
