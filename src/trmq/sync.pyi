@@ -277,10 +277,10 @@ class Admin:
         Raises `ConnectionLost`, and moves nothing, while a master of the topic is down.
         """
 
-    def clone_offsets(self, source: str, target: str, topic: str) -> dict[MessageQueue, int]:
-        """Move the group `target` to the offsets that `source` has in the topic, and return them. Its consumers may be online.
+    def clone_offsets(self, source_group: str, target_group: str, topic: str) -> dict[MessageQueue, int]:
+        """Move the target group to the offsets that the source has in the topic, and return them. Its consumers may be online.
 
-        A queue in which `source` has no offset stays. Raises `ConfigError` if it has none at all, `RemoteRefused` if `target` does not
+        A queue in which the source has no offset stays. Raises `ConfigError` if it has none at all, `RemoteRefused` if the target does not
         exist, and `ConnectionLost` while a master of the topic is down."""
 
     def topics(self) -> list[str]:

@@ -16,7 +16,7 @@ from .lab import running, take
 
 @pytest.mark.parametrize("online", [False, True])
 async def test_the_target_goes_on_where_the_source_is(online: bool, autojump_clock: trio.testing.MockClock) -> None:
-    async with running() as lab, lab.connect() as mq, mq.producer() as producer, AsyncExitStack() as stack:
+    async with running() as lab, lab.connect(namespace="shop") as mq, mq.producer() as producer, AsyncExitStack() as stack:
         await mq.admin.create_topic("T", queues=1)
         await producer.send_batch("T", ["0", "1", "2"])
         async with mq.consumer("T", group="source", from_where="first") as consumer:

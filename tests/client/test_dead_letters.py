@@ -46,7 +46,7 @@ async def test_dead_letters_of_all_brokers_are_selected_by_topic_id_and_time(aut
 
 
 async def test_only_the_group_gets_a_resent_message_once_and_with_all_its_retries(autojump_clock: trio.testing.MockClock) -> None:
-    async with running() as lab, lab.connect() as mq:
+    async with running() as lab, lab.connect(namespace="shop") as mq:
         await bury(mq, 1, tag="paid", keys="k", properties={"own": "kept"}, delay_level=1)
         assert await outcomes(mq, dry_run=True) == [Outcome.WOULD_RESEND]
         assert await outcomes(mq) == [Outcome.RESENT]

@@ -183,10 +183,10 @@ class GroupAdmin(TopicAdmin):
         masters = self._groups.every_master(route.brokers, self._groups.gone(route))
         return await OffsetReset(self._instance, group, route, ms, force).run(masters)
 
-    async def clone_offsets(self, source: str, target: str, topic: str) -> dict[MessageQueue, int]:
-        """Move the group `target` to the offsets that `source` has in the topic, and return them. Its consumers may be online.
+    async def clone_offsets(self, source_group: str, target_group: str, topic: str) -> dict[MessageQueue, int]:
+        """Move the target group to the offsets that the source has in the topic, and return them. Its consumers may be online.
 
-        A queue in which `source` has no offset stays. Raises `ConfigError` if it has none at all, `RemoteRefused` if `target` does not
+        A queue in which the source has no offset stays. Raises `ConfigError` if it has none at all, `RemoteRefused` if the target does not
         exist, and `ConnectionLost` while a master of the topic is down.
 
         >>> async def main():
@@ -202,13 +202,13 @@ class GroupAdmin(TopicAdmin):
         """
         route = await self.route(topic)
         self._groups.every_master(route.brokers, self._groups.gone(route))
-        stored, offsets = BrokerOffsets(self._instance, source), {}
+        stored, offsets = BrokerOffsets(self._instance, source_group), {}
         for stats in await self.topic_stats(topic):
             if stats.queue in route.subscribe and (offset := await stored.read(stats.queue)) is not None:
                 offsets[stats.queue] = min(max(offset, stats.min_offset), stats.max_offset)
         if not offsets:
-            raise ConfigError(f"group {source} has no offsets in topic {topic}: check both names")
-        await OffsetReset(self._instance, target, route, -1, True).move(offsets)
+            raise ConfigError(f"group {source_group} has no offsets in topic {topic}: check both names")
+        await OffsetReset(self._instance, target_group, route, -1, True).move(offsets)
         return offsets
 
 

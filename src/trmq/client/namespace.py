@@ -18,7 +18,7 @@ from trmq.message import DLQ_PREFIX, RETRY_PREFIX
 from trmq.wire.names import SYSTEM_GROUP_PREFIX, SYSTEM_TOPIC_PREFIX, SYSTEM_TOPICS, check_topic
 
 SEPARATOR = "%"
-NAMED = ("topic", "group", "check_topics")
+NAMED = ("topic", "group", "check_topics", "source_group", "target_group")
 K = TypeVar("K", bound=type)
 
 

@@ -1,0 +1,58 @@
+"""The commands that do not pass, each with its reason. The test checks both ways: these differ, and all others are equal."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Differs(NamedTuple):
+    """`only`: a pattern whose groups hold the whole difference, so that the rest is still compared. `fails`: on trmq."""
+
+    reason: str
+    only: str = ""
+    fails: bool = False
+
+
+OWN_KEYS = "trmq prints the keys that it honours; Apache prints all of its own"
+NO_PASSWORD = Differs("trmq never shows a password; the other columns are equal", r"^\w+ (\S+) (?:Normal|Super) ")
+DIFFERS = {
+    "getBrokerConfig": Differs(OWN_KEYS),
+    "getNamesrvConfig": Differs(OWN_KEYS),
+    "getControllerConfig": Differs(OWN_KEYS),
+    "brokerStatus": Differs("trmq adds keys about replication and its event loop, and names some latency classes differently"),
+    "electMaster": Differs("it works; against Apache's controller, mqadmin cannot read the answer and fails after the election"),
+    "getUser": NO_PASSWORD,
+    "listUser": NO_PASSWORD,
+    "getBrokerLiteInfo": Differs(
+        "trmq has no limit in `#Max LMQ`, and counts all topics in `#CQTableSize`; the other columns are equal",
+        r"default (\d+) \d+ \d+ \d+ (\d+)",
+    ),
+    "getLiteGroupInfo": Differs("with `-l`, trmq shows the lag of a group that has no offset yet; Apache shows none"),
+    "copyUser": Differs("it fails, because it needs the password, which trmq never shows; use `createUser`", fails=True),
+}
+STATIC, CONTAINER, ROCKSDB = "trmq has no static topics", "trmq has no broker container", "trmq has no RocksDB store"
+COLD_DATA = "trmq reads old messages in threads, and has no flow control for them"
+NOT_APPLICABLE = {
+    "updateStaticTopic": STATIC,
+    "remappingStaticTopic": STATIC,
+    "addBroker": CONTAINER,
+    "removeBroker": CONTAINER,
+    "checkRocksdbCqWriteProgress": ROCKSDB,
+    "rocksDBConfigToJson": ROCKSDB,
+    "exportPopRecord": ROCKSDB,
+    "exportMetadataInRocksDB": "it asks no server; it reads the files of a RocksDB store",
+    "dumpCompactionLog": "it asks no server; it reads the files of a compaction topic",
+    "startMonitoring": "it has no output and no end; it writes to its own log",
+    "getColdDataFlowCtrInfo": COLD_DATA,
+    "updateColdDataFlowCtrGroupConfig": COLD_DATA,
+    "removeColdDataFlowCtrGroupConfig": COLD_DATA,
+    "setCommitLogReadAheadMode": "trmq does not map its log into memory",
+}
+"""Those that the script runs must be refused with code 3 and a reason."""
+NOTES = {
+    "resetMasterFlushOffset": "on a master, where it changes nothing; trmq's slave refuses it",
+    "switchTimerEngine": "with `-e F`, which changes nothing; trmq refuses RocksDB",
+    "updateBrokerConfig": "only for [some keys](how-to/administration.md#change-a-running-broker)",
+    "updateControllerConfig": "only for `enableElectUncleanMaster`, and until the controller restarts",
+}
+"""Limits of commands that pass."""
