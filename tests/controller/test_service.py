@@ -156,7 +156,8 @@ async def test_a_restarted_master_does_not_win_with_the_heartbeat_from_before_it
     async with controllers(seed) as rig:
         await rig.group(2)
         rig.crash("b2")
+        await trio.sleep(0.1)
         rig.crash("b1", "power")
         await rig.ask(RequestCode.CONTROLLER_REGISTER_BROKER, headers.RegisterToController("c", "g", 1, "b1:1"))
         await trio.sleep(0.2)
-        assert (await rig.info())[0] is None
+        assert await rig.info() == (None, 2, [1, 2])
