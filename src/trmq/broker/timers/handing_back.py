@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
 import trio
@@ -19,11 +19,11 @@ from .admission import slot_ms
 from .agenda import BLOCK, Entry
 from .eras import Eras
 from .queue import TimerQueue
-from .wheel import TimerLog, WheelEntry, write_files
+from .wheel import DEFAULT, DELETE, TimerLog, WheelEntry, write_files
 
 logger = logging.getLogger("trmq.broker")
 
-WRITE_S, RECORDS_A_SECOND = 5.0, 20_000
+WRITE_S, RECORDS_A_SECOND = 5.0, 10_000
 """The time limit grows with the timer queue, also beyond the usual limit of a stop. A healthy machine is many times faster."""
 
 
@@ -47,7 +47,7 @@ async def _write(service: StoreService, config: BrokerConfig, queue: TimerQueue)
     earliest_ms = slot_ms(int(min(pending.earliest_ms, now_ms)), precision_ms)
     log = TimerLog(config.mapped_file_size_timer_log, precision_ms, now_ms, earliest_ms)
 
-    async def pieces() -> AsyncIterator[bytes]:
+    async def pieces() -> AsyncGenerator[bytes, None]:
         for agenda in pending.timers.values():
             for block in agenda.blocks():
                 yield log.units(_entries(queue, block, precision_ms))
@@ -55,7 +55,7 @@ async def _write(service: StoreService, config: BrokerConfig, queue: TimerQueue)
         for block in pending.unread.blocks():
             recalls = [(at_ms + SLOT_MS_MAX, offset) for at_ms, offset in block if _is_recall(queue, offset)]
             current = [entry for entry in recalls if entry[0] > earliest_ms]
-            yield log.units([entry._replace(is_recall=True) for entry in _entries(queue, current, precision_ms)])
+            yield log.units(_entries(queue, current, precision_ms), DELETE | DEFAULT)
             await trio.lowlevel.checkpoint()
         for offset in pending.progress.owed:
             if offset in queue.span():
@@ -70,7 +70,9 @@ async def _write(service: StoreService, config: BrokerConfig, queue: TimerQueue)
 def _entries(queue: TimerQueue, block: list[Entry], precision_ms: int) -> list[WheelEntry]:
     start = min([offset for _, offset in block], default=-1)
     units = queue.units(start, start + BLOCK)
-    return [WheelEntry(slot_ms(due_ms, precision_ms), *units[offset - start][:2]) for due_ms, offset in block] if units else []
+    if not units:
+        return []
+    return [(slot_ms(due_ms, precision_ms), units[offset - start][0], units[offset - start][1]) for due_ms, offset in block]
 
 
 def _is_recall(queue: TimerQueue, offset: int) -> bool:

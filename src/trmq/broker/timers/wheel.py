@@ -13,9 +13,9 @@ Source: `TimerMessageStore#recover`, `#doEnqueue`; ref:features#2.2.
 from __future__ import annotations
 
 import struct
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import closing, suppress
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from trmq.durable_file import replace_file
 from trmq.errors import Unreadable
@@ -31,6 +31,9 @@ UNIT = struct.Struct(">iqiqiqiiq")
 BLANK = struct.Struct(">iqI")
 DEFAULT, ROLL, DELETE = 1, 2, 4
 ROLL_WINDOW_SLOTS = 172_800
+UNIT_ROOM = UNIT.size + BLANK.size
+WheelEntry: TypeAlias = tuple[int, int, int]
+"""Slot, log offset and size of a record."""
 
 
 class Checkpoint(NamedTuple):
@@ -49,13 +52,6 @@ class Checkpoint(NamedTuple):
             return None
         read_ms, _, _, queue_offset, *_ = CHECK.unpack_from(data)
         return cls(read_ms, queue_offset) if read_ms > 0 and queue_offset >= 0 else None
-
-
-class WheelEntry(NamedTuple):
-    slot_ms: int
-    phy: int
-    size: int
-    is_recall: bool = False
 
 
 def read_apache_progress(disk: Disk) -> Checkpoint | None:
@@ -84,25 +80,29 @@ class TimerLog:
         self._last: dict[int, int] = {}
         self._end = 0
 
-    def units(self, entries: list[WheelEntry]) -> bytes:
-        parts = []
-        for slot_ms, phy, size, is_recall in entries:
-            magic = DEFAULT | DELETE * is_recall
-            if slot_ms - self._now_ms >= self._window_ms:
-                slot_ms, magic = self._now_ms + self._window_ms // 2, magic | ROLL
-            parts.append(self._unit(max(slot_ms, self.read_ms), magic, phy, size))
-        return b"".join(parts)
+    def units(self, entries: Iterable[WheelEntry], magic: int = DEFAULT) -> bytes:
+        roll_from, roll_ms, read_ms = self._now_ms + self._window_ms, self._now_ms + self._window_ms // 2, self.read_ms
+        return self._encode(
+            (roll_ms, magic | ROLL, phy, size) if slot_ms >= roll_from else (slot_ms if slot_ms > read_ms else read_ms, magic, phy, size)
+            for slot_ms, phy, size in entries
+        )
 
     def last_unit(self, phy: int, size: int) -> bytes:
         """Apache reads the timer queue on from the record of the last unit. So that unit names the queue's last record, in a past slot."""
-        return self._unit(self._past_ms, DEFAULT, phy, size)
+        return self._encode([(self._past_ms, DEFAULT, phy, size)])
 
-    def _unit(self, slot_ms: int, magic: int, phy: int, size: int) -> bytes:
-        rest = self.file_size - self._end % self.file_size
-        blank = BLANK.pack(rest, 0, MAGIC_BLANK).ljust(rest, b"\0") if rest < UNIT.size + BLANK.size else b""
-        previous, self._last[slot_ms] = self._last.get(slot_ms, -1), self._end + len(blank)
-        self._end += len(blank) + UNIT.size
-        return blank + UNIT.pack(UNIT.size, previous, magic, self._now_ms, slot_ms - self._now_ms, phy, size, 0, 0)
+    def _encode(self, units: Iterable[tuple[int, int, int, int]]) -> bytes:
+        parts, last, end, now_ms, unit_size = [], self._last, self._end, self._now_ms, UNIT.size
+        file_end = end - end % self.file_size + self.file_size
+        for slot_ms, magic, phy, size in units:
+            if (rest := file_end - end) < UNIT_ROOM:
+                parts.append(BLANK.pack(rest, 0, MAGIC_BLANK).ljust(rest, b"\0"))
+                end, file_end = file_end, file_end + self.file_size
+            parts.append(UNIT.pack(unit_size, last.get(slot_ms, -1), magic, now_ms, slot_ms - now_ms, phy, size, 0, 0))
+            last[slot_ms] = end
+            end += unit_size
+        self._end = end
+        return b"".join(parts)
 
 
 async def write_files(disk: Disk, log: TimerLog, pieces: AsyncIterator[bytes], queue_offset: int) -> None:
