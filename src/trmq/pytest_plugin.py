@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Generator, Iterator
-from contextlib import ExitStack, suppress
-from traceback import walk_tb
+from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
@@ -20,10 +19,10 @@ if TYPE_CHECKING:
 
 _REPORTED: WeakSet[Exception] = WeakSet()
 """The crashes that have failed a test, and need no second report when the broker stops."""
-_FAILED: list[Exception] = []
-"""The failed `assert`s of handlers during the current test."""
-current_test: pytest.Item | None = None
-"""The test that runs, or whose own fixture is being set up."""
+failed_asserts: list[Exception] = []
+"""Those that `with message:` and `serve` have seen since the last phase ended."""
+phase: object = None
+"""A new object for each setup, call and teardown of a test. None outside a run."""
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -36,6 +35,11 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "trmq_broker(topics=..., **settings): topics and keys for the broker of the fixture trmq_broker")
+
+
+def pytest_unconfigure() -> None:
+    global phase
+    phase = None
 
 
 @pytest.fixture
@@ -67,38 +71,41 @@ def _running(options: dict[str, Any]) -> Iterator[RunningBroker]:
                 raise
 
 
-def _around_test(item: pytest.Item) -> Generator[None, None, None]:
-    """A crash of its broker fails the test itself. It is probably the cause of any other failure. So does a swallowed `assert`."""
-    global current_test
-    _check_marker(item)
-    before, current_test = current_test, item
+@contextmanager
+def _new_phase() -> Iterator[None]:
+    """A failed `assert` fails the phase, also if it ended in another thread or in a `serve` that goes on."""
+    global phase
+    phase = object()
     try:
         yield
-        if (error := next((error for error in _FAILED if not _has_reached(item, error)), None)) is not None:
-            error.add_note("this failed in a handler or in `with message:`, and did not reach the test")
-            raise error
     finally:
-        current_test = before
-        _FAILED.clear()
+        errors = [failed_asserts.pop(0) for _ in range(len(failed_asserts))]  # other threads may append meanwhile
+    if errors:
+        errors[0].add_note("this failed in a handler or in `with message:`; a test that expects it needs raise_errors=True")
+        raise errors[0]
+
+
+def _around_fixtures() -> Generator[None, None, None]:
+    with _new_phase():
+        yield
+
+
+def _around_test(item: pytest.Item) -> Generator[None, None, None]:
+    """A crash of its broker fails the test itself. It is probably the cause of any other failure."""
+    _check_marker(item)
+    try:
+        with _new_phase():
+            yield
+    finally:
         if (kind := getattr(sys.modules.get("trmq.testing"), "RunningBroker", None)) is not None:
             for value in (getattr(item, "funcargs", None) or {}).values():
                 if issubclass(type(value), kind):  # `isinstance` would wake another fixture's lazy object
                     _check(value)
 
 
-def _around_fixture(request: pytest.FixtureRequest) -> Generator[None, object, object]:
-    """A consumer belongs to the test if a fixture of that test alone opens it."""
-    global current_test
-    before, current_test = current_test, request.node if request.scope == "function" else None
-    try:
-        return (yield)
-    finally:
-        current_test = before
-
-
 with suppress(TypeError):  # pluggy before 1.1 has no such wrappers; the fixtures work without them
     pytest_runtest_call = pytest.hookimpl(wrapper=True)(_around_test)
-    pytest_fixture_setup = pytest.hookimpl(wrapper=True)(_around_fixture)
+    pytest_runtest_setup = pytest_runtest_teardown = pytest.hookimpl(wrapper=True)(_around_fixtures)
 
 
 def _check_marker(item: pytest.Item) -> None:
@@ -106,22 +113,6 @@ def _check_marker(item: pytest.Item) -> None:
     if "trmq_session_broker" in names and "trmq_broker" not in names and item.get_closest_marker("trmq_broker"):
         remedy = "use the fixture trmq_broker, or call trmq_session_broker.create_topics"
         pytest.fail(f"the marker trmq_broker cannot change the shared trmq_session_broker: {remedy}", pytrace=False)
-
-
-def must_raise(error: Exception, opened_in_test: str | None, *, retry: bool) -> bool:
-    """For `with message:`. A failed `assert` ends a loop of the test, or the test may wait for ever. A shared consumer goes on."""
-    failed = isinstance(error, AssertionError) or (isinstance(error, ExceptionGroup) and error.subgroup(AssertionError))
-    if (item := current_test) is None or not failed:
-        return False
-    own = opened_in_test == item.nodeid or _has_reached(item, error)
-    if own or not retry:  # a shared consumer's retry may be of an earlier test's message
-        _FAILED.append(error)
-    return own
-
-
-def _has_reached(item: pytest.Item, error: Exception) -> bool:
-    """Whether the error came to the test's function. That may catch it."""
-    return any(frame.f_code.co_name == getattr(item, "originalname", None) for frame, _ in walk_tb(error.__traceback__))
 
 
 def _check(running: Any) -> None:

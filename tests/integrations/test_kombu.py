@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import attrs
 import pytest
@@ -209,6 +210,66 @@ def test_a_message_is_not_passed_on_again_after_an_unknown_outcome(
         wait_until(lambda: feed._next, "the message")
         assert not feed._pass_one()
     assert len(sends) == (1 if unknown else 3)
+
+
+@pytest.fixture
+def copies(connection: Connection, monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The topics of this connection's sends. The broker stores each message, but does not confirm it."""
+
+    def unconfirmed(topic: str, *args: Any) -> None:
+        topics.append(topic)
+        send(topic, *args)
+        raise trmq.RequestTimeout("not confirmed")
+
+    topics, send = [], connection.transport.session.cluster.send
+    monkeypatch.setattr(connection.transport.session.cluster, "send", unconfirmed)
+    return topics
+
+
+def test_an_unconfirmed_copy_is_not_delayed_again(
+    trmq_broker: trmq.testing.RunningBroker, connection: Connection, copies: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(envelope, "delay_level", lambda *_: 1)
+    with connect(trmq_broker) as sender:
+        publish(sender, "x")
+    inbox = Inbox(connection, no_ack=True)
+    assert (inbox.next().payload, inbox.next().payload, copies) == ("x", "x", [TOPIC])
+
+
+def test_requeues_add_one_unconfirmed_copy_per_pause(
+    trmq_broker: trmq.testing.RunningBroker, connection: Connection, copies: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with connect(trmq_broker) as sender:
+        publish(sender, "x")
+    inbox = Inbox(connection)
+    inbox.next().requeue()
+    for message in inbox.next(), inbox.next():
+        message.requeue()
+    assert len(copies) == 1
+    monkeypatch.setattr("kombu_trmq.channel.REQUEUE_PAUSE_S", 0)
+    inbox.next().requeue()
+    assert len(copies) == 2
+
+
+def test_an_ack_does_not_wait_for_the_session_lock(connection: Connection) -> None:
+    publish(connection, 1)
+    acking = threading.Thread(target=Inbox(connection).next().ack)
+    with connection.transport.session.lock:
+        acking.start()
+        acking.join(PATIENCE)
+        assert not acking.is_alive()
+
+
+def test_a_failed_feed_that_cannot_close_is_replaced(trmq_broker: trmq.testing.RunningBroker, connection: Connection) -> None:
+    replies = Queue("replies", auto_delete=True)
+    inbox = Inbox(connection, replies)
+    failed = connection.transport.session.consumers["replies"]
+    failed._cluster.close()
+    with pytest.raises(trmq.TrmqError):
+        inbox.next()
+    with patch.object(failed, "close", side_effect=trmq.ConnectionLost("no commit")), connect(trmq_broker) as again:
+        Inbox(again, replies)
+        assert again.transport.session.consumers["replies"] is not failed
 
 
 def test_an_ack_during_consume_leaves_the_feed_open(connection: Connection, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -25,6 +25,8 @@ from .session import Session
 TRANSIENT = 1
 GET_WAIT_S = 0.5
 """`basic_get` waits this long, because only a consumer that has pulled knows whether its queue is empty."""
+REQUEUE_PAUSE_S = 60.0
+"""After a copy with an unknown outcome, a requeue only puts the message back. That must end, because it holds up the queue."""
 
 
 class Subscription(NamedTuple):
@@ -202,7 +204,7 @@ class Channel(virtual.Channel):
         """The message goes to the end of its queue. At its old place it would hold back the offset, and later tasks would run twice."""
         envelope = envelopes.decode(delivery.body)
         envelope["redelivered"] = envelope["properties"]["delivery_info"]["redelivered"] = True
-        if not (stored := self._session.cluster.move_to_end(delivery, envelope)):
+        if not (stored := self._session.cluster.move_to_end(delivery, envelope, pause=REQUEUE_PAUSE_S)):
             delivery.put_back()
         return stored
 
@@ -224,13 +226,17 @@ class Channel(virtual.Channel):
     def holds(self, queue: str) -> bool:
         return any(one.queue == queue for one in list(self._unacked.values()))
 
+    def _is_taken(self, queue: str) -> bool:
+        return any(channel.takes(queue) for channel in list(self.connection.channels))
+
     def _leave(self, queue: str) -> None:
         """A cancelled consumer stays in its group until its messages are decided. Otherwise a stopping worker's tasks would run twice."""
+        if self._is_taken(queue):  # the usual ack must not wait for the lock, which is held during network calls
+            return
         with self._session.lock:
-            channels = list(self.connection.channels)
-            if any(channel.takes(queue) for channel in channels):
+            if self._is_taken(queue):
                 return
-            if any(channel.holds(queue) for channel in channels):
+            if any(channel.holds(queue) for channel in list(self.connection.channels)):
                 self._session.pass_on(queue)
             else:
                 self._session.leave(queue)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections import deque
 from collections.abc import Iterator
@@ -29,8 +30,8 @@ class Cluster:
     def __init__(self, namesrv: list[str], options: dict[str, Any]) -> None:
         self._options = options
         self._known: set[str] = set()
-        self._unsure: deque[str] = deque(maxlen=UNSURE_MAX)
-        """The last messages whose copy has an unknown outcome."""
+        self._unsure: deque[tuple[str, float]] = deque(maxlen=UNSURE_MAX)
+        """The last messages whose copy has an unknown outcome: the first id, and the time."""
         with ExitStack() as stack:
             self._mq = stack.enter_context(trmq.sync.connect(namesrv, **options.get("connect", {})))
             if not self._mq.admin.cluster():
@@ -99,21 +100,25 @@ class Cluster:
                 logger.error("%r becomes a dead letter: %s", delivery, error)
                 delivery.nack(delay_level=-1)
                 continue
-            if not (envelopes.delay_level(envelope, time.time()) and self.move_once(delivery, envelope)):
+            if not (envelopes.delay_level(envelope, time.time()) and self.move_to_end(delivery, envelope)):
                 yield envelope, delivery
 
-    def move_once(self, delivery: trmq.sync.Delivery, envelope: Envelope, queue: trmq.MessageQueue | None = None) -> bool:
-        """`move_to_end`, unless an earlier copy may be stored. Each further try could run the task once more."""
-        return delivery.offset_message_id not in self._unsure and self.move_to_end(delivery, envelope, queue)
+    def move_to_end(
+        self, delivery: trmq.sync.Delivery, envelope: Envelope, queue: trmq.MessageQueue | None = None, *, pause: float = math.inf
+    ) -> bool:
+        """Store a copy, and then ack the message. Returns False if no copy was confirmed; the message is then still undecided.
 
-    def move_to_end(self, delivery: trmq.sync.Delivery, envelope: Envelope, queue: trmq.MessageQueue | None = None) -> bool:
-        """Store a copy, and then ack the message. Returns False if the copy failed; the message is then still undecided."""
+        After an unknown outcome, the message and its copies are not moved for `pause` seconds. Each try could run the task once more.
+        """
+        first_id = envelope["properties"].setdefault("trmq_first_id", delivery.offset_message_id)
+        if any(its_id == first_id and time.monotonic() - since < pause for its_id, since in self._unsure.copy()):
+            return False
         try:
             self.send(delivery.topic, envelope, queue)
         except trmq.TrmqError as error:
             logger.warning("%r stays with this consumer, because no broker confirmed its copy: %s", delivery, error)
             if not error.definite:
-                self._unsure.append(delivery.offset_message_id)
+                self._unsure.append((first_id, time.monotonic()))
             return False
         delivery.ack()
         return True

@@ -143,7 +143,7 @@ class QueueFeed(Feed):
         envelope, delivery = (self.take() if others else None) or ({}, None)
         if delivery is None:
             return False
-        if delivery.queue in mine and self._cluster.move_once(delivery, envelope, random.choice(others)):
+        if delivery.queue in mine and self._cluster.move_to_end(delivery, envelope, random.choice(others)):
             return True
         delivery.put_back()
         return False
@@ -182,7 +182,10 @@ class SharedFeed(QueueFeed):
                 if not isinstance(feed._next, Exception):
                     feed._bells.add(bell)
                     return feed
-                feed.close()  # or it would keep its share of the queue
+                try:
+                    feed.close()  # or it would keep its share of the queue
+                except Exception as error:
+                    logger.warning("the failed consumer of topic %s did not close cleanly: %s", topic, error)
             with ExitStack() as stack:
                 feed = cls(bell, stack.enter_context(closing(Cluster(namesrv, options))), topic)
                 stack.pop_all()

@@ -27,7 +27,7 @@ from trmq.message import MessageQueue
 from .assignment import Assignment
 from .broker_tasks import BrokerTasks
 from .controls import Controls
-from .delivery import DECIDED, Delivery, V, running_test
+from .delivery import DECIDED, Delivery, V, pytest_phase
 from .filter_check import check_filters
 from .filters import Subscription, subscribe
 from .first_routes import first_routes
@@ -68,7 +68,7 @@ class Consumer(Controls, Generic[V]):
         self.options = options
         self.group = options.group
         self.pull_batch = options.pull_batch
-        self.raise_errors, self.opened_in_test = options.raise_errors, running_test()
+        self.raise_errors, self.opened_in = options.raise_errors, pytest_phase()
         self.commits_with_pull = not options.broadcasting and not options.orderly  # see `Assignment.commit`
         self.started_ms = instance.host.wall_ms()
         self.client_stops = False

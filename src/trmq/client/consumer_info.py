@@ -130,7 +130,6 @@ class _DirectOwner:
     """Owns a message that an admin tool sent for direct consumption. It only records the application's decision."""
 
     raise_errors = False
-    opened_in_test: str | None = None
 
     def __init__(self) -> None:
         self.result: str | None = None

@@ -40,7 +40,6 @@ class DeliveryOwner(Protocol):
     """The part of a consumer that a delivery uses."""
 
     raise_errors: bool
-    opened_in_test: str | None
 
     def acked(self, message: Delivery) -> None: ...
     def nacked(self, message: Delivery, delay_level: int) -> None: ...
@@ -114,7 +113,7 @@ class Delivery(Received, Generic[V]):
             if not isinstance(error, Exception) or self.owner.raise_errors:
                 return False
             logger.warning("the handler of %r failed after its ack, nack or put_back; that decision stands", self, exc_info=error)
-            return not _fails_test(self, error)
+            return not _fails_test(error)
         if error is None:
             self.state = DECIDED
             self.owner.acked(self)
@@ -126,17 +125,22 @@ class Delivery(Received, Generic[V]):
                 return False
             logger.warning("handling %r failed; %s", self, self.owner.after_failure(self), exc_info=error)
             self.owner.nacked(self, 0)
-            return not _fails_test(self, error)
+            return not _fails_test(error)
         self.owner.abandoned(self)
         return False
 
 
-def running_test() -> str | None:
-    """The id of the test that the pytest plugin runs now."""
-    return getattr(getattr(sys.modules.get("trmq.pytest_plugin"), "current_test", None), "nodeid", None)
+def pytest_phase() -> object:
+    """The setup, call or teardown that the pytest plugin runs now, or None."""
+    return getattr(sys.modules.get("trmq.pytest_plugin"), "phase", None)
 
 
-def _fails_test(message: Delivery, error: Exception) -> bool:
-    if running_test() is None:
-        return False
-    return bool(sys.modules["trmq.pytest_plugin"].must_raise(error, message.owner.opened_in_test, retry=message.reconsume_times > 0))
+def is_failed_assert(error: Exception) -> bool:
+    return isinstance(error, AssertionError) or (isinstance(error, ExceptionGroup) and error.subgroup(AssertionError) is not None)
+
+
+def _fails_test(error: Exception) -> bool:
+    """Under the plugin a failed `assert` is recorded and raised. If its loop went on, the test could wait for ever."""
+    if fails := pytest_phase() is not None and is_failed_assert(error):
+        sys.modules["trmq.pytest_plugin"].failed_asserts.append(error)
+    return fails

@@ -13,7 +13,7 @@ import trio
 from trmq.errors import ConfigError
 
 from .consumer import Consumer
-from .delivery import DECIDED, LINED_UP, OPEN, Delivery
+from .delivery import DECIDED, LINED_UP, OPEN, Delivery, is_failed_assert, pytest_phase
 from .scopes import find_error
 
 Handler = Callable[[Delivery], Awaitable[object]]
@@ -96,6 +96,10 @@ async def _handle(consumer: Consumer, handler: Handler, message: Delivery) -> No
     except (KeyboardInterrupt, SystemExit):
         consumer.stop()  # no other worker begins another message now
         raise
+    except Exception as error:
+        shared_by_tests = pytest_phase() not in (None, consumer.opened_in)
+        if consumer.raise_errors or not (shared_by_tests and is_failed_assert(error)):
+            raise
 
 
 async def _call(handler: Handler, message: Delivery) -> None:

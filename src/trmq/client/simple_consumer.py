@@ -19,7 +19,7 @@ from trmq.wire.headers.pop import FROM_FIRST, FROM_LAST, PopMessage
 from trmq.wire.pop import MESSAGES_MAX
 
 from .calls import API_TIMEOUT
-from .delivery import DECIDED, Delivery, running_test
+from .delivery import DECIDED, Delivery
 from .filters import Subscription
 from .first_routes import first_routes
 from .instance import Instance
@@ -76,7 +76,6 @@ class SimpleConsumer:
 
     def __init__(self, instance: Instance, options: PopOptions, kind: type[Delivery], requests: PopRequests | None = None) -> None:
         self.instance, self.options, self.group, self.raise_errors = instance, options, options.group, options.raise_errors
-        self.opened_in_test = running_test()
         self._closed = False
         self._requests = requests or PopRequests(instance, options.group, kind)
         self._decisions = PopDecisions(self._requests, max(API_TIMEOUT, options.invisible_ms / 1000))

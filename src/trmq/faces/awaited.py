@@ -89,6 +89,14 @@ class _Served(Iterated):
     cancelled = False
     """asyncio cancels a task once, and a handler may ignore that. Its worker must end all the same."""
 
+    @property
+    def raise_errors(self) -> bool:
+        return bool(self._target.raise_errors)
+
+    @property
+    def opened_in(self) -> object:
+        return self._target.opened_in
+
     async def __anext__(self) -> Any:
         if self.cancelled:
             raise StopAsyncIteration

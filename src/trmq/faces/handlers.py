@@ -82,6 +82,7 @@ class _Run:
 
     def __init__(self, thread: TrioThread, consumer: Consumer, loan: Loan, first: Delivery) -> None:
         self.current = first
+        self.raise_errors, self.opened_in = consumer.raise_errors, consumer.opened_in
         self._thread, self._consumer, self._loan = thread, consumer, loan
         self._begun = self._ended = False
 
