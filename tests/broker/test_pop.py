@@ -255,3 +255,29 @@ async def test_a_retry_topic_that_apache_left_is_read_but_not_that_of_another_gr
         lab.broker.offsets.commit("g", "%RETRY%g_T", 0, 0)
         (left,) = await pop(client)
         assert (seen([left]), left.handle.flag, await ack(client, left)) == ([(5, 2)], "1", 0)
+
+
+async def test_each_queue_of_a_left_retry_topic_is_read_and_wakes_a_held_pop(autojump_clock: MockClock) -> None:
+    """Apache makes several with useSeparateRetryQueue."""
+    async with running() as lab:
+        client = await lab.client()
+        lab.broker.topics.create("T", 4)
+        lab.broker.topics.create("%RETRY%g_T", 4)
+        await client.send("%RETRY%g_T", b"5", queue_id=2)
+        lab.broker.offsets.commit("g", "%RETRY%g_T", 2, 0)
+        began = trio.current_time()
+        assert [seen(await pop(client, invisibleTime=1000, pollTime=9000)) for _ in range(2)] == [[(5, 0)], [(5, 1)]]
+        assert trio.current_time() < began + 2
+
+
+async def test_the_offsets_of_one_answer_are_close(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A batch of acks has a bit for each offset from the first to the last."""
+    monkeypatch.setattr(search, "SPREAD_MAX", 3, raising=False)
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 10)
+        for one in await pop(client, maxMsgNums=9):
+            if one.handle.offset not in (0, 1, 5):
+                await ack(client, one)
+        await trio.sleep(11)
+        assert [seen(await pop(client)) for _ in range(3)] == [[(0, 1), (1, 1)], [(5, 1)], [(9, 0)]]

@@ -7,13 +7,15 @@ from unittest.mock import Mock
 
 import pytest
 import trio
+from msgspec.structs import replace
 from trio.testing import MockClock
 
-from broker.harness import Client, running
-from broker.popping import STALE, ack, change, fill, pop, seen
+from broker.harness import BrokerRig, Client, running
+from broker.popping import STALE, ack, ask, change, fill, pop, seen
 from broker.test_step_cost import Reader
 from trmq.broker.pop.journal import QUEUE_ID, READER
 from trmq.errors import Unreadable
+from trmq.log import Pull, PullStatus
 from trmq.sim.world import World
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode
@@ -168,3 +170,46 @@ async def test_a_commit_by_another_consumer_moves_the_group(autojump_clock: Mock
         for offset in 3, 1:
             lab.broker.offsets.commit("g", "T", 0, offset)
             assert seen(await pop(client, maxMsgNums=1)) == [(offset, 0)]
+
+
+def damage(lab: BrokerRig, patch: pytest.MonkeyPatch, change: Callable[[Pull], Pull]) -> None:
+    pull = lab.broker.store.pull
+    patch.setattr(type(lab.broker.store), "pull", lambda _, *place: change(pull(*place)))
+
+
+async def test_a_damaged_offset_field_does_not_move_the_group(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    def with_wrong_offset(pull: Pull) -> Pull:
+        data = bytearray(b"".join(pull.slices))
+        data[24] ^= 1
+        return replace(pull, slices=[memoryview(data)])
+
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 2, properties={"TAGS": "a"})
+        damage(lab, monkeypatch, with_wrong_offset)
+        assert (await ask(client, exp="a")).code == 1
+        monkeypatch.undo()
+        assert seen(await pop(client, exp="a")) == [(0, 0), (1, 0)]
+
+
+async def test_a_missing_unit_does_not_finish_a_popped_message(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 1)
+        await pop(client, invisibleTime=0)
+        await trio.sleep(1)
+        damage(lab, monkeypatch, lambda pull: Pull(PullStatus.OFFSET_FOUND_NULL, 0, 0, 1, [], 0, 0, -1))
+        await ask(client)
+        monkeypatch.undo()
+        assert seen(await pop(client)) == [(0, 1)]
+
+
+async def test_an_ack_that_the_slave_has_not_confirmed_is_no_success(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 1)
+        (one,) = await pop(client)
+        monkeypatch.setattr(lab.broker.commits, "committed", lambda batch: batch.frames(flushed=1 << 62, held=0))
+        assert await ack(client, one) == 1
+        monkeypatch.undo()
+        assert await ack(client, one) == 0

@@ -10,6 +10,7 @@ from trio.testing import MockClock
 
 import trmq
 from client.lab import running
+from trmq.broker.handlers.pop import Poll
 
 
 async def test_members_share_one_queue_and_get_what_another_did_not_ack(autojump_clock: MockClock) -> None:
@@ -131,3 +132,15 @@ async def test_wrong_options_are_refused(autojump_clock: MockClock, wrong: dict[
         with pytest.raises(trmq.ConfigError, match=list(wrong)[-1]):
             async with mq.simple_consumer("T", group="g", **wrong):
                 pass
+
+
+async def test_a_damaged_record_does_not_hide_the_rest_of_its_pop(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    answer = Poll.answer
+    monkeypatch.setattr(Poll, "answer", lambda poll, search: answer(poll, search).replace(b"damaged", b"DAMAGED"))
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        await producer.send_batch("T", [b"damaged", b"sound"])
+        async with mq.simple_consumer("T", group="g", invisible=1) as consumer:
+            assert [message.body for message in await consumer.receive(2, timeout=0.9)] == [b"sound"]
+        async with mq.simple_consumer("T", group="h", orderly=True) as consumer:
+            assert await consumer.receive(2, timeout=5) == []

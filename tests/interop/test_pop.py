@@ -12,6 +12,7 @@ import trmq.sync
 from . import jvm
 from .client_helpers import PATIENCE
 from .cluster import WITH_TIMERS, Cluster
+from .test_transactions import started
 
 EXPECTED = {
     "nothing to notify": "false",
@@ -69,3 +70,20 @@ def test_the_simple_consumer_pops(served: tuple[str, str]) -> None:
                 consumer.ack(message)
         with mq.reader("%DLQ%workers") as reader:
             assert [message.body for message in reader.getmany(9)] == [b"dead"]
+
+
+@pytest.mark.long
+def test_messages_that_apache_has_lent_come_again_after_a_takeover(tmp_path: Path) -> None:
+    store = tmp_path / "store"
+    with started("apache", tmp_path / "apache", store=store, **WITH_TIMERS["apache"]) as (mq, _), mq.producer() as producer:
+        producer.send_batch("Paid", ["acked", "open", "acked too", "changed"])
+        with mq.simple_consumer("Paid", group="workers", invisible=40, from_where="first") as consumer:
+            acked, _, acked_too, changed = consumer.receive(4, timeout=PATIENCE)
+            consumer.ack(acked, acked_too)
+            consumer.change_invisible_time(changed, 50)
+    with started("trmq", tmp_path / "trmq", store=store) as (mq, _), mq.simple_consumer("Paid", group="workers") as consumer:
+        for body in b"open", b"changed":
+            (message,) = consumer.receive(4, timeout=90)
+            assert (message.body, message.topic, message.reconsume_times) == (body, "Paid", 1)
+            consumer.ack(message)
+        assert consumer.receive(timeout=3) == []

@@ -26,20 +26,19 @@ from trmq.log import Store
 from trmq.log.config_file import load_json_text
 from trmq.log.deleted_topics import read_deleted_topics
 from trmq.log.index_files import UNUSABLE
-from trmq.message import REVIVE_TOPIC_PREFIX
 
 from . import delay, groups, offsets, topics
 from .access import users
 from .deletion import remove_deleted_queues
 from .epoch_file import open_epoch
-from .pop import journal, modes
+from .pop import modes
 from .state import BrokerState
 from .topic_removal import end_with_log
 from .turns import finished
 
 logger = logging.getLogger("trmq.broker")
-UNSERVED = (REVIVE_TOPIC_PREFIX,)
-"""Prefixes of the topics in which Apache's broker keeps unacknowledged pop messages."""
+POP_DATABASE = "kvStore"
+"""With popConsumerKVServiceEnable, Apache's broker keeps its popped messages in this folder."""
 
 
 async def load_tables(broker: BrokerState) -> None:
@@ -164,12 +163,11 @@ async def _lower_offsets(broker: BrokerState, *, only_missing: bool) -> None:
 
 def _warn_of_unserved(broker: BrokerState) -> None:
     """Warn an operator who migrates from Apache about messages that trmq does not deliver."""
-    found = sorted({topic for topic, queue_id in broker.store.queues() if topic.startswith(UNSERVED) and queue_id != journal.QUEUE_ID})
-    if found and broker.store_service.report.how.startswith("apache"):
+    if broker.store_service.report.how.startswith("apache") and broker.host.disk.is_folder(POP_DATABASE):
         logger.warning(
-            "Apache's broker may have left popped messages without an ack: it has check points in %s, which trmq does not read. If you "
-            "need them, start Apache's broker again and let its consumers finish, or reset the offsets of the groups that pop",
-            ", ".join(found),
+            "Apache's broker may have left popped messages without an ack in %s/, which trmq does not read. If you need them, start "
+            "Apache's broker again and run `mqadmin exportPopRecord`, or reset the offsets of the groups that pop",
+            POP_DATABASE,
         )
 
 

@@ -71,6 +71,7 @@ from .offset_writer import OffsetWriter
 from .offsets import OffsetTable
 from .pending_acks import PendingBatch
 from .pop import modes
+from .pop.revival import Revival
 from .pop.service import Pops
 from .registration import Registration
 from .replication import Replication
@@ -221,6 +222,7 @@ class BrokerState:
     def _make_pops(self) -> None:
         tables, topic = (self.offsets, self.topics, self.groups, self.deleted), REVIVE_TOPIC_PREFIX + self.config.broker_cluster_name
         self.pops: Pops = Pops(self.store, *tables, self.holds, self.commits, self.put, self.now_ms, topic)
+        self.pops.more_tasks.append(Revival(self.pops).run)
         self.system_queues[topic] = self.pops.arrived
         self.lite: LiteTopics = LiteTopics(
             self.store, self.topics, self.deleted, self.holds, lambda: self.config, self.put, self.now_ms, topic

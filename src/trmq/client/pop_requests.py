@@ -5,6 +5,7 @@ Source: ref:features#3; `MQClientAPIImpl#processPopResponse`.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable
 
 import attrs
@@ -25,6 +26,8 @@ from .delivery import OPEN, Delivery
 from .instance import Instance
 from .messages import decode_intact, set_namespace
 from .parallel import NO_ANSWER
+
+logger = logging.getLogger("trmq.client")
 
 AGAIN_S = 0.5
 """The pause before a request is repeated."""
@@ -71,13 +74,11 @@ class PopRequests:
             await trio.sleep(AGAIN_S)
 
     async def pop(self, broker: str, asked: PopMessage) -> tuple[list[Delivery], bool]:
-        """The messages, and whether the broker has more. A damaged record and those after it stay unacknowledged."""
+        """The messages, and whether the broker has more. A damaged record stays unacknowledged."""
         answer = await self._ask(asked.topic, broker, RequestCode.POP_MESSAGE, asked, b"", API_TIMEOUT + asked.poll_time / 1000)
         if answer.code != ResponseCode.SUCCESS:
             return [], False
-        head, (messages, problem) = answer.header(PopMessageResponse), decode_intact(bytes(answer.body), broker, self.kind)
-        if problem is not None and not messages:
-            raise problem
+        head, messages = answer.header(PopMessageResponse), self._decode(bytes(answer.body), broker, orderly=bool(asked.order))
         set_namespace(messages, self.instance.namespace)
         starts, counts = _entries(head.start_offset_info), _entries(head.order_count_info)
         retried = any(flag != PLAIN for flag, _ in starts)
@@ -93,6 +94,20 @@ class PopRequests:
                 message.reconsume_times = counts.get((flag, f"qo{queue_id}%{message.offset}"), message.reconsume_times)
             message.state, message.served_by = OPEN, self.instance.master(asked.topic, broker) or ""
         return messages, head.rest_num > 0
+
+    def _decode(self, data: bytes, broker: str, *, orderly: bool) -> list[Delivery]:
+        """Pass over damaged records, unless order matters. The others would come again with them, until all are dead letters."""
+        messages, problem = decode_intact(data, broker, self.kind)
+        if problem is not None and not orderly:
+            messages, at = [], 0
+            while size := int.from_bytes(data[at : at + 4]):
+                messages += decode_intact(data[at : at + size], broker, self.kind)[0]
+                at += size
+        if problem is not None:
+            if not messages:
+                raise problem
+            logger.warning("group %s has popped a damaged record at broker %s: %s", self.group, broker, problem)
+        return messages
 
     async def ack(self, messages: list[Delivery], timeout: float) -> None:
         """The messages are of one broker group."""

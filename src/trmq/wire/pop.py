@@ -36,6 +36,12 @@ def real_topic(topic: str, group: str, flag: str) -> str:
     return f"{RETRY_PREFIX}{group}{_JOINTS[flag]}{topic}" if flag in _JOINTS else topic
 
 
+def asked_topic(topic: str, group: str) -> str:
+    """The inverse of `real_topic`."""
+    flag = flag_of(topic)
+    return topic if flag == PLAIN else topic.removeprefix(real_topic("", group, flag))
+
+
 class Handle(NamedTuple):
     """Names one delivery of a message. Clients keep it in the property POP_CK."""
 

@@ -40,6 +40,15 @@ ACKS_A_STEP = 32
 _NOT_ZERO = re.compile(rb"[^\0]")
 
 
+class AckAnswer(Stored, gc=False, eq=False):
+    def late(self, code: int) -> bytes | None:
+        """A master that has no slave goes on alone. Otherwise each ack would fail until the slave returns."""
+        if self.answer is None or code == ResponseCode.SLAVE_NOT_AVAILABLE:
+            return self.answer
+        remark = f"the ack is in effect, but a fault may undo it ({ResponseCode(code).name}): repeat the request"
+        return encode_response(self.request, ResponseCode.SYSTEM_ERROR, remark=remark)
+
+
 def ack_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     header = command.header(AckMessage)
     if header.lite_topic:
@@ -166,7 +175,7 @@ def _finish(broker: BrokerState, progress: Progress, offsets: list[int], revive_
     was_full = len(progress.leases) >= leases_max(broker)
     broker.pops.finish(progress, offsets)
     if was_full or (revive_qid == ORDERLY and not progress.locked):
-        broker.pops.wake(progress)
+        broker.pops.wake(progress.place)
 
 
 def _answer(broker: BrokerState, command: Command, frame: bytes, end: int | None) -> bytes | Stored:
@@ -175,4 +184,4 @@ def _answer(broker: BrokerState, command: Command, frame: bytes, end: int | None
         broker.commits.commit_soon()
         remark = "the ack is in effect, but a failover may undo it, because the log did not take a record: repeat the request"
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
-    return frame if end is None else Stored(command, None if command.is_oneway else frame, end, waits=True)
+    return frame if end is None else AckAnswer(command, None if command.is_oneway else frame, end, waits=True)

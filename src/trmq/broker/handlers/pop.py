@@ -9,6 +9,7 @@ Source: ref:features#3.1, #3.5; `PopMessageProcessor`, `NotificationProcessor`, 
 from __future__ import annotations
 
 from functools import partial
+from itertools import islice
 
 import attrs
 import trio
@@ -164,7 +165,12 @@ class Poll:
         """A retry topic that Apache's broker has left comes first."""
         broker, group, topic = self.broker, self.header.consumer_group, self.header.topic
         retries = [] if self.header.order else [real_topic(topic, group, flag) for flag in (RETRY_V1, RETRY_V2)]
-        left = [Place(group, name, 0) for name in retries if name in broker.topics and broker.offsets.queues_of(group, name)]
+        left = [
+            Place(group, name, queue_id)
+            for name in retries
+            if name in broker.topics
+            for queue_id in islice(broker.offsets.queues_of(group, name), QUEUES_MAX)
+        ]
         return left + [Place(group, topic, queue_id) for queue_id in self._queue_ids(broker.topics.table[topic])]
 
     def search(self, terms: Terms) -> Search:

@@ -163,7 +163,7 @@ def _own(text: str) -> tuple[str, PropertySummary]:
 def _send(broker: BrokerState, conn: Connection, command: Command, header: SendMessage) -> Answer:
     topic = header.topic
     config = broker.topics.table.get(topic)
-    if config is None or not config.perm & WRITE or not broker.writable or topic in NOT_SENDABLE_TOPICS:
+    if config is None or not config.perm & WRITE or not broker.writable or topic in NOT_SENDABLE_TOPICS or topic == broker.pops.topic:
         config = admit(broker, header)
     queue_id = header.queue_id
     if queue_id >= config.write_queue_nums and queue_id >= config.read_queue_nums:
@@ -229,7 +229,7 @@ def admit(broker: BrokerState, header: SendMessage) -> TopicConfig:
     complaint = check_topic(topic)
     if complaint is not None:
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
-    if topic in NOT_SENDABLE_TOPICS:
+    if topic in NOT_SENDABLE_TOPICS or topic == broker.pops.topic:
         raise RemoteProtocolError(f"Sending message to topic[{topic}] is forbidden.", ResponseCode.NO_PERMISSION)
     config = broker.topics.get(topic)
     if config is None:

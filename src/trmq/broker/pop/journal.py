@@ -25,7 +25,7 @@ import trio
 
 from trmq.broker.deletion import GROUP, DeletedTopics
 from trmq.broker.offsets import OffsetTable
-from trmq.errors import CorruptRecord, DiskFull, MessageIllegal
+from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, Unreadable
 from trmq.host import Held
 from trmq.log import Store
 from trmq.log.cold_reads import loaded
@@ -41,6 +41,9 @@ logger = logging.getLogger("trmq.broker")
 QUEUE_ID = 99
 READER = REVIVE_GROUP
 UNWRITABLE = (DiskFull, MessageIllegal, *UNUSABLE)
+PAUSE_S = 1.0
+"""The pause before a write is tried again. No event reports free space."""
+UNUSABLE_PAUSE_S = 60.0
 SPAN_LEASES = 32
 """The most leases in one span of a snapshot."""
 READ_RECORDS, READ_BYTES = 256, 32 << 10
@@ -69,6 +72,14 @@ class Span(msgspec.Struct, array_like=True, gc=False):
 
 
 _decode = msgspec.json.Decoder(list[Span]).decode
+
+
+def record_at(store: Store, topic: str, queue_id: int, offset: int) -> bytes | None:
+    """None if the message has expired. Raises `NotInMemory`, or one of `UNUSABLE`."""
+    pull = store.pull(topic, queue_id, offset, 1, 1)
+    if pull.next_offset <= offset:
+        raise Unreadable(f"queue {queue_id} of {topic} lacks unit {offset}: run `trmq store check`")
+    return b"".join(pull.slices) if pull.count and pull.next_offset == offset + 1 else None
 
 
 def span(place: Place, start: int, end: int, leases: Iterable[tuple[int, Lease]], now: float) -> Span:

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator, Sequence
+from operator import lt
 
 import msgspec
 import trio
 
-from trmq.errors import DiskFull, RemoteProtocolError
+from trmq.errors import DiskFull, RemoteProtocolError, Unreadable
 from trmq.host import Buffer, Held, NotInMemory
 from trmq.log import Queue
 from trmq.log.index_files import UNUSABLE
@@ -21,7 +22,7 @@ from trmq.message import BORN_HOST_V6, STORE_HOST_V6
 from trmq.message_filter import Filter
 from trmq.record import HEADS, SYS_FLAG_AT
 
-from .journal import Span, span
+from .journal import Span, record_at, span
 from .progress import Lease, Place, Progress
 from .service import Pops
 
@@ -29,6 +30,8 @@ LEASES_MAX = 1_000_000
 """Of all groups together. At this limit, a pop gets only messages that are visible again."""
 MISSES_MAX = 8
 """Reads in one step of which the filter accepts nothing. One read scans a limited number of messages."""
+SPREAD_MAX = 4_096
+"""How far apart the messages of one answer may begin in a queue. A batch of acks has a bit for each offset in between."""
 YOUNG_BYTES = 4 << 30
 """As for pulls: a group begins at 0 in a queue whose first message is less than this behind the log's end."""
 _FRONT = struct.Struct(">I16xq")
@@ -56,6 +59,9 @@ class Taken(msgspec.Struct, gc=False):
     before: list[int]
     end: int = 0
     """Where the reading of new messages has ended."""
+
+    def is_near(self, offset: int) -> bool:
+        return not self.offsets or abs(offset - self.offsets[0]) <= SPREAD_MAX
 
 
 class Search:
@@ -109,13 +115,13 @@ class Search:
         if progress.leases and not self._full:
             again = self._repeated(progress) if locked else progress.first_due(terms.count - self.count, orderly=terms.orderly)
             for offset in again:
-                if not self._full or locked:
+                if locked or (not self._full and found.is_near(offset)):
                     self._read_again(found, offset, counts=not locked)
         due = len(progress.due) - len(found.offsets)
         if locked or len(progress.leases) >= terms.leases_max or pops.leased >= LEASES_MAX:
             return
         self.rest += due + end - progress.next
-        if progress.next < end and not self._full and not (terms.orderly and due):
+        if progress.next < end and not self._full and found.is_near(progress.next) and not (terms.orderly and due):
             self._read_new(found, end)
 
     def _begin(self, place: Place, queue: Queue) -> Progress:
@@ -130,15 +136,14 @@ class Search:
 
     def _read_again(self, found: Taken, offset: int, *, counts: bool) -> None:
         progress = found.progress
-        pull = self._store.pull(progress.place.topic, progress.place.queue_id, offset, 1, 1)
-        if not pull.count or pull.next_offset != offset + 1:  # it has expired
+        if (record := record_at(self._store, progress.place.topic, progress.place.queue_id, offset)) is None:
             self._pops.finish(progress, (offset,))
             self.unfinished = True
             return
         lease = progress.leases[offset]
         before = lease.counted if counts else lease.times - 1
         self.pop_ms = max(self.pop_ms, lease.pop_ms + 1)  # the former handle must become stale
-        self._add(found, [offset], before, [with_reconsume_times(b"".join(pull.slices), before)], pull.size)
+        self._add(found, [offset], before, [with_reconsume_times(record, before)], len(record))
 
     def _read_new(self, found: Taken, end: int) -> None:
         progress, terms = found.progress, self._terms
@@ -152,10 +157,12 @@ class Search:
                 break
             self._misses += pull.effort * MISSES_MAX
             self.rest -= pull.next_offset - at
-            at = pull.next_offset
+            start, at = at, pull.next_offset
             if pull.count:
-                offsets = range(at - pull.count, at) if terms.filter is None else _offsets_in(pull.slices)
-                self._add(found, list(offsets), 0, pull.slices, pull.size)
+                offsets = list(range(at - pull.count, at) if terms.filter is None else _offsets_in(pull.slices))
+                if len(offsets) != pull.count or not all(map(lt, [start - 1, *offsets], [*offsets, at])):
+                    raise Unreadable(f"queue {queue_id} of {topic} has a damaged record from offset {start} on: run `trmq store check`")
+                self._add(found, offsets, 0, pull.slices, pull.size)
                 continue
             self._misses += 1
             if terms.invisible_ms is not None:
@@ -196,7 +203,7 @@ class Search:
 def _offsets_in(slices: Sequence[memoryview]) -> Iterator[int]:
     for view in slices:
         at = 0
-        while at < len(view):
+        while at + _FRONT.size <= len(view):
             size, offset = _FRONT.unpack_from(view, at)
             yield offset
             at += max(size, _FRONT.size)

@@ -10,7 +10,7 @@ import heapq
 import logging
 import math
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from itertools import takewhile
 
@@ -33,12 +33,13 @@ from trmq.log.index_files import UNUSABLE
 from trmq.message import ORIGIN_MESSAGE_ID, RETRY_TOPIC, encode_host, message_id
 from trmq.record import decode_record
 from trmq.remoting import Connection
-from trmq.signals import Signal
+from trmq.signals import Broadcast, Signal
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import ResponseCode
 from trmq.wire.names import dlq_topic
+from trmq.wire.pop import asked_topic
 
-from .journal import QUEUE_ID, READER, UNWRITABLE, Journal, Replay, Span, restated
+from .journal import PAUSE_S, QUEUE_ID, READER, UNUSABLE_PAUSE_S, UNWRITABLE, Journal, Replay, Span, record_at, restated
 from .progress import Lease, Place, Progress
 
 logger = logging.getLogger("trmq.broker")
@@ -47,11 +48,10 @@ LOADING_S = 2.0
 """How long after the start a request waits for the journal. Its connection waits with it."""
 SNAPSHOT_S, SNAPSHOT_RECORDS = 10.0, 20_000
 """A snapshot follows a change after this time or after so many records. Both grow with the number of leases."""
+APACHE_QUEUES_MAX = 98
+"""The higher queues of the journal's topic are trmq's own."""
 EXPIRED_A_STEP = 1_000
 DEAD_LETTERS_A_STEP, DEAD_LETTER_BYTES = 32, 256 << 10
-PAUSE_S = 1.0
-"""The pause before a write is tried again. No event reports free space."""
-UNUSABLE_PAUSE_S = 60.0
 
 
 @attrs.define(eq=False)
@@ -81,6 +81,9 @@ class Pops:
     dry: set[object] = attrs.field(init=False, factory=set)
     """The searches that found nothing since `Holds.marks` had the value `dry_at`. Equal held pops need not repeat them."""
     dry_at: int = attrs.field(init=False, default=0)
+    more_tasks: list[Callable[[], Awaitable[None]]] = attrs.field(init=False, factory=list)
+    """They run while the leases are known."""
+    revive_arrival: Broadcast = attrs.field(init=False, factory=Broadcast)
     _serving: bool = attrs.field(init=False, default=False)
     _loaded: trio.Event = attrs.field(init=False, factory=trio.Event)
     _loading_until: float = attrs.field(init=False, default=0.0)
@@ -164,13 +167,23 @@ class Pops:
         if self.journal.note(spans) is not None:
             self.commits.commit_soon()
 
-    def wake(self, progress: Progress) -> None:
+    async def settle(self, spans: list[Span]) -> None:
+        """Commit the appended records and these spans, and wait until they are visible. Raises `DiskFull`.
+
+        If the journal cannot be written, this waits only for the commit. Otherwise the caller would append its records again and again."""
+        end = 0 if self.journal.note(spans) is None else self.journal.end
+        await self.commits.commit()
+        await self.journal.visible.reach(end)
+
+    def wake(self, place: Place) -> None:
         """Let the held pops of its queue look again."""
-        self.holds.arrived(progress.place.topic, progress.place.queue_id, 0)
+        self.holds.arrived(asked_topic(place.topic, place.group), place.queue_id, 0)
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
         if queue_id == QUEUE_ID:
             self.journal.visible.advance(max_offset)
+        elif queue_id < APACHE_QUEUES_MAX:
+            self.revive_arrival.notify_all()
 
     def _add(self, progress: Progress) -> Progress:
         self.table[progress.place] = progress
@@ -204,7 +217,7 @@ class Pops:
                 self._serving = True
                 self._loaded.set()
                 async with trio.open_nursery() as nursery:
-                    for task in (self._expire, self._write_dead_letters, self._take_snapshots):
+                    for task in (self._expire, self._write_dead_letters, self._take_snapshots, *self.more_tasks):
                         nursery.start_soon(task)
         finally:
             self.stop()
@@ -254,7 +267,7 @@ class Pops:
                 if spent:
                     self._dying.set()
                 if progress.due:
-                    self.wake(progress)
+                    self.wake(place)
 
     async def _write_dead_letters(self) -> None:
         """A message is finished only when its dead letter is visible. Otherwise the consumer offset could outlive the dead letter."""
@@ -284,12 +297,12 @@ class Pops:
         if not self._current(progress) or progress.leases.get(offset) is not lease:
             return
         group, topic, queue_id = progress.place
-        pull = read_nowait(self.store.disk, partial(self.store.pull, topic, queue_id, offset, 1, 1))
-        if not pull.count or pull.next_offset != offset + 1:  # it has expired
+        if (record := read_nowait(self.store.disk, partial(record_at, self.store, topic, queue_id, offset))) is None:
             return
-        message = decode_record(b"".join(pull.slices))
+        message = decode_record(record)
         own = {name: value for name, value in message.properties.items() if name not in DETOUR_PROPERTIES}
-        origin = {ORIGIN_MESSAGE_ID: message_id(encode_host(message.store_host), message.phy_offset)} | own | {RETRY_TOPIC: topic}
+        origin = {ORIGIN_MESSAGE_ID: message_id(encode_host(message.store_host), message.phy_offset)} | own
+        origin[RETRY_TOPIC] = asked_topic(topic, group)
         self.topics.create(dlq_topic(group), 1)
         draft = Draft.copy_of(message, dlq_topic(group), 0, origin, reconsume_times=message.reconsume_times + lease.counted)
         try:
@@ -298,18 +311,15 @@ class Pops:
             self.put(msgspec.structs.replace(draft, properties=own))
 
     async def _finish_dead_letters(self, written: list[tuple[Progress, int, Lease]]) -> bool:
-        """Returns False if the disk was full. A journal that cannot be written must not cause more copies."""
-        noted = self.journal.note([Span(one.place, at, at + 1) for one, at, lease in written if self._holds(one, at, lease)])
-        end = 0 if noted is None else self.journal.end
+        """Returns False if the disk was full."""
         try:
-            await self.commits.commit()
+            await self.settle([Span(one.place, at, at + 1) for one, at, lease in written if self._holds(one, at, lease)])
         except DiskFull:
             return False
-        await self.journal.visible.reach(end)
         for progress, offset, lease in written:
             if self._holds(progress, offset, lease):
                 self.finish(progress, (offset,))
-                self.wake(progress)
+                self.wake(progress.place)
         return True
 
     def _holds(self, progress: Progress, offset: int, lease: Lease) -> bool:
