@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -10,7 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from broker.harness import running
-from broker.lite_helpers import control, create_group, create_topic, drain, pop, prepared, send
+from broker.lite_helpers import ack, control, create_group, create_topic, drain, pop, prepared, send
 from failover.group import group
 from trmq.broker.lite import index
 from trmq.errors import DiskFull
@@ -19,6 +20,10 @@ from trmq.sim.world import World
 from trmq.wire.codes import RequestCode, ResponseCode
 
 KINDS = pytest.mark.parametrize("kind", [{}, {"wildcard": "true"}], ids=["named", "wildcard"])
+
+
+def full() -> int:
+    raise DiskFull("full")
 
 
 @pytest.fixture(autouse=True)
@@ -79,9 +84,6 @@ async def test_senders_that_wait_for_the_disk_together_get_different_offsets(aut
 
 
 async def test_a_refused_commit_uses_up_no_offset(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    def full() -> int:
-        raise DiskFull("full")
-
     async with running() as lab:
         client = await prepared(await lab.client())
         await send(client, "a0")
@@ -165,3 +167,80 @@ async def test_a_new_master_continues_and_a_truncated_one_forgets_its_tail(autoj
         client = await brokers.client(first)
         await control(client, "a", "b")
         assert [got[1:3] for got in await pop(client)] == [(2, "a2"), (3, "a3"), (0, "b0")]
+
+
+@KINDS
+async def test_messages_come_again_after_their_ack_was_not_stored(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, kind: dict[str, str]
+) -> None:
+    async with running() as lab:
+        client = await prepared(await lab.client(), **kind)
+        await send(client, "a0", "a1")
+        await control(client, "a")
+        first, _ = await pop(client)
+        with monkeypatch.context() as patch:
+            patch.setattr(lab.broker.store.log, "commit", full)
+            assert await ack(client, first) == ResponseCode.SERVICE_NOT_AVAILABLE
+        assert await ack(client, first) == ResponseCode.NO_MESSAGE
+        await trio.sleep(11)
+        assert await drain(client) == ["a0", "a1"]
+
+
+async def test_a_wildcard_group_reads_a_topic_that_is_created_again_from_its_start(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client = await prepared(await lab.client(), wildcard="true")
+        await send(client, "a0", "b0", queue_id=0)
+        await control(client)
+        assert len(await pop(client)) == 2
+        await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
+        await create_topic(client)
+        await send(client, "c0", "d0", "e0", queue_id=0)
+        assert await drain(client) == ["c0", "d0", "e0"]
+
+
+@pytest.mark.parametrize("last", ["a0", "a1"], ids=["its head", "an older message"])
+@pytest.mark.parametrize("count", [1, 32])
+async def test_a_damaged_record_does_not_stop_a_wildcard_group(autojump_clock: MockClock, last: str, count: int) -> None:
+    world = World(3)
+    async with running(world) as lab:
+        await send(await prepared(await lab.client(), wildcard="true"), *dict.fromkeys(["a0", last, "b0", "b1"]), queue_id=0)
+    async with running(world) as lab:
+        lab.disk.flip(f"commitlog/{0:020d}", 5)
+        client, seen = await lab.client(), []
+        await control(client)
+        for _ in range(4):
+            with suppress(AssertionError):
+                seen += await drain(client, count)
+        assert seen == ["b0", "b1"]
+
+
+async def test_the_messages_before_a_damaged_one_are_delivered(autojump_clock: MockClock) -> None:
+    world = World(3)
+    async with running(world) as lab:
+        client = await prepared(await lab.client())
+        await send(client, "a0")
+        second = lab.broker.store.max_phy
+        await send(client, "a1", "a2")
+    async with running(world) as lab:
+        lab.disk.flip(f"commitlog/{0:020d}", second + 5)
+        client = await lab.client()
+        await control(client, "a")
+        assert [got.body for got in await pop(client)] == ["a0"]
+
+
+@pytest.mark.parametrize("at", [5, 88], ids=["header", "body"])
+async def test_a_damaged_position_skips_no_message(autojump_clock: MockClock, at: int) -> None:
+    world = World(3)
+    async with running(world) as lab:
+        client = await prepared(await lab.client())
+        await send(client, "a0", "a1", "a2", "a3")
+        await control(client, "a")
+        await drain(client, 1)
+        position = lab.broker.store.max_phy
+        await drain(client, 1)
+        await client.send("Filler", bytes(500_000))
+    async with running(world) as lab:
+        lab.disk.flip(f"commitlog/{0:020d}", position + at)
+        client = await lab.client()
+        await control(client, "a")
+        assert await drain(client) == ["a1", "a2", "a3"]

@@ -95,3 +95,22 @@ async def test_mistakes_are_named(autojump_clock: MockClock) -> None:
         async with mq.lite_consumer("T", group="g") as consumer:
             with pytest.raises(trmq.ConfigError, match="illegal"):
                 await consumer.subscribe("a$b")
+
+
+async def test_a_resent_dead_letter_goes_to_the_queue_of_its_lite_topic(autojump_clock: MockClock) -> None:
+    async with running("a", "b") as lab, lab.connect() as mq, mq.producer() as producer:
+        await prepare(mq, wildcard="true")
+        queues = {name: (await producer.send("T", name, lite_topic=name)).queue for name in "uvwxyz"}
+        async with mq.lite_consumer("T", group="g") as consumer:
+            for _ in queues:
+                await (await anext(consumer)).nack(delay_level=-1)
+        await trio.sleep(5)
+        letters = mq.admin.dead_letters_of("g")
+        async for letter in letters:
+            refused = await letters.resend(letter)
+            assert (refused.outcome, "origin" in refused.detail) == ("failed", True)
+            assert (await letters.resend(letter, to_origin=True)).outcome == "resent"
+        async with mq.lite_consumer("T", group="g") as consumer:
+            for _ in queues:
+                async with await anext(consumer) as message:
+                    assert (message.queue, message.offset) == (queues[str(message.lite_topic)], 1)

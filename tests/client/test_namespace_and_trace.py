@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from contextlib import suppress
 
 import pytest
@@ -10,7 +11,8 @@ from trio.testing import MockClock
 
 import trmq
 from trmq.client import message_trace
-from trmq.client.namespace import full_name, short_name
+from trmq.client.admin import Admin
+from trmq.client.namespace import NAMED, full_name, short_name
 from trmq.wire.trace import decode_trace
 
 from .lab import pair, running, take
@@ -152,3 +154,29 @@ def test_old_and_broken_records_do_not_stop_the_reading() -> None:
     assert [(record.kind, record.time_ms, record.success, "keys" in record.details) for record in decode_trace(body)] == [
         ("SubAfter", 0, True, False)
     ]
+
+
+def test_each_argument_that_names_a_topic_or_a_group_is_completed() -> None:
+    methods = [method for kind in (trmq.Client, trmq.Producer, Admin) for name, method in inspect.getmembers(kind) if name[0] != "_"]
+    names = {name for method in filter(inspect.isfunction, methods) for name in inspect.signature(method).parameters}
+    others = {"create_topics", "lite_topics", "trace_topic", "retry_in_group", "then_other_groups"}
+    assert {name for name in names if "topic" in name or "group" in name} - others == set(NAMED)
+
+
+async def test_a_lite_group_is_bound_within_the_namespace(autojump_clock: MockClock) -> None:
+    async with running() as lab, lab.connect(namespace="n") as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1, attributes={"message.type": "LITE"})
+        await producer.send("T", "x", lite_topic="a")
+        await mq.admin.create_group("g", attributes={"+lite.bind.topic": "T"})
+        async with mq.lite_consumer("T", "a", group="g") as consumer:
+            assert (await anext(consumer)).topic == "T"
+
+
+async def test_messages_with_many_short_keys_are_traced(autojump_clock: MockClock) -> None:
+    async with pair(trace_topic_enable=True) as lab:
+        async with lab.connect(message_trace=True) as mq, mq.producer() as producer:
+            for first in 0x100, 0x500:
+                await producer.send("T", "x", keys=[chr(first + n) for n in range(1000)])
+            await producer.send("T", "x", keys="last")
+        async with lab.connect() as mq:
+            assert [len(await mq.admin.message_trace(key)) for key in ("\u0100", "\u0500", "last")] == [1, 1, 1]

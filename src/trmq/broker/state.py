@@ -333,7 +333,7 @@ class BrokerState:
             if self.duplicates is not None:
                 self.duplicates.refused()
             self.transactions.refused()
-            self.lite.index.refused()
+            self.lite.refused()
             raise
         finally:
             self.holds.quiet = False

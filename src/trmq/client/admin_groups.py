@@ -12,11 +12,13 @@ from trmq.errors import ConfigError, RouteNotFound, TrmqError
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue
 from trmq.wire import fastjson
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.lite import BIND_TOPIC
 from trmq.wire.names import check_group
 from trmq.wire.retry_policy import listed_policy
 
 from .admin_cluster import require
 from .admin_topics import TopicAdmin
+from .namespace import full_name
 from .offset_reset import OffsetReset
 from .offsets import BrokerOffsets
 from .options import whole_ms
@@ -93,6 +95,8 @@ class GroupAdmin(TopicAdmin):
             if not all(0 <= delay <= DELAY_S_MAX for delay in retry_delays):
                 raise ConfigError(f"retry_delays={retry_delays}: give seconds from 0 to {DELAY_S_MAX}")
             settings["groupRetryPolicy"] = listed_policy([round(delay * 1000) for delay in retry_delays])
+        if parent := (settings.get("attributes") or {}).get(f"+{BIND_TOPIC}"):
+            settings["attributes"] = {**settings["attributes"], f"+{BIND_TOPIC}": full_name(self._instance.namespace, parent)}
         defaults = {**NEW_GROUP, "groupName": group}
         for address in await self._available_masters(cluster, f"group {group}"):
             answer = await self._instance.ask(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)

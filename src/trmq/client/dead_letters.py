@@ -222,4 +222,5 @@ def _copy(letter: DeadLetter, origin: str, topic: str) -> Message:
     encoded = encode_properties(properties)
     if len(encoded) > names.PROPERTIES_BYTES_MAX - BROKER_ADDS:
         raise MessageIllegal(f"its properties have {len(encoded)} bytes, too many for a copy: export it, and send it with fewer")
-    return Message(topic, letter.body, letter.message_id, encoded.decode(), letter.sharding_key, letter.flag)
+    key, lite = letter.lite_topic or letter.sharding_key, bool(letter.lite_topic)
+    return Message(topic, letter.body, letter.message_id, encoded.decode(), key, letter.flag, lite=lite)

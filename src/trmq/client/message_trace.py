@@ -31,8 +31,8 @@ logger = logging.getLogger("trmq.client")
 GROUP = "_INNER_TRACE_PRODUCER"
 LINGER_S = 0.5
 BUFFER_CHARS_MAX, BODY_CHARS_MAX = 16 << 20, 128 << 10
-KEY_CHARS_MAX = 6_000
-"""The keys of one trace message. They must fit its properties, also with four bytes for each character."""
+KEYS_MAX, KEY_CHARS_MAX = 1_000, 6_000
+"""The keys of one trace message: a broker takes no more, and they must fit its properties, also with four bytes for each character."""
 
 
 class MessageTrace:
@@ -96,7 +96,7 @@ class MessageTrace:
             self._dropped("they come faster than the brokers take them")
             return
         self._chars += len(record)
-        self._records.append((record, f"{message_id} {keys or ''}"[: KEY_CHARS_MAX // 2].replace("\x01", " ").split()))
+        self._records.append((record, f"{message_id} {keys or ''}"[: KEY_CHARS_MAX // 2].replace("\x01", " ").split()[: KEYS_MAX // 2]))
         self._due.set()
 
     def _dropped(self, reason: object) -> None:
@@ -126,7 +126,7 @@ class MessageTrace:
         records: list[str] = []
         keys: dict[str, None] = {}
         chars = key_chars = 0
-        while self._records and chars < BODY_CHARS_MAX and key_chars < KEY_CHARS_MAX // 2:
+        while self._records and chars < BODY_CHARS_MAX and key_chars < KEY_CHARS_MAX // 2 and len(keys) < KEYS_MAX // 2:
             record, own = self._records.popleft()
             records.append(record)
             chars += len(record)

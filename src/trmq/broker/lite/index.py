@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Generator, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import TypeAlias
 
@@ -54,14 +55,18 @@ class Unsettled(msgspec.Struct, frozen=True, gc=False):
     entry: Entry
     arrival: tuple[str, int, str] | None = None
     """Topic, queue id and lite topic of a message."""
+    moved: tuple[str, str, str] | None = None
+    """Group, topic and lite topic of a position."""
 
 
 class _Search:
-    """One search in the key index. `found` is a text if the record is damaged: an older one in its place would repeat an offset."""
+    """One search in the key index. `found` is a text if a message is damaged: an older one in its place would repeat an offset.
+
+    A damaged position is passed over, because the one before it only repeats messages."""
 
     def __init__(self, store: Store, key: Key) -> None:
         self.found: Entry | str | None = None
-        self._store, self._key = store, key
+        self._store, self._key, self._is_position = store, key, not key[1].startswith("L#")
 
     def steps(self) -> Generator[Wait | None, None, None]:
         """Yields None for a pause, or what it must wait for."""
@@ -81,7 +86,8 @@ class _Search:
                 try:
                     self.found = yield from read_in_steps(disk, partial(self._read, phy))
                 except (CorruptRecord, Unreadable) as error:
-                    self.found = f"the record of a lite topic at log offset {phy} cannot be read ({error}): run `trmq store check`"
+                    if not self._is_position:
+                        self.found = f"the record of a lite topic at log offset {phy} cannot be read ({error}): run `trmq store check`"
                 if self.found is not None:
                     return
                 if (collisions := collisions + 1) > 2:
@@ -94,15 +100,13 @@ class _Search:
             if phy < self._store.min_phy:
                 return None
             raise CorruptRecord("no record begins there")
-        record = decode_record(view, check_crc=False)
+        record = decode_record(view, check_crc=self._is_position)
         own = record.properties
-        try:
+        with suppress(KeyError, ValueError):
             if record.topic == topic and LITE_SINCE in own and key in lite_keys(own.get(LITE_TOPIC, ""), own.get(LITE_OFFSET, "")):
                 return Entry(int(own[LITE_OFFSET]), phy, record.size, record.store_ms, int(own[LITE_SINCE]))
-            if record.topic == topic and record.queue_id == POSITION_QUEUE and own.get(KEYS) == key and not key.startswith("L#"):
+            if record.topic == topic and self._is_position and record.queue_id == POSITION_QUEUE and own.get(KEYS) == key:
                 return Entry(int(record.body), phy, record.size, record.store_ms)
-        except (KeyError, ValueError):
-            pass
         return None
 
 
@@ -201,7 +205,8 @@ class LiteIndex:
         store, key = self._store, f"{group}${topic}${name}"
         content = b"%d" % offset, encode_properties({KEYS: key}), 0, 0, store.last_store_ms, store.config.store_host
         put = store.append(self._position_topic, POSITION_QUEUE, *content, 0, 0, (key,), again=True)
-        self._add(Unsettled(((self._position_topic, key),), Entry(offset, put.phy_offset, put.size, store.last_store_ms)))
+        entry = Entry(offset, put.phy_offset, put.size, store.last_store_ms)
+        self._add(Unsettled(((self._position_topic, key),), entry, moved=(group, topic, name)))
         return put.phy_offset + put.size
 
     def _add(self, record: Unsettled) -> None:
@@ -221,8 +226,11 @@ class LiteIndex:
             if record.arrival is not None:
                 yield record.arrival
 
-    def refused(self) -> None:
-        """Call this after a commit that stored nothing."""
+    def refused(self) -> list[tuple[str, str, str]]:
+        """Call this after a commit that stored nothing. Returns the `moved` of the positions that are undone."""
+        undone = []
         while self.unsettled and self.unsettled[-1].entry.phy >= self._store.log.next_phy:
-            self.unsettled.pop()
+            if (moved := self.unsettled.pop().moved) is not None:
+                undone.append(moved)
         self._newest = {record.keys[0]: record.entry for record in self.unsettled}
+        return undone

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import logging
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 
 import attrs
 import trio
 
+from trmq.broker.deletion import GROUP
 from trmq.broker.offsets import OffsetTable
 from trmq.broker.pop.progress import Lease, Progress
-from trmq.errors import CorruptRecord, RemoteProtocolError
+from trmq.errors import CorruptRecord, RemoteProtocolError, Unreadable
 from trmq.host import Held
 from trmq.log.cold_reads import read_nowait
 from trmq.message import LITE_SINCE, LITE_TOPIC
@@ -20,6 +22,8 @@ from trmq.wire.codes import ResponseCode
 from .index import Entry
 from .service import LiteTopics, loan_place
 from .subscribers import Cursor, Subscriber, Sweep
+
+logger = logging.getLogger("trmq.broker")
 
 LOOKS_MAX = 64
 """Lite topics of one search."""
@@ -33,8 +37,16 @@ def read_names(lite: LiteTopics, topic: str, queue_id: int, offset: int) -> tupl
     """Queue offset and lite topic of some messages from `offset` on, and the offset after them. Raises `Held`."""
     store = lite.store
     pull = read_nowait(store.disk, partial(store.pull, topic, queue_id, offset, READ_RECORDS, READ_BYTES))
-    records = [record for view in pull.slices for record in decode_records(view) if LITE_SINCE in record.properties]
-    return [(record.queue_offset, record.properties.get(LITE_TOPIC, "")) for record in records], pull.next_offset
+    found, at = [], pull.next_offset - pull.count
+    try:
+        for record in chain.from_iterable(map(decode_records, pull.slices)):
+            if LITE_SINCE in record.properties:
+                found.append((at, record.properties.get(LITE_TOPIC, "")))
+            at += 1
+    except CorruptRecord as error:  # it must not hide the lite topics behind it
+        logger.error("offset %d in queue %d of %s names no lite topic (%s): run `trmq store check`", at, queue_id, topic, error)
+        return found, at + 1
+    return found, pull.next_offset
 
 
 @attrs.define(eq=False)
@@ -56,19 +68,25 @@ class LiteSearch:
         if self.lite.leased >= LEASES_MAX:
             complaint = f"{LEASES_MAX} messages of lite topics wait for an ack: acknowledge them, and try again"
             raise RemoteProtocolError(complaint, ResponseCode.SYSTEM_BUSY)
-        sweep = one.sweep
+        if (sweep := one.sweep) is not None:
+            deleted = self.lite.deleted.table
+            sweep.follow((deleted.get(one.topic, 0), deleted.get(GROUP + one.group, 0)))
         try:
             if sweep is not None and sweep.unread and len(one.ready) < self.count_max:
                 self._read_on(one, sweep)
             for name in list(islice(one.ready, LOOKS_MAX)):
                 if len(self.records) == self.count_max or self.size >= self.size_max:
                     break
-                one.ready.move_to_end(name)  # a damaged lite topic must not hold up the others
-                finished = self._look(one.group, one.topic, name)
+                try:
+                    finished = self._look(one.group, one.topic, name)
+                except (CorruptRecord, Unreadable):
+                    if not self.records:  # this pop reports it; later ones must get to the other lite topics
+                        del one.ready[name]
+                    raise
                 del one.ready[name]
                 if finished and sweep is not None:
                     self._commit(one, sweep, sweep.close(name))
-        except (Held, CorruptRecord):
+        except (Held, CorruptRecord, Unreadable):
             if not self.records:
                 raise
         self.unfinished = bool(one.ready or (sweep is not None and sweep.unread))
@@ -102,7 +120,7 @@ class LiteSearch:
         return not wanted
 
     def _read(self, topic: str, name: str, head: Entry, wanted: list[int]) -> list[tuple[int, memoryview]]:
-        """At least the first record. The others only as far as they are in memory."""
+        """At least the first record. The others only as far as they are sound and in memory."""
         found: list[tuple[int, memoryview]] = []
         size = self.size
         try:
@@ -111,7 +129,7 @@ class LiteSearch:
                     break
                 found.append((offset, self.lite.index.record(entry)))
                 size += entry.size
-        except Held:
+        except (Held, CorruptRecord, Unreadable):
             if not found:
                 raise
         return found
@@ -122,7 +140,7 @@ class LiteSearch:
         queue_id = next(iter(sweep.unread))
         sweep.unread.move_to_end(queue_id)
         stored, cursor = self.offsets.query(one.group, one.topic, queue_id) or 0, sweep.cursors.get(queue_id)
-        if cursor is None or cursor.committed != stored:  # a deletion or a tool has moved the group
+        if cursor is None or cursor.committed != stored:  # a tool has moved the group
             cursor = sweep.cursors[queue_id] = Cursor(stored, stored)
         found, following = read_names(self.lite, one.topic, queue_id, cursor.next)
         if following == cursor.next:

@@ -115,6 +115,11 @@ class LiteTopics:
             for sweep in self.subscribers.sweeps.get(topic, {}).values():
                 sweep.unread[queue_id] = None
 
+    def refused(self) -> None:
+        """Call this after a commit that stored nothing. An ack that is undone ends its loan, so no invisible time would wake the group."""
+        for moved in self.index.refused():
+            self.wake(*moved)
+
     def wake(self, group: str, topic: str, name: str) -> None:
         """Let the group's pops look at this lite topic again."""
         self._announce(topic, name, group)
@@ -183,8 +188,7 @@ class LiteTopics:
 
     @property
     def _silence_s(self) -> float:
-        config = self.config()
-        return config.lite_subscription_check_timeout_mills / 1000
+        return self.config().lite_subscription_check_timeout_mills / 1000
 
     async def _tell(self) -> None:
         told = 0

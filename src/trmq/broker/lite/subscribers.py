@@ -37,6 +37,14 @@ class Sweep:
     ready: OrderedDict[str, None] = attrs.Factory(OrderedDict)
     cursors: dict[int, Cursor] = attrs.Factory(dict)
     open: dict[str, tuple[int, int]] = attrs.Factory(dict)
+    deletions: tuple[int, int] = (0, 0)
+    """The log offsets at which its topic and its group were last deleted."""
+
+    def follow(self, deletions: tuple[int, int]) -> None:
+        """Begin again after a deletion. The consumer offset does not tell of one if it was still 0."""
+        if deletions != self.deletions:
+            self.unread.update(dict.fromkeys(self.cursors))
+            self.deletions, self.cursors, self.open = deletions, {}, {}
 
     def found(self, name: str, queue_id: int, offset: int) -> int | None:
         """Returns the queue that held the name's place until now."""
