@@ -16,7 +16,7 @@ class Differs(NamedTuple):
 OWN_KEYS = "trmq prints the keys that it honours; Apache prints all of its own"
 NO_PASSWORD = Differs("trmq never shows a password; the other columns are equal", r"^\w+ (\S+) (?:Normal|Super) ")
 DIFFERS = {
-    "getBrokerConfig": Differs(OWN_KEYS),
+    "getBrokerConfig": Differs(f"{OWN_KEYS}. trmq adds one that it ignores: see `exportMetrics`"),
     "getNamesrvConfig": Differs(OWN_KEYS),
     "getControllerConfig": Differs(OWN_KEYS),
     "brokerStatus": Differs("trmq adds keys about replication and its event loop, and names some latency classes differently"),
@@ -49,10 +49,23 @@ NOT_APPLICABLE = {
     "setCommitLogReadAheadMode": "trmq does not map its log into memory",
 }
 """Those that the script runs must be refused with code 3 and a reason."""
-NOTES = {
+ANSWER_ONLY = {
+    "cleanExpiredCQ": "no queue has expired",
+    "cleanUnusedTopic": "no topic is unused",
+    "deleteExpiredCommitLog": "no file has expired",
+    "getLiteClientInfo": "for a client that does not exist, so each field is `N/A`",
     "resetMasterFlushOffset": "on a master, where it changes nothing; trmq's slave refuses it",
+    "setConsumeMode": "no consumer uses the mode",
     "switchTimerEngine": "with `-e F`, which changes nothing; trmq refuses RocksDB",
-    "updateBrokerConfig": "only for [some keys](how-to/administration.md#change-a-running-broker)",
+    "triggerLiteDispatch": "no client is subscribed",
     "updateControllerConfig": "only for `enableElectUncleanMaster`, and until the controller restarts",
 }
-"""Limits of commands that pass."""
+"""Commands that pass, but would also pass if the server did nothing and answered with success."""
+NOTES = {
+    "consumerStatus": "the file with the consumer's state is not compared",
+    "exportMetrics": "mqadmin reads `cpuNum` from the key `clientCallbackExecutorThreads`; trmq reports 1 there, only for this command",
+    "haStatus": "of a master without slaves",
+    "topicList": "trmq creates Apache's system topics, also those that it never uses, such as `RMQ_SYS_ROCKSDB_*`",
+    "updateBrokerConfig": "only for [some keys](how-to/administration.md#change-a-running-broker)",
+}
+"""Limits of the other commands that pass."""
