@@ -120,6 +120,32 @@ async def test_a_log_offset_does_not_open_another_topic(autojump_clock: MockCloc
                 assert ((await client.ask(code, fields)).code == DENIED) == (topic == "S"), (topic, properties, code)
 
 
+async def test_a_log_offset_does_not_open_a_half_message(autojump_clock: MockClock) -> None:
+    async with running(**SECURED) as lab:
+        root, client = await signing(lab, ROOT), await member(lab, "shop", "Topic:T All", "Group:g All")
+        await client.heartbeat()
+        id = (await root.send("T", b"text", {"TRAN_MSG": "true", "PGROUP": "p"}, sys_flag=4)).ext["msgId"]
+        fields = {"offset": str(int(id[-16:], 16)), "topic": "T", "group": "g", "consumerGroup": "g", "delayLevel": "0", "msgId": id}
+        for code in (RequestCode.VIEW_MESSAGE_BY_ID, RequestCode.CONSUMER_SEND_MSG_BACK, RequestCode.CONSUME_MESSAGE_DIRECTLY):
+            assert (await client.ask(code, fields)).code == DENIED, code
+        assert b"text" in (await root.ask(RequestCode.VIEW_MESSAGE_BY_ID, fields)).body
+
+
+async def test_a_clone_of_all_offsets_needs_each_topic(autojump_clock: MockClock) -> None:
+    async with running(**SECURED) as lab:
+        root, client = await signing(lab, ROOT), await member(lab, "shop", "Topic:T Update", "Group:* Update")
+        for topic in "TU":
+            await root.send(topic)
+            await root.pull(topic)
+            await root.ask(RequestCode.UPDATE_CONSUMER_OFFSET, {"consumerGroup": "g", "topic": topic, "queueId": "0", "commitOffset": "1"})
+        fields = {"srcGroup": "g", "destGroup": "h"}
+        assert (await client.ask(RequestCode.CLONE_GROUP_OFFSET, fields)).code == DENIED
+        assert [lab.broker.offsets.query("h", topic, 0) for topic in "TU"] == [None, None]
+        await grant(root, "shop", "Topic:U", "Update")
+        assert (await client.ask(RequestCode.CLONE_GROUP_OFFSET, fields)).code == 0
+        assert [lab.broker.offsets.query("h", topic, 0) for topic in "TU"] == [1, 1]
+
+
 async def test_a_record_forged_in_a_body_does_not_show_the_next_message(autojump_clock: MockClock) -> None:
     async with running(**SECURED) as lab:
         root, client = await signing(lab, ROOT), await member(lab, "shop", "Topic:T All")

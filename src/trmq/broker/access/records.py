@@ -7,12 +7,15 @@ that topic must point at the offset.
 from __future__ import annotations
 
 from trmq.broker.state import BrokerState
-from trmq.message import REAL_TOPIC
+from trmq.message import CHECK_MAX_TOPIC, HALF_TOPIC, REAL_TOPIC
 from trmq.record import decode_record
 from trmq.remoting import Connection
 from trmq.wire.command import Command
 
 from .policy import is_internal
+
+UNCOMMITTED = HALF_TOPIC, CHECK_MAX_TOPIC
+"""Their messages may never reach their real topic, so a right on that topic does not open them."""
 
 
 def permitted_record(broker: BrokerState, conn: Connection, command: Command, offset: int, *actions: str) -> memoryview | None:
@@ -26,6 +29,8 @@ def permitted_record(broker: BrokerState, conn: Connection, command: Command, of
         return None
     if (unit := queue.unit(message.queue_offset)) is None or unit[0] != offset:
         return None
-    topic = message.properties.get(REAL_TOPIC, message.topic) if is_internal(message.topic) else message.topic
+    topic = message.topic
+    if is_internal(topic) and topic not in UNCOMMITTED:
+        topic = message.properties.get(REAL_TOPIC, topic)
     guard.check_topic(conn, command, topic, *actions)
     return view

@@ -214,11 +214,14 @@ def clone_offsets(broker: BrokerState, conn: Connection, command: Command) -> St
     topics: Iterable[str] = [header.topic] if header.topic else consumed
     if not header.offline:
         topics = list(_consumed(broker, header.src_group, topics))
+    topics = [topic for topic in topics if topic in broker.topics]
+    for topic in topics:  # the request may have named none
+        broker.guard.check_topic(conn, command, topic, "Update", hidden=False)
+        yield
     for topic in topics:
-        if topic in broker.topics:
-            if not broker.offsets.clone(header.src_group, header.dest_group, topic):
-                raise RemoteProtocolError(f"there is no room for more consumer offsets, from topic {topic} on", ResponseCode.SYSTEM_BUSY)
-            yield
+        if topic in broker.topics and not broker.offsets.clone(header.src_group, header.dest_group, topic):
+            raise RemoteProtocolError(f"there is no room for more consumer offsets, from topic {topic} on", ResponseCode.SYSTEM_BUSY)
+        yield
     return encode_response(command, ResponseCode.SUCCESS)
 
 
