@@ -53,6 +53,7 @@ TIMER_PROPERTIES = frozenset(
 """Those that a message has after a timer has delivered it."""
 DEAD_LETTER_REASON = "DEAD_LETTER_REASON"  # trmq's own: why a typed consumer refused the message
 DEAD_LETTER_ID = "DEAD_LETTER_ID"  # trmq's own: the dead letter of which this message is a copy
+DEAD_LETTER_AGAIN = "DEAD_LETTER_AGAIN"  # trmq's own: tells a wanted further copy from a duplicate
 KEY_SEPARATOR = " "
 
 # --- sysFlag bits (MessageSysFlag)

@@ -31,6 +31,7 @@ def test_dead_letters_are_listed_shown_exported_and_resent(trmq_broker: Any, cap
         ids = column("list G -o jsonl", "message_id")
         assert column("export G --topic T", "body") == ["0", "1", "2"]
         assert column("export G --topic other", "body") == []
+        assert column("export G --since latest", "body") == []
         assert "more than 2" in (dlq("list G --max 2"))[1]
         assert column(f"show G {ids[1]} -o json", "origin_topic") == ["T"]
         assert "no dead letter NONE" in (dlq("show G NONE", 1))[1]

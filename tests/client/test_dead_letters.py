@@ -8,6 +8,7 @@ import trio
 import trio.testing
 
 import trmq
+from broker.secured import ROOT, SECURED, user
 from trmq.client.dead_letters import Outcome
 
 from .lab import running
@@ -68,6 +69,34 @@ async def test_a_copy_for_the_original_topic_is_no_duplicate_for_the_broker(auto
         await bury(mq, 1)
         assert await outcomes(mq, to_origin=True) == [Outcome.RESENT]
         assert [one.max_offset for one in await mq.admin.topic_stats("T")] == [2]
+        assert await outcomes(mq, to_origin=True, again=True) == await outcomes(mq, to_origin=True, again=True) == [Outcome.RESENT]
+        assert [one.max_offset for one in await mq.admin.topic_stats("T")] == [4]
+
+
+async def test_an_old_copy_is_found_behind_the_retries_of_later_ones(autojump_clock: trio.testing.MockClock) -> None:
+    """All of them have one UNIQ_KEY, and a broker returns only the newest records of a key."""
+    async with running() as lab, lab.connect() as mq:
+        await mq.admin.create_group("G", retry_delays=[1])
+        await bury(mq, 1)
+        async with mq.consumer("T", group="G") as consumer:
+            for resent in range(5):
+                assert await outcomes(mq) == [Outcome.ALREADY_RESENT] * resent + [Outcome.RESENT]
+                for _ in range(17):
+                    await (await anext(consumer)).nack()
+                await trio.sleep(5)
+
+
+async def test_a_normal_user_can_resend(autojump_clock: trio.testing.MockClock) -> None:
+    async with running() as lab:
+        lab.crash("a")
+        await lab.start_broker("a", **SECURED)
+        async with lab.connect("admin", credentials=ROOT) as root:
+            await bury(root, 1)
+            await root.admin.access.create_user("ops", user("ops").secret_key)
+            for resource in ("Topic:T", "Topic:%DLQ%G", "Group:G", "Group:TOOLS_CONSUMER"):
+                await root.admin.access.allow("ops", resource, "Get", "Sub")
+        async with lab.connect(credentials=user("ops")) as mq:
+            assert await outcomes(mq) + await outcomes(mq) == [Outcome.RESENT, Outcome.ALREADY_RESENT]
 
 
 async def test_a_group_that_consumes_in_order_is_not_sent_what_would_die_at_once(autojump_clock: trio.testing.MockClock) -> None:

@@ -40,13 +40,13 @@ Visit = Callable[[DeadLetters, DeadLetter], Awaitable[bool]]
 def _each(group: str, which: Which | None, namesrv: str | None, visit: Visit) -> int:
     """Visit the selected dead letters. An unknown group or id is a failure."""
     chosen = which or Which()
-    since_ms, until_ms = moment_ms(chosen.since), moment_ms(chosen.until)
+    since_ms, until_ms = (LONG_MAX if ms < 0 else ms for ms in map(moment_ms, (chosen.since, chosen.until)))
 
     async def work(mq: Client) -> int:
         if group not in await mq.admin.groups():
             return fail(f"group {group} does not exist")
-        missing, end_ms = set(chosen.id), LONG_MAX if until_ms < 0 else until_ms
-        letters = mq.admin.dead_letters_of(group, ids=chosen.id, topic=chosen.topic, since_ms=since_ms, until_ms=end_ms)
+        missing = set(chosen.id)
+        letters = mq.admin.dead_letters_of(group, ids=chosen.id, topic=chosen.topic, since_ms=since_ms, until_ms=until_ms)
         async for letter in letters:
             missing -= {letter.message_id, letter.offset_message_id}
             if not await visit(letters, letter):

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from trmq.errors import MessageIllegal
-from trmq.message import CHECK_MAX_TOPIC, TRACE_TOPIC, decode_message_id
+from trmq.message import CHECK_MAX_TOPIC, DEAD_LETTER_ID, TRACE_TOPIC, decode_message_id
 from trmq.wire.codes import RequestCode
 from trmq.wire.names import check_group
 from trmq.wire.trace import FIELDS, TraceRecord, decode_trace
@@ -92,6 +92,14 @@ class Admin(GroupAdmin):
         selection = Selection(frozenset([ids] if isinstance(ids, str) else ids), topic, since_ms, until_ms)
         return DeadLetters(self._instance, self, group, selection)
 
+    async def _has_copy(self, topic: str, letter: Received) -> bool:
+        """Whether a resend of this dead letter has reached the topic."""
+
+        def is_copy(message: Received) -> bool:
+            return message.properties.get(DEAD_LETTER_ID) == letter.offset_message_id
+
+        return await KeyQuery(letter.message_id, unique=True).any_is(is_copy, self._groups, await self.route(topic))
+
     async def _broker_at(self, address: str) -> str:
         return next((info.broker_name for info in await self.cluster() if info.address == address), address)
 
@@ -111,7 +119,7 @@ class Admin(GroupAdmin):
         Raises `ConnectionLost` if no copy was found while a master of the topic is down.
         """
         key = unique_key.partition(",")[0]
-        return await KeyQuery(key, unique=True).run(self._groups, await self.route(topic))
+        return await KeyQuery(key, unique=True, delayed=True).run(self._groups, await self.route(topic))
 
     async def message_trace(self, key: str, *, trace_topic: str = TRACE_TOPIC) -> list[TraceRecord]:
         """What clients with a message trace have reported about the messages with this id or key, oldest first.

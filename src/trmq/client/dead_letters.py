@@ -93,7 +93,7 @@ class Queries(Protocol):
 
     async def topic_stats(self, topic: str) -> list[QueueStats]: ...
     async def message_by_id(self, offset_message_id: str) -> Received: ...
-    async def message_by_unique_key(self, topic: str, unique_key: str) -> list[Received]: ...
+    async def _has_copy(self, topic: str, letter: Received) -> bool: ...
     async def _retry_obstacle(self, group: str) -> str | None: ...
 
 
@@ -176,7 +176,7 @@ class DeadLetters:
         try:
             if not again and (found := await self._earlier_copy(letter, letter.origin_topic)) is not None:
                 return Resent(Outcome.ALREADY_RESENT, found)
-            copy = _copy(letter, letter.origin_topic, topic)
+            copy = _copy(letter, letter.origin_topic, topic, self._instance.new_key() if again else None)
             if (obstacle := await self._obstacle(topic)) is not None:
                 return Resent(Outcome.FAILED, topic, obstacle)
             return Resent(Outcome.WOULD_RESEND, topic) if dry_run else await self._send(copy)
@@ -187,8 +187,7 @@ class DeadLetters:
         """The topic that has a copy of this dead letter."""
         for topic in (RETRY_PREFIX + self._group, origin):
             with suppress(RouteNotFound):
-                copies = await self._admin.message_by_unique_key(topic, letter.message_id)
-                if any(copy.properties.get(names.DEAD_LETTER_ID) == letter.offset_message_id for copy in copies):
+                if await self._admin._has_copy(topic, letter):
                     return topic
         return None
 
@@ -213,10 +212,12 @@ class DeadLetters:
         return Resent(Outcome.RESENT, copy.topic)
 
 
-def _copy(letter: DeadLetter, origin: str, topic: str) -> Message:
-    """Raises `MessageIllegal`."""
+def _copy(letter: DeadLetter, origin: str, topic: str, again_key: str | None) -> Message:
+    """`again_key` makes the copy differ from earlier ones, or a window for duplicates would drop it. Raises `MessageIllegal`."""
     properties = {name: value for name, value in letter.properties.items() if name not in NOT_RESENT}
     properties |= {names.UNIQ_KEY: letter.message_id, names.DEAD_LETTER_ID: letter.offset_message_id, names.WAIT: "true"}
+    if again_key is not None:
+        properties[names.DEAD_LETTER_AGAIN] = again_key
     if topic != origin:
         properties[names.RETRY_TOPIC] = origin
     encoded = encode_properties(properties)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 import attrs
 
@@ -17,21 +18,27 @@ from .routes import TopicRoute
 logger = logging.getLogger("trmq.client")
 
 QUERY_TIMEOUT = 6.0
+UNCUT = 1 << 20
+"""A `max_count` that keeps all that the brokers return."""
 
 
 @attrs.frozen
 class KeyQuery:
-    """`unique`: the key is a UNIQ_KEY. The store times `begin_ms` and `end_ms` are inclusive."""
+    """`unique`: the key is a UNIQ_KEY. The store times `begin_ms` and `end_ms` are inclusive.
+
+    `delayed`: also look among the messages that are not due yet. That needs a Super user.
+    """
 
     key: str
     max_count: int = 32
     begin_ms: int = 0
     end_ms: int = (1 << 63) - 1
     unique: bool = False
+    delayed: bool = False
 
     async def run(self, groups: BrokerGroups, route: TopicRoute) -> list[Received]:
         """The messages, oldest first. Raises `ConnectionLost` if none was found while a master is away."""
-        for topic in (route.topic, SCHEDULE_TOPIC, TIMER_TOPIC) if self.unique else (route.topic,):
+        for topic in (route.topic, SCHEDULE_TOPIC, TIMER_TOPIC) if self.delayed else (route.topic,):
             result = await groups.collect(route.brokers, RequestCode.QUERY_MESSAGE, self._fields(topic), timeout=QUERY_TIMEOUT)
             if found := self._matches(result):
                 break
@@ -41,6 +48,16 @@ class KeyQuery:
         if missing:
             logger.warning("%s: messages with key %s may be missing from the result", without_master(missing), self.key)
         return sorted(found, key=lambda message: (message.store_ms, message.queue, message.offset))[: self.max_count]
+
+    async def any_is(self, wanted: Callable[[Received], bool], groups: BrokerGroups, route: TopicRoute) -> bool:
+        """Whether one of all the messages is `wanted`. A broker returns only its newest ones, so this goes back in time."""
+        query = attrs.evolve(self, max_count=UNCUT)
+        while found := [one for one in await query.run(groups, route) if one.store_ms <= query.end_ms]:  # Apache's index has seconds
+            if any(map(wanted, found)):
+                return True
+            oldest_ms = {one.queue.broker_name: one.store_ms for one in reversed(found)}
+            query = attrs.evolve(query, end_ms=max(oldest_ms.values()) - 1)
+        return False
 
     def _fields(self, topic: str) -> dict[str, str]:
         return {
