@@ -117,6 +117,26 @@ async def test_a_master_without_room_hands_over_to_a_voter_that_has_some(autojum
         assert await made.send(await made.master(), b"1") == [OK]
 
 
+async def test_a_transfer_succeeds_while_timers_fall_due(autojump_clock, seed):
+    """The master's own records would keep its log ahead of the successor's."""
+    async with group("vote", seed=seed) as made, made.lab.connect() as mq, mq.producer() as producer:
+        old = await made.master()
+        assert await made.send(old, b"first") == [OK]
+        missing = {b"%d" % n for n in range(150)}
+        for body in sorted(missing):
+            await producer.send("T", body, delay=1 + int(body) / 50)
+        new = made.others(old)[0]
+        made.world.net.delay = 0.03
+        await trio.sleep(1.2)
+        with trio.fail_after(1):
+            await mq.admin.elections.transfer(made.lab.address(old), made.lab.address(new))
+        await trio.sleep(4)
+        async with mq.reader("T") as reader:
+            while batch := await reader.getmany(timeout=1):
+                missing -= {message.body for message in batch}
+        assert not missing
+
+
 async def test_a_group_without_room_has_a_master_and_serves_consumers(autojump_clock, seed):
     async with group("vote", seed=seed, clean_resource_interval=500) as made:
         old = await made.master()

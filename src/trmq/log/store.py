@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import zlib
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Protocol
 
@@ -86,6 +86,8 @@ class Store(StoreReader):
         self.last_store_ms = 0
         self.refuse_writes: str | None = None
         """Why puts are refused (disk too full), None if they are not."""
+        self.paused: Callable[[], Awaitable[None]] | None = None
+        """While the log must not grow, this waits for the end of that pause. An append that begins a group raises `Held`."""
         self.closed = False
         self._now_ms = now_ms
         self._queues: dict[tuple[str, int], Queue] = {}
@@ -256,6 +258,8 @@ class Store(StoreReader):
             raise LogError("the store copies another broker's log and accepts no messages")
         if self.refuse_writes is not None:
             raise DiskFull(self.refuse_writes)
+        if self.paused is not None and not self._batch:
+            raise Held(self.paused)
         self.last_store_ms = self._group_ms = stamp_ms(self._now_ms(), self.last_store_ms)
         return self._group_ms
 

@@ -33,6 +33,8 @@ class CommitRule(ABC):
         """The master has lost its mandate. It may have voted for another broker, so its own copy no longer counts."""
         self.on_change: Callable[[], None] | None = None
         """Set while the master serves its slaves. The elector calls it when other replicas count."""
+        self.on_transfer: Callable[[bool], None] | None = None
+        """Set like `on_change`. The elector calls it with True when a successor must catch up, and with False when that has ended."""
         self._own_end = own_end
 
     def advance(self) -> int:
@@ -82,6 +84,12 @@ class Majority(CommitRule):
     def has_majority(self) -> bool:
         """Whether enough voters are connected."""
         return 1 + len(self._others.intersection(self.replicas.identified)) >= self._quorum.size
+
+    def set_transferring(self, transferring: bool) -> None:
+        if transferring != self.transferring:
+            self.transferring = transferring
+            if self.on_transfer is not None:
+                self.on_transfer(transferring)
 
     def _advance(self) -> None:
         end = min(self._own_end(), self.replicas.held(self._quorum))

@@ -37,6 +37,7 @@ class ElectedMaster(MasterRole):
     def __init__(self, broker: BrokerState, failover: Failover, rule: CommitRule, reader: ChangeReader) -> None:
         super().__init__(broker)
         self._failover, self._rule, self._reader = failover, rule, reader
+        self._resumed = trio.Event()
         self._writer = ChangeWriter(broker.config, broker.store_service, broker.commits, rule, reader.tables, broker.deleted)
         broker.changes, broker.handlers = self._writer, confirming(broker.handlers, self._writer)
         broker.system_queues[reader.topic] = self._changes_committed
@@ -66,14 +67,23 @@ class ElectedMaster(MasterRole):
     async def _count_own_copy(self, *, task_status: trio.TaskStatus[None]) -> None:
         """The master's own copy may be the last one that a record needs."""
         broker, service = self._broker, self._broker.store_service
-        self._rule.on_change = broker.replication.recount
+        self._rule.on_change, self._rule.on_transfer = broker.replication.recount, self._pause_log
         broker.replication.recount()
         try:
             with service.flushed.watching(self._flushed) if service.config.sync_flush else service.written.watching(self._written):
                 task_status.started()
                 await trio.sleep_forever()
         finally:
-            self._rule.on_change = None
+            self._rule.on_change = self._rule.on_transfer = None
+            self._pause_log(False)
+
+    def _pause_log(self, paused: bool) -> None:
+        """A successor wins only with the whole log. So timers, checks and acks wait during a transfer, for one election timeout at most."""
+        if paused:
+            self._resumed = trio.Event()
+        else:
+            self._resumed.set()
+        self._broker.store.paused = self._resumed.wait if paused else None
 
     def _flushed(self, _end: int) -> None:
         self._broker.replication.recount()

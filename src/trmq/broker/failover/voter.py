@@ -87,7 +87,7 @@ class Voter:
         """Stop acknowledging in the step in which the term rises, because a vote may follow in the same step."""
         election, mandate = self._election, self._failover.mandate
         if self._rule is not None:
-            self._rule.transferring = election.transferring is not None
+            self._rule.set_transferring(election.transferring is not None)
         if election.term > mandate.epoch or (self._rule is not None and election.role is not Role.LEADER):
             self._rule = None
             self._failover.assign(Mandate(election.term))
