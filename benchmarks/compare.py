@@ -125,19 +125,19 @@ def bench(cluster: Group | Pair, *options: str) -> list[dict[str, Any]]:
     ]
     done = subprocess.run(command, capture_output=True, text=True)
     lines = [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
-    if not lines:
-        raise RuntimeError(f"no result from {options}: {done.stderr[-2000:]}")
+    if not lines or done.returncode:
+        raise RuntimeError(f"no complete result from {options}: {done.stderr[-2000:]}")
     return lines
 
 
 def classes() -> Path:
     lib, target = jvm.jars(), jvm.CACHE / "bench"
-    source = ROOT / "benchmarks" / "Bench.java"
+    sources = [ROOT / "benchmarks" / name for name in ("Bench.java", "Features.java")]
     stamp = target / ".complete"
     with jvm.locked():
-        if not stamp.exists() or stamp.stat().st_mtime < source.stat().st_mtime:
+        if not stamp.exists() or stamp.stat().st_mtime < max(source.stat().st_mtime for source in sources):
             target.mkdir(parents=True, exist_ok=True)
-            jvm.run("javac", "-nowarn", "-cp", f"{lib}/*", "-d", str(target), str(source))
+            jvm.run("javac", "-nowarn", "-cp", f"{lib}/*", "-d", str(target), *map(str, sources))
             stamp.touch()
     return target
 
