@@ -11,7 +11,6 @@ from trio.testing import MockClock
 
 from broker.harness import CONFIG, Client, bodies, running
 from trmq.broker import registration
-from trmq.broker.detours import Draft
 from trmq.broker.handlers.pull import HeldPull
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig, NamesrvConfig
@@ -243,15 +242,15 @@ async def test_a_thousand_held_pulls_cost_nothing_while_nothing_comes(autojump_c
 async def test_who_changes_from_apache_is_told_what_is_not_delivered(autojump_clock: MockClock, caplog: pytest.LogCaptureFixture) -> None:
     world = World(7)
     async with running(world) as lab:
-        lab.broker.put(Draft("rmq_sys_wheel_timer", 0, b"in an hour", {}))
-        await lab.broker.commit()
+        await (await lab.client()).send("T")
+        lab.disk.open("kvStore/CURRENT", 16).close()
     world.host("broker").disk.remove("trmq/checkpoint")  # as if this version had never run on the store
     async with running(world) as lab:
         assert lab.broker.store_service.report.how == "apache-clean"
-        assert "rmq_sys_wheel_timer" in caplog.text
+        assert "kvStore/" in caplog.text
     caplog.clear()
     async with running(world):
-        assert "rmq_sys_wheel_timer" not in caplog.text
+        assert "kvStore/" not in caplog.text
 
 
 async def test_all_topics_are_registered_once_in_a_period_whatever_happens_in_between(autojump_clock: MockClock) -> None:

@@ -53,6 +53,13 @@ class Producer:
     ...             mq.stop()
     >>> trio.run(main)
     shop b'HELLO'
+
+    >>> async def main():
+    ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+    ...         sent = await producer.send("orders", b"cancel o-17 if it is not paid", delay=1800)
+    ...         print(await producer.recall(sent.recall_handle) == sent.message_id)
+    >>> trio.run(main)
+    True
     """
 
     def __init__(self, sender: Sender, outbox: Outbox) -> None:
