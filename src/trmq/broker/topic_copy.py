@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 
 import trio
 
 from trmq.errors import DiskFull
+from trmq.log import Store
+from trmq.log.cold_reads import loaded
+from trmq.log.index_files import UNUSABLE
 from trmq.wire.bodies import decode_table
 from trmq.wire.bodies.route import TopicsAndDeleted
 from trmq.wire.codes import RequestCode
@@ -104,14 +108,12 @@ class TopicCopy(DeletionCopy):
         """Returns whether the answer had a new deletion. `end` is the end of the local log before the request."""
         broker = self._broker
         found = await finished(decode_table(answer.body, TopicsAndDeleted))
-        known = {topic for topic in broker.topics.table if topic not in found.topic_config_table}
-        if known and not self._source.is_apache:  # a killed master may have lost the entry of a topic with only delayed messages
-            known = set(broker.store.indexes.of_topics(known))
-        if not self._swept and not self._source.is_apache:  # old versions deleted topics without recording it
-            known.update(broker.store.indexes.topics())
-            self._swept = True
-        known -= broker.topics.system
-        deleted = dict.fromkeys(known.difference(found.topic_config_table), end)  # an Apache master sends no deletion offsets
+        missing = broker.topics.table.keys() - found.topic_config_table.keys() - broker.topics.system
+        if not self._source.is_apache:
+            if not self._swept:  # old versions deleted topics without recording it
+                missing |= broker.store.indexes.topics().difference(found.topic_config_table, broker.topics.system)
+            missing, self._swept = await self._stored_below(missing, end), True
+        deleted = dict.fromkeys(missing, end)  # an Apache master sends no deletion offsets
         forgotten = await self.forget(deleted | found.deleted_topics)
         for _ in broker.topics.replace(found):
             await trio.lowlevel.checkpoint()
@@ -119,5 +121,28 @@ class TopicCopy(DeletionCopy):
 
     async def clean_unused(self) -> None:
         end, broker = await self.copy(), self._broker
-        found = broker.store.indexes.topics()
-        await self.forget({topic: end for topic in found - broker.topics.table.keys() if not broker.deleted.covers(topic, end - 1)})
+        unused = {
+            topic for topic in broker.store.indexes.topics() - broker.topics.table.keys() if not broker.deleted.covers(topic, end - 1)
+        }
+        await self.forget(dict.fromkeys(await self._stored_below(unused, end), end))
+
+    async def _stored_below(self, topics: set[str], end: int) -> set[str]:
+        """The topics whose queues got a message below log offset `end`. A master lists all such topics, unless they were deleted.
+
+        It may have lost the entry of another topic, whose messages still wait in a system topic. That topic can have queues here: a
+        truncation has emptied them, or their first message came after the master's answer."""
+        store, stored = self._broker.store, set[str]()
+        for topic, ids in store.indexes.of_topics(topics).items() if topics else ():
+            for queue_id in ids:
+                await trio.lowlevel.checkpoint()
+                if await loaded(store.disk, partial(_began_below, store, topic, queue_id, end)):
+                    stored.add(topic)
+                    break
+        return stored
+
+
+def _began_below(store: Store, topic: str, queue_id: int, end: int) -> bool:
+    with suppress(*UNUSABLE):
+        queue = store.queue(topic, queue_id)
+        return queue is not None and queue.holds_below(1, end)
+    return True
