@@ -80,13 +80,16 @@ class RealTopics:
     def deliver(self, message: StoredMessage, properties: Mapping[str, str], **changes: int) -> bool:
         """Append a copy (see `Draft.copy_of`). False if the message names no real queue, or if its topic was deleted since."""
         topic, queue = message.properties.get(REAL_TOPIC), message.properties.get(REAL_QID, "")
-        if not topic or not queue.isascii() or not queue.isdigit() or topic == HALF_TOPIC:
-            return False
-        origin = message.properties.get(RETRY_TOPIC, topic) if topic.startswith(RETRY_PREFIX) else topic
-        if self._deleted.covers(topic, message.phy_offset) or self._deleted.covers(origin, message.phy_offset):
+        if not topic or not queue.isascii() or not queue.isdigit() or topic == HALF_TOPIC or self.was_deleted(message):
             return False
         self._put(Draft.copy_of(message, topic, self._read_queue(topic, int(queue)), properties, **changes))
         return True
+
+    def was_deleted(self, message: StoredMessage) -> bool:
+        """Whether the message's topic was deleted since it was stored. Ask before it is copied: the copy lies behind the deletion."""
+        topic = message.properties.get(REAL_TOPIC, "")
+        origin = message.properties.get(RETRY_TOPIC, topic) if topic.startswith(RETRY_PREFIX) else topic
+        return self._deleted.covers(topic, message.phy_offset) or self._deleted.covers(origin, message.phy_offset)
 
     def _read_queue(self, topic: str, queue_id: int) -> int:
         """A queue that consumers read. The topic may have fewer queues by now, or be in no table because the broker died just after the

@@ -28,7 +28,7 @@ class Done(NamedTuple):
 
 
 class Progress(msgspec.Struct):
-    """All offsets below `floor` are done too. But those in `owed` are not: the disk could not read their records."""
+    """All offsets below `floor` are done too. But those in `owed` are not: their records or their real queues could not be used."""
 
     floor: int = 0
     done: list[Done] = []
@@ -42,6 +42,12 @@ class Progress(msgspec.Struct):
 
         kept = [old for old in self.done if old.end > self.floor and not is_covered(old)]
         self.done = [*kept, new][-DONE_MAX:]
+
+    def end_at(self, end: int) -> None:
+        """Forget what it says about the offsets from `end` on."""
+        self.floor = min(self.floor, end)
+        self.done = [done._replace(end=min(done.end, end)) for done in self.done if done.start < end]
+        self.owed, self.eras = [offset for offset in self.owed if offset < end], [start for start in self.eras if start < end]
 
     def at(self, offset: int, end: int) -> tuple[Entry, int]:
         """The last entry that is done at `offset`, and up to which offset that holds, at most `end`."""

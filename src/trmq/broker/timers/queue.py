@@ -75,12 +75,14 @@ class TimerQueue:
 
     def last_progress(self) -> tuple[Progress, Done | None]:
         """trmq's last progress, and Apache's if that is newer. An older record is true too, so it stands in for a damaged one."""
-        progress, written_ms = Progress(), 0
+        progress, written_ms, phy = Progress(), 0, 0
         for offset in self.span(PROGRESS_QUEUE)[::-1][:DAMAGED_PROGRESS_MAX]:
             with suppress(Unreadable, msgspec.DecodeError):
                 if (message := self.message(offset, PROGRESS_QUEUE)) is not None:
-                    progress, written_ms = _decode_progress(message.body), message.store_ms
+                    progress, written_ms, phy = _decode_progress(message.body), message.store_ms, message.phy_offset
                     break
+        index = self._store.queue(TIMER_TOPIC, QUEUE)
+        progress.end_at(0 if index is None else index.find(phy))  # a queue that is built from a log without timers begins at 0 again
         apache = read_apache_progress(self._store.disk)
         if apache is None or apache.read_ms <= written_ms:
             return progress, None
@@ -124,11 +126,11 @@ class TimerQueue:
         return 0 if message is None else timer_code(message.properties, message.store_ms) or 0
 
 
-def owe(pending: Pending, offset: int, error: Unreadable) -> None:
-    """Pass over a record until the disk can read it. Raises `error` if there are too many: then all timers wait."""
+def owe(pending: Pending, offset: int, error: Exception) -> None:
+    """Pass over a record until it can be read and delivered. Raises `error` if there are too many: then all timers wait."""
     owed = pending.progress.owed
     if len(owed) >= OWED_MAX:
         raise error
     if offset not in owed:
-        logger.error("a timer message is passed over until the disk can read it: %s", error)
+        logger.error("a timer message is passed over, and tried again later: %s", error)
         owed.append(offset)

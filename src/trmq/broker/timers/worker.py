@@ -15,18 +15,19 @@ import msgspec
 import trio
 
 from trmq.broker.detours import Draft, RealTopics
-from trmq.errors import MessageIllegal, Unreadable
+from trmq.errors import DiskFull, MessageIllegal, Unreadable
 from trmq.host import Held
 from trmq.log import StoreService
 from trmq.log.clock import STEP_BACK_MS
 from trmq.log.cold_reads import loaded
-from trmq.message import TIMER_DEL_UNIQKEY, TIMER_ROLL_TIMES, TIMER_TOPIC, StoredMessage
+from trmq.log.index_files import UNUSABLE
+from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_ROLL_TIMES, TIMER_TOPIC, StoredMessage
 
 from .admission import QUEUE
 from .agenda import Agenda
 from .eras import Era
 from .pending import CANCELS_FOR_MS, Pending
-from .queue import PROGRESS_QUEUE, TimerQueue, owe
+from .queue import OWED_MAX, PROGRESS_QUEUE, TimerQueue, owe
 
 logger = logging.getLogger("trmq.broker")
 
@@ -73,7 +74,7 @@ class Worker:
         """Handle one batch of each kind. All recalls up to Trio time `known_at` are in `Pending`. Returns the time of the next step."""
         pending, wake_at = self._pending, inf
         for era, agenda in list(pending.timers.items()):
-            if agenda:
+            if agenda and len(pending.progress.owed) + BATCH_MAX <= OWED_MAX:  # else a batch could fail half way
                 now_ms = self._now_ms(era) - (steady_ms() - int(known_at * 1000))
                 await self._deliver(era, agenda, now_ms)
                 if (first := agenda.first()) is not None:
@@ -107,7 +108,8 @@ class Worker:
     async def _read_cancels(self, until_ms: int) -> None:
         pending = self._pending
         while (entry := pending.unread.pop_until(until_ms)) is not None:
-            if entry[0] + CANCELS_FOR_MS >= pending.earliest_ms and (message := await self._read(entry[1])) is not None:
+            is_needed = pending.progress.owed or entry[0] + CANCELS_FOR_MS >= pending.earliest_ms
+            if is_needed and (message := await self._read(entry[1])) is not None:
                 pending.note_cancel(entry, message)
             if not len(pending.unread) % BATCH_MAX:
                 await trio.lowlevel.checkpoint()
@@ -132,10 +134,14 @@ class Worker:
         outlet = self._outlet
         if self._pending.is_cancelled(message):
             outlet.cancelled += 1
-        elif outlet.real_topics.deliver(message, message.properties):
-            outlet.delivered += 1
+            return
+        try:
+            delivered = outlet.real_topics.deliver(message, message.properties)
+        except (DiskFull, *UNUSABLE) as error:  # the batch must go on to its progress, or each attempt would repeat its first copies
+            owe(self._pending, message.queue_offset, error)
         else:
-            outlet.lost += 1
+            outlet.delivered += delivered
+            outlet.lost += not delivered
 
     async def _forget_cancels(self) -> float:
         pending = self._pending
@@ -150,18 +156,25 @@ class Worker:
         return now + max(CANCELS_FOR_MS, min(firsts) + CANCELS_FOR_MS + 1 - now_ms) / 1000
 
     async def _retry_owed(self) -> float:
-        """A record that can be read again is appended to the timer queue once more."""
+        """A record that can be delivered now is appended to the timer queue once more."""
         owed = self._pending.progress.owed
         if owed and trio.current_time() >= self._retry_at:
             self._retry_at = trio.current_time() + OWED_RETRY_S
             for offset in list(owed):
+                await trio.lowlevel.checkpoint()
                 try:
-                    message = await self._queue.read(offset)
-                except Unreadable:
+                    if (message := await self._queue.read(offset)) is not None:
+                        await self._open_real_queue(message)
+                except (DiskFull, *UNUSABLE):
                     continue
                 owed.remove(offset)
                 await self.write([] if message is None else [partial(self._put_again, message)])
         return self._retry_at if owed else inf
+
+    async def _open_real_queue(self, message: StoredMessage) -> None:
+        topic, queue = message.properties.get(REAL_TOPIC), message.properties.get(REAL_QID, "")
+        if topic and queue.isdecimal():
+            await loaded(self._store.disk, partial(self._store.find_queue, topic, int(queue)))
 
     # --- rolling
 
@@ -200,6 +213,9 @@ class Worker:
         return 0.0 if phy < self.roll_below else age_s - (now_ms - store_ms) / 1000
 
     def _put_again(self, message: StoredMessage) -> None:
+        if self._outlet.real_topics.was_deleted(message):
+            self._outlet.lost += TIMER_DEL_UNIQKEY not in message.properties
+            return
         times = message.properties.get(TIMER_ROLL_TIMES, "")
         properties = {**message.properties, TIMER_ROLL_TIMES: str(int(times) + 1 if times.isdecimal() else 1)}
         self._outlet.storing()

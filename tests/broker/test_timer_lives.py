@@ -1,0 +1,95 @@
+"""Timer messages whose topic, queue or record changes while they wait."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from broker.harness import running
+from broker.pair import pair
+from broker.timed import after, later, recall
+from trmq.sim.world import World
+from trmq.wire.codes import RequestCode
+
+LOG = f"commitlog/{0:020d}"
+
+
+@pytest.mark.parametrize("waits", [{"TIMER_DELAY_MS": "5000"}, {"DELAY": "2"}])
+async def test_a_topic_that_a_new_master_has_not_saved_is_not_deleted(autojump_clock: MockClock, waits: dict[str, str]) -> None:
+    async with pair() as two:
+        assert (await (await two.client()).send("T", b"x", waits)).code == 0
+        two.lab.crash("a1")
+        old = two.lab.brokers["a"]
+        assert await after(old, 6) == [b"x"]
+        await old.change_role("SLAVE", 1)
+        two.lab.world.host("broker-a1").clock.skew_ms = -600_000  # so that it delivers nothing
+        new = await two.slave(broker_role="ASYNC_MASTER", broker_id=0)
+        assert "T" not in new.topics
+        new.delay.stop()
+        await (await two.client("a1")).send("Other")
+        assert await after(old, 40) == []
+        assert (await (await two.client()).ask(RequestCode.CLEAN_UNUSED_TOPIC)).code == 0
+        two.lab.crash("a1")
+        await old.change_role("ASYNC_MASTER")
+        assert await after(old, 5) == [b"x"]
+
+
+async def test_a_roll_does_not_carry_a_timer_past_the_deletion_of_its_topic(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        await later(client, 30, b"former")
+        assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == 0
+        await later(client, 30, b"new")
+        lab.broker.timers.roll(lab.broker.store.max_phy)
+        assert await after(lab.broker, 40) == [b"new"]
+
+
+async def test_old_progress_does_not_count_for_a_timer_queue_that_begins_again(autojump_clock: MockClock) -> None:
+    """The slave's log has the last progress, but none of its timers."""
+    async with pair(slaves=0, mapped_file_size_commit_log=1 << 16, broker_role="ASYNC_MASTER") as two:
+        client, master = await two.client(), two.lab.brokers["a"]
+        await later(client, 5, b"done")
+        for _ in range(2):
+            await client.send("Other", bytes(40_000))
+        await trio.sleep(6)
+        assert await master.store_service.clean_expired(master.now_ms(), at_once=True)
+        slave = await two.slave(mapped_file_size_commit_log=1 << 16)
+        assert await after(slave, 10) == [b"done"]
+        two.lab.crash("a")
+        await slave.change_role("ASYNC_MASTER")
+        await later(await two.client("a1"), 5, b"new")
+        assert await after(slave, 6) == [b"done", b"new"]
+
+
+async def test_a_damaged_queue_repeats_and_holds_up_no_other_timer(autojump_clock: MockClock) -> None:
+    stray = f"consumequeue/T/1/{7:020d}"
+    async with running(world := World(7)) as lab:
+        client, due = await lab.client(), {"TIMER_DELIVER_MS": str(lab.broker.now_ms() + 20_000)}
+        await client.send("T", b"first", queue_id=1)
+        for body, queue_id in ((b"before", 0), (b"waits", 1), (b"behind", 0)):
+            await client.send("T", body, due, queue_id=queue_id)
+    world.host("broker").disk.open(stray, 2000).close()
+    async with running(world) as lab:
+        await trio.sleep(30)
+        await (await lab.client()).send("Other")  # commits whatever was appended
+        assert await after(lab.broker, 100) == [b"before", b"behind"]
+        assert (lab.broker.timers.outlet.delivered, lab.broker.timers.outlet.rolled) == (2, 0)
+    world.host("broker").disk.remove(stray)
+    async with running(world) as lab:
+        assert await after(lab.broker, 11) == [b"before", b"behind"]
+        assert lab.broker.store.pull("T", 1, 0, 10, 9999, None).count == 2
+
+
+async def test_a_recall_outlasts_the_time_in_which_its_timer_is_unreadable(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        handle = await later(client, 20, bytes(9000))
+        lab.disk.spoil(LOG, 3000)
+        lab.broker.timers.roll(1)
+        await trio.sleep(1)
+        assert (await recall(client, handle)).code == 0
+        await later(client, 25, b"next")
+        assert await after(lab.broker, 30) == [b"next"]
+        lab.disk._platter.names[LOG].unreadable.clear()
+        assert await after(lab.broker, 11) == [b"next"]
