@@ -635,6 +635,8 @@ class SimpleConsumer:
     def receive(self, max_messages: int = 1, *, timeout: float | None = None) -> list[Delivery]:
         """Wait for 1 to `max_messages` (at most 32) messages. The list is empty after `timeout` seconds, and after `stop`.
 
+        `timeout=0` asks the brokers once for the messages that they have now, and waits at most a second for their answers.
+
         Raises `RemoteRefused` if a broker cannot serve this consumer, and `ConnectionLost` if the consumer is closed.
         """
 
@@ -677,6 +679,8 @@ class LiteConsumer:
 
     def receive(self, max_messages: int = 1, *, timeout: float | None = None) -> list[Delivery]:
         """Wait for 1 to `max_messages` (at most 32) messages. The list is empty after `timeout` seconds, and after `stop`.
+
+        `timeout=0` asks the brokers once for the messages that they have now, and waits at most a second for their answers.
 
         Raises `RemoteRefused` if a broker cannot serve this consumer, and `ConnectionLost` if the consumer is closed.
         """
@@ -782,7 +786,9 @@ class Consumer(Generic[V]):
         """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
 
 class DeadLetters:
-    """The dead letters that a group had at the first step of the iteration: broker by broker, oldest first. See `Admin.dead_letters_of`."""
+    """The dead letters that a group had at the first step of the iteration: broker by broker, oldest first. See `Admin.dead_letters_of`.
+
+    Damaged records are passed over. The iteration then ends with `CorruptRecord`, after all other dead letters."""
 
     def __iter__(self) -> Self: ...
     def __next__(self) -> DeadLetter: ...

@@ -9,6 +9,7 @@ import pytest
 
 import trmq.sync
 from trmq.cli.app import run_tool
+from trmq.client.messages import decode_pulled
 from trmq.errors import ConfigError
 
 
@@ -43,3 +44,20 @@ def test_dead_letters_are_listed_shown_exported_and_resent(trmq_broker: Any, cap
         assert column("resend G --yes -o jsonl", "outcome") == ["resent", "already resent", "resent"]
         mq.admin.create_topic("T", perm=4)
         assert (dlq("resend G --yes --again --to-origin", 1))[1] == "3 failed\n"
+
+
+@pytest.mark.slow
+def test_a_damaged_dead_letter_hides_no_other(trmq_broker: Any, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    def rotten(data: bytes, *rest: Any) -> Any:
+        return decode_pulled(bytes(data).replace(b"damaged", b"DAMAGED"), *rest)
+
+    monkeypatch.setattr("trmq.client.dead_letters.decode_pulled", rotten)
+    with trmq.sync.connect(trmq_broker.namesrv) as mq, mq.producer() as producer:
+        mq.admin.create_group("D")
+        mq.admin.create_topic("%DLQ%D", queues=1)
+        for body in ("before", "damaged", "after"):
+            producer.send("%DLQ%D", body)
+    assert run_tool(["dlq", "list", "D", "-o", "jsonl", "-n", trmq_broker.namesrv]) == 7
+    out, err = capfd.readouterr()
+    assert [json.loads(row)["body"] for row in out.splitlines()] == ["before", "after"]
+    assert "1 damaged" in err

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 import trio
 import trio.testing
 
 import trmq
 from broker.secured import ROOT, SECURED, user
 from trmq.client.dead_letters import Outcome
+from trmq.errors import CorruptRecord
 
 from .lab import running
+from .test_damaged import DAMAGES
 
 
 async def bury(mq: trmq.Client, count: int, topic: str = "T", **options: Any) -> None:
@@ -131,3 +134,18 @@ async def test_each_failure_has_its_reason_and_stops_nothing(autojump_clock: tri
         assert "RETRY_TOPIC" in unknown.detail
         assert "gone" in gone.detail
         assert "gone" not in await mq.admin.topics()
+
+
+@pytest.mark.parametrize("name", DAMAGES)
+async def test_a_damaged_dead_letter_is_reported_after_all_others(autojump_clock: trio.testing.MockClock, name: str) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("%DLQ%G", queues=1)
+        sent = [await producer.send("%DLQ%G", b"body %d" % number) for number in range(5)]
+        await trio.sleep(5)
+        store, (begin, end) = lab.brokers["a"].store, (int(one.offset_message_id[16:], 16) for one in sent[2:4])
+        record = bytes(store.log.read(begin, end - begin) or b"")
+        lab.world.host("broker-a").disk.rot(f"{store.log.folder}/{0:020}", begin, DAMAGES[name](record))
+        letters = mq.admin.dead_letters_of("G")
+        assert [(await anext(letters)).body for _ in range(4)] == [b"body 0", b"body 1", b"body 3", b"body 4"]
+        with pytest.raises(CorruptRecord, match=r"1 damaged.* offset 2 "):
+            await anext(letters)

@@ -144,3 +144,23 @@ async def test_a_damaged_record_does_not_hide_the_rest_of_its_pop(autojump_clock
             assert [message.body for message in await consumer.receive(2, timeout=0.9)] == [b"sound"]
         async with mq.simple_consumer("T", group="h", orderly=True) as consumer:
             assert await consumer.receive(2, timeout=5) == []
+
+
+async def test_a_timeout_of_zero_gives_the_messages_that_are_there(autojump_clock: MockClock) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        async with mq.simple_consumer("T", group="g") as consumer:
+            for body in (b"1", b"2"):
+                with trio.fail_after(0.5):
+                    assert await consumer.receive(timeout=0) == []
+                await producer.send("T", body)
+                await trio.sleep(5)
+                (message,) = await consumer.receive(timeout=0)
+                assert (message.body, message.reconsume_times) == (body, 0)
+            assert await consumer.receive(timeout=0.1) == []  # its poll stays open
+            await producer.send("T", b"3")
+            await trio.sleep(1)
+            assert [message.body for message in await consumer.receive(timeout=0)] == [b"3"]
+            lab.crash()
+            with trio.fail_after(1.5):
+                assert await consumer.receive(timeout=0) == []

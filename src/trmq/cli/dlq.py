@@ -13,11 +13,11 @@ from cyclopts import Parameter
 from trmq.client import Client
 from trmq.client.dead_letters import DeadLetter, DeadLetters, Outcome
 from trmq.config.fields import LONG_MAX
-from trmq.errors import ConfigError
+from trmq.errors import ConfigError, CorruptRecord
 
 from .bodies import Bodies
 from .common import moment_ms, when
-from .exit_codes import EXIT_FAILED, EXIT_TIMEOUT, fail
+from .exit_codes import EXIT_DAMAGED, EXIT_FAILED, EXIT_TIMEOUT, fail
 from .message import fields
 from .options import Format, NameServer
 from .output import Output, printable, show, show_one
@@ -38,7 +38,7 @@ Visit = Callable[[DeadLetters, DeadLetter], Awaitable[bool]]
 
 
 def _each(group: str, which: Which | None, namesrv: str | None, visit: Visit) -> int:
-    """Visit the selected dead letters. An unknown group or id is a failure."""
+    """Visit the selected dead letters. An unknown group or id is a failure, and so is a damaged record."""
     chosen = which or Which()
     since_ms, until_ms = (LONG_MAX if ms < 0 else ms for ms in map(moment_ms, (chosen.since, chosen.until)))
 
@@ -47,10 +47,13 @@ def _each(group: str, which: Which | None, namesrv: str | None, visit: Visit) ->
             return fail(f"group {group} does not exist")
         missing = set(chosen.id)
         letters = mq.admin.dead_letters_of(group, ids=chosen.id, topic=chosen.topic, since_ms=since_ms, until_ms=until_ms)
-        async for letter in letters:
-            missing -= {letter.message_id, letter.offset_message_id}
-            if not await visit(letters, letter):
-                return 0
+        try:
+            async for letter in letters:
+                missing -= {letter.message_id, letter.offset_message_id}
+                if not await visit(letters, letter):
+                    return 0
+        except CorruptRecord as error:  # the others are still shown
+            return fail(str(error), EXIT_DAMAGED)
         return fail(f"group {group} has no dead letter {', '.join(sorted(missing))}") if missing else 0
 
     return with_client(work, namesrv)

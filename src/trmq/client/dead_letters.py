@@ -18,7 +18,7 @@ from typing import Protocol, Self
 import attrs
 
 from trmq import message as names
-from trmq.errors import MessageIllegal, RemoteProtocolError, RemoteRefused, RouteNotFound, SendFailed, TrmqError
+from trmq.errors import CorruptRecord, MessageIllegal, RemoteRefused, RouteNotFound, SendFailed, TrmqError
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue, encode_properties
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.names import INNER_PRODUCER_GROUP
@@ -100,6 +100,8 @@ class Queries(Protocol):
 class DeadLetters:
     """The dead letters that a group had at the first step of the iteration: broker by broker, oldest first. See `Admin.dead_letters_of`.
 
+    Damaged records are passed over. The iteration then ends with `CorruptRecord`, after all other dead letters.
+
     >>> async def main():
     ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
     ...         await producer.send("orders", b"o-17")
@@ -126,6 +128,7 @@ class DeadLetters:
         self._unread: deque[tuple[MessageQueue, int, int]] | None = None
         """Queue, next offset and end."""
         self._page: deque[DeadLetter] = deque()
+        self._damaged: list[tuple[MessageQueue, int]] = []
         self._retry_topic_works = False
 
     def __aiter__(self) -> Self:
@@ -140,17 +143,21 @@ class DeadLetters:
             self._unread = deque((one.queue, one.min_offset, one.max_offset) for one in queues if one.min_offset < one.max_offset)
         while not self._page and self._unread:
             queue, offset, end = self._unread[0]
-            offset = await self._read(queue, offset, end)
+            offset = await self._read(queue, offset, min(end, offset + PAGE), end)
             self._unread[0] = queue, offset, end
             if offset >= end:
                 self._unread.popleft()
-        if not self._page:
-            raise StopAsyncIteration
-        return self._page.popleft()
+        if self._page:
+            return self._page.popleft()
+        if self._damaged:
+            queue, offset = self._damaged[0]
+            where = f"the first has offset {offset} on broker {queue.broker_name}; run `trmq store check` there"
+            raise CorruptRecord(f"{len(self._damaged)} damaged dead letter(s) of group {self._group} could not be read: {where}")
+        raise StopAsyncIteration
 
-    async def _read(self, queue: MessageQueue, offset: int, end: int) -> int:
+    async def _read(self, queue: MessageQueue, offset: int, page_end: int, end: int) -> int:
         """Fill the page, and return the next offset."""
-        fields = plain_pull(queue, offset, min(PAGE, end - offset))
+        fields = plain_pull(queue, offset, page_end - offset)
         try:
             answer = await self._instance.ask_group(queue.topic, queue.broker_name, RequestCode.PULL_MESSAGE, fields)
         except RemoteRefused as error:
@@ -158,11 +165,13 @@ class DeadLetters:
                 raise
             first = await self._instance.ask_group_offset(queue.topic, queue.broker_name, RequestCode.GET_MIN_OFFSET, fields)
             return first if first > offset else end  # retention, or the topic's deletion
-        letters, problem = decode_pulled(answer.body, queue, DeadLetter, offset, end)
-        if not letters:
-            raise problem or RemoteProtocolError(f"broker {queue.broker_name} returned no message at offset {offset} of {queue.topic}")
+        letters, _ = decode_pulled(answer.body, queue, DeadLetter, offset, page_end)
+        if not letters and page_end > offset + 1:  # the damage may be in the next record
+            return await self._read(queue, offset, offset + 1, end)
+        following, intact = letters[-1].offset + 1 if letters else page_end, {letter.offset for letter in letters}
+        self._damaged += [(queue, one) for one in range(offset, following) if one not in intact]
         self._page.extend(filter(self._selection.takes, letters))
-        return letters[-1].offset + 1
+        return following
 
     async def resend(self, letter: DeadLetter, *, to_origin: bool = False, again: bool = False, dry_run: bool = False) -> Resent:
         """Have the group get the message again, with all its retries. A failure is returned, not raised.

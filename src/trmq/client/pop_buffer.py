@@ -79,16 +79,22 @@ class PopBuffer:
         self._give_back(math.inf)
         self._changed.notify_all()
 
-    async def take(self, count: int, popped: int) -> list[Delivery]:
-        """Wait for 1 to `count` messages, with pops of `popped`. Returns none after `stop`."""
+    async def take(self, count: int, popped: int, *, once: bool = False) -> list[Delivery]:
+        """Wait for 1 to `count` messages, with pops of `popped`. Returns none after `stop`.
+
+        `once`: ask without a long poll, and return none if the answers have none."""
         await trio.lowlevel.checkpoint()
         self._wanted.append(popped)
+        asked: list[_Source] | None = None
         try:
             while not self._messages and not self.stopped:
                 if self._error is not None:
                     error, self._error = self._error, None
                     raise error
-                self._start_pops()
+                if asked is None or not once:
+                    asked = self._start_pops(0 if once else POLL_MS)
+                if once and not any(source.busy for source in asked):
+                    break
                 await self._changed.wait()
         finally:
             self._wanted.remove(popped)
@@ -97,20 +103,21 @@ class PopBuffer:
             self._give_back(math.inf)
         return taken
 
-    def _start_pops(self) -> None:
+    def _start_pops(self, poll_ms: int) -> list[_Source]:
         sources = list(self._sources.values())
         chosen = [source for source in sources if not source.has_more and not source.busy]
         if (full := [source for source in sources if source.has_more]) and not any(source.busy for source in full):
             chosen.append(self._instance.host.random.choice(full))
         for source in chosen:
             source.busy = True
-            self._instance.nursery.start_soon(self._pop, source)  # it may outlive the consumer: a broker cannot be told to end a poll
+            self._instance.nursery.start_soon(self._pop, source, poll_ms)  # it may outlive the consumer: a poll cannot be ended
+        return chosen
 
-    async def _pop(self, source: _Source) -> None:
+    async def _pop(self, source: _Source, poll_ms: int) -> None:
         count = min(source.asked.max_msg_nums, self._wanted[0] if source.asked.order else sum(self._wanted)) if self._wanted else 0
         try:
             if count and not self.stopped:
-                asked = replace(source.asked, max_msg_nums=count, poll_time=0 if source.has_more else POLL_MS)
+                asked = replace(source.asked, max_msg_nums=count, poll_time=0 if source.has_more else poll_ms)
                 messages, source.has_more = await self._requests.pop(source.broker, asked)
                 source.problem = ""
                 if asked.order:  # after a lost answer, the same id gets the same batch

@@ -29,6 +29,9 @@ from .pop_buffer import PopBuffer
 from .pop_decisions import INVISIBLE_S_MAX, PopDecisions
 from .pop_requests import PopRequests
 
+ASK_ONCE_S = 1.0
+"""How long `receive(timeout=0)` waits for the brokers' answers."""
+
 
 def milliseconds(name: str, seconds: float, least: float) -> int:
     if not least <= seconds <= INVISIBLE_S_MAX:
@@ -98,12 +101,14 @@ class SimpleConsumer:
     async def receive(self, max_messages: int = 1, *, timeout: float | None = None) -> list[Delivery]:
         """Wait for 1 to `max_messages` (at most 32) messages. The list is empty after `timeout` seconds, and after `stop`.
 
+        `timeout=0` asks the brokers once for the messages that they have now, and waits at most a second for their answers.
+
         Raises `RemoteRefused` if a broker cannot serve this consumer, and `ConnectionLost` if the consumer is closed.
         """
         check_count("max_messages", max_messages)
         self.__aiter__()
-        with trio.move_on_after(math.inf if timeout is None else timeout):
-            return await self._buffer.take(max_messages, max_messages)
+        with trio.move_on_after(math.inf if timeout is None else timeout or ASK_ONCE_S):
+            return await self._buffer.take(max_messages, max_messages, once=timeout == 0)
         return []
 
     async def ack(self, /, *messages: Delivery, timeout: float = 10.0) -> None:
