@@ -466,5 +466,5 @@ async def test_how_replication_is_doing(autojump_clock: MockClock) -> None:
         master = decode_body((await (await two.client()).ask(RequestCode.GET_BROKER_HA_STATUS)).body, HARuntimeInfo)
         assert (master.master, master.in_sync_slave_nums, master.ha_connection_info[0].diff) == (True, 1, 0)
         slave = decode_body((await (await two.client("a1")).ask(RequestCode.GET_BROKER_HA_STATUS)).body, HARuntimeInfo)
-        assert (slave.master, slave.ha_client_runtime_info.master_addr) == (False, "10.0.0.3:10911")
+        assert (slave.master, slave.ha_client_runtime_info.master_addr) == (False, "10.0.0.3:10912")
         assert slave.ha_client_runtime_info.max_offset == master.master_commit_log_max_offset

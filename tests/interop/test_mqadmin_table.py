@@ -25,7 +25,8 @@ def outputs(recording: Recording, command: str, *, excused: bool = True) -> list
     found = []
     for line, output in zip(command_lines(), recording["outputs"], strict=True):
         if line.command == command:
-            only = DIFFERS[line.verb].only if excused and line.verb in DIFFERS else ""
+            known = DIFFERS.get(line.verb) or DIFFERS.get(command)
+            only = known.only if excused and known else ""
             found += [hidden(only, text) for text in output] if only else output
     return found
 

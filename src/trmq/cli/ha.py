@@ -342,7 +342,7 @@ def describe_link(report: BrokerReport, ha: HARuntimeInfo, now: int) -> dict[str
         state = f"silent for {quiet / 1000:.0f} s" if quiet > SILENT_MS else "connected"
     return {
         "state": own or state,
-        "master": link.master_addr or "",
+        "master": report.runtime.get("haMaster") or link.master_addr or "",
         "bytes_per_s": link.transferred_byte_in_second,
         "last_read_ms": link.last_read_timestamp,
         "last_write_ms": link.last_write_timestamp,

@@ -55,6 +55,7 @@ class LinkStatistics:
     last_read_ms: int
     last_write_ms: int
     bytes_per_second: int
+    ha_address: str
 
 
 class Reporter:
@@ -285,4 +286,5 @@ class Slave:
         read_ms, wrote_ms = (self._host.wall_ms() - int((now - at) * 1000) if at else 0 for at in (self._read_at, wrote_at))
         name, end, waiting = "" if master is None else master.name, self._service.store.max_phy, self._follower.waiting
         rate = self._rate.sample(now, self._dispatcher.bytes_received)
-        return LinkStatistics(name, master is not None, self.problem, end, waiting, read_ms, wrote_ms, rate)
+        ha_address = "" if master is None else "{}:{}".format(*master.ha_address)
+        return LinkStatistics(name, master is not None, self.problem, end, waiting, read_ms, wrote_ms, rate, ha_address)

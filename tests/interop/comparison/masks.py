@@ -42,7 +42,9 @@ class Masking:
     """For one session. `names` has its addresses and folders, by the names that replace them."""
 
     def __init__(self, names: Mapping[str, str]) -> None:
-        self._names = {name: names[name] for name in ("files", "client", "namesrv", "controller", "broker", "one", "two") if name in names}
+        self._names = {
+            name: names[name] for name in ("files", "client", "namesrv", "controller", "broker", "slave", "one", "two") if name in names
+        }
         self._id_prefix = f"7F000001{int(names['broker'].rpartition(':')[2]):08X}"
         self._keys: dict[str, str] = {}
 

@@ -22,7 +22,7 @@ TEXT = """\
 Apache's `mqadmin` {release} has {total} commands. With trmq, **{passed} pass**, {differ} differ and {absent} are not applicable.
 Of those that pass, {shallow} are marked "answer only": the output is equal, but it shows no state and no effect.
 
-`tests/interop/test_mqadmin_table.py` plays one script on a new cluster of each system: a name server, a controller and four brokers. A
+`tests/interop/test_mqadmin_table.py` plays one script on a new cluster of each system: a name server, a controller and five brokers. A
 command passes if its output is equal field by field, for each of its lines in the script. Many lines are followed by one that shows
 their effect, and that output must be equal too. Other options of a command are not compared.
 Apache's output is recorded in `tests/golden/`; the same test file with `--profile long` records it again.

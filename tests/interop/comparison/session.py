@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import socket
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -12,13 +13,13 @@ from string import Template
 from typing import Any, NamedTuple
 
 from interop import jvm
-from interop.cluster import Broker, call
+from interop.cluster import LOOPBACK, Broker, call, read_answer, request
 from interop.controlled import Controlled
 from interop.mqadmin import Mqadmin
 from interop.pair import wait_for
 from trmq.wire.codes import RequestCode
 
-WAIT_S = 90
+WAIT_S = 120
 AUTH = "org.apache.rocketmq.auth"
 SETTINGS: dict[str, Any] = {
     "traceTopicEnable": "true",
@@ -29,6 +30,7 @@ SETTINGS: dict[str, Any] = {
     "authorizationMetadataProvider": f"{AUTH}.authorization.provider.LocalAuthorizationMetadataProvider",
 }
 LITE = {"enableLmq": "true", "enableMultiDispatch": "true"}
+SYNC_STATE = "getSyncStateSet -a $controller -b broker-e"
 FILES = {
     "topics.json": [{"topicName": f"listed{number}", "readQueueNums": number, "writeQueueNums": number} for number in (1, 2)],
     "groups.json": [{"groupName": "listed", "retryMaxTimes": 5, "consumeMessageOrderly": True}],
@@ -65,7 +67,9 @@ class Session:
         self.folder = folder
         self.group = Controlled(folder, controller=kind, kind=kind, **SETTINGS)
         manual = {"enableControllerMode": "false", "allAckInSyncStateSet": "false", "brokerId": 0, "brokerRole": "ASYNC_MASTER"}
-        self.broker = self.group.add("broker", **manual, **LITE, timerWheelEnable="true")
+        not_now = f"{(time.localtime().tm_hour + 12) % 24:02}"  # only a command may delete files
+        self.broker = self.group.add("broker", **manual, **LITE, timerWheelEnable="true", deleteWhen=not_now)
+        self.slave = self.group.add("slave", **(manual | {"brokerId": 1, "brokerRole": "SLAVE"}))
         elected = {"brokerClusterName": "Elected", "brokerName": "broker-e"}
         self.one, self.two, self.three = (self.group.add(name, **elected) for name in ("one", "two", "three"))
         self.names = {"files": str(folder / "files")}
@@ -77,11 +81,12 @@ class Session:
             stack.callback(self.group.stop)
             self.group.start(self.broker)
             self.names |= {"namesrv": self.group.name_server, "controller": self.group.controller_address}
-            self.names |= {"broker": address(self.broker), "one": address(self.one), "two": address(self.two)}
+            self.names |= {name: address(getattr(self, name)) for name in ("broker", "slave", "one", "two")}
             self.mqadmin = Mqadmin(self.group, self.folder / "files")
             stack.callback(self.mqadmin.close)
             self.java = jvm.Driver(self.group.name_server, self.folder / "driver")
             stack.callback(self.java.close)
+            self.lite_client = stack.enter_context(socket.socket())
             for name, content in FILES.items():
                 (self.folder / "files" / name).write_text(json.dumps(content))
             self.commands = re.findall(r"^ +(\w+) +\S", self.mqadmin.output(), re.MULTILINE)
@@ -91,6 +96,9 @@ class Session:
         for line in script():
             if line.text.startswith("@"):
                 getattr(self, line.text[1:])()
+                continue
+            if line.text.startswith("?"):
+                yield line, getattr(self, line.verb[1:])(*line.text.split()[1:])
                 continue
             text = self.run(line.text, line.until)
             if line.command == "sendMessage":
@@ -131,13 +139,39 @@ class Session:
         self.java(do="stop", member="m")
         self.run("consumerConnection -g billing", until="CODE: 206")
 
+    def start_slave(self) -> None:
+        self.slave.start_and_wait()
+
+    def remove_slave(self) -> None:
+        self.slave.kill()
+        wait_for(lambda: self.names["slave"] not in self.run("topicRoute -t orders"), "the slave has left the route", WAIT_S)
+
     def send_lite(self) -> None:
         self.run("updateTopic -b $broker -t sessions -r 1 -w 1 -a +message.type=LITE,+lite.topic.expiration=60")
         self.run("updateSubGroup -b $broker -g agents --attributes +lite.bind.topic=sessions")
         for name in ("s1", "s1", "s2"):
-            fields = dict.fromkeys("defgh", "0") | {"a": "shop", "b": "sessions", "c": "TBW102", "i": f"__LITE_TOPIC\x01{name}\x02"}
-            assert call(self.broker.port, RequestCode.SEND_MESSAGE_V2, fields, b"hello")[0] == 0
+            send(self.broker, "sessions", b"hello", f"__LITE_TOPIC\x01{name}\x02")
         self.run("printMsg -t sessions", until="s2")
+
+    def subscribe_lite(self) -> None:
+        wanted = {"action": "COMPLETE_ADD", "clientId": "present", "group": "agents", "topic": "sessions", "liteTopicSet": ["s1", "s2"]}
+        self.lite_client.settimeout(WAIT_S)
+        self.lite_client.connect((LOOPBACK, self.broker.port))
+        self.lite_client.sendall(request(RequestCode.LITE_SUBSCRIPTION_CTL, body=json.dumps({"subscriptionSet": [wanted]}).encode()))
+        assert read_answer(self.lite_client)[0] == 0
+
+    def send_jobs(self) -> None:
+        self._create_topic("jobs")
+        for group in ("popping", "pulling"):
+            self.run(f"updateSubGroup -b $broker -g {group}")
+        send(self.broker, "jobs", b"job")
+
+    def first_job(self, group: str) -> str:
+        """How a Java consumer gets its message, if it asks the broker for its queues."""
+        self.java(do="subscribe", topic="jobs", group=group, member=group, server_rebalance=True)
+        (message,) = self.java(do="received", member=group, count=1, seconds=WAIT_S)
+        self.java(do="stop", member=group)
+        return "popped" if "POP_CK" in message["properties"] else "pulled"
 
     def start_elected(self) -> None:
         self.group.start_brokers([self.one, self.two])
@@ -155,8 +189,41 @@ class Session:
         self.three.start_and_wait()
         self._wait_in_sync(self.one, self.three)
 
+    def leave_only_a_stale_slave(self) -> None:
+        """The master dies while its slave is outside the SyncStateSet."""
+        wait_for(lambda: self.group.view("broker-e").master == self.three.port, "the election ends", WAIT_S)
+        self._wait_in_sync(self.three, self.one)
+        self.one.pause()
+        self._wait_in_sync(self.three)
+        self.three.kill()
+        wait_for(lambda: self.group.view("broker-e").master is None, "the group has no master", WAIT_S)
+        self.one.resume()
+        self.run(SYNC_STATE, until="alive=true")
+        time.sleep(2)  # time for an election that must not happen
+        assert self.group.view("broker-e").master is None
+
+    def new_master(self) -> str:
+        """Without the epochs, because Apache's controller raises them at each failed election."""
+        self.run(SYNC_STATE, until=f"#MasterAddr {LOOPBACK}")
+        return self.find(SYNC_STATE, r"(#MasterAddr\s+\S+)")
+
+    def fill_a_log_file(self) -> None:
+        """The fifth message begins the second file."""
+        self._create_topic("large")
+        for _ in range(5):
+            send(self.broker, "large", bytes(3_500_000))
+
+    def _create_topic(self, topic: str) -> None:
+        self.run(f"updateTopic -b $broker -t {topic} -r 1 -w 1")
+        self.run(f"topicRoute -t {topic}", until="brokerAddrs")
+
     def _wait_in_sync(self, *brokers: Broker) -> None:
         wait_for(lambda: self.group.view("broker-e").in_sync == {broker.port for broker in brokers}, "the SyncStateSet changes", WAIT_S)
+
+
+def send(broker: Broker, topic: str, body: bytes, properties: str = "") -> None:
+    fields = dict.fromkeys("defgh", "0") | {"a": "shop", "b": topic, "c": "TBW102", "i": properties}
+    assert call(broker.port, RequestCode.SEND_MESSAGE_V2, fields, body)[0] == 0
 
 
 def address(broker: Broker) -> str:

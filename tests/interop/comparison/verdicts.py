@@ -28,6 +28,11 @@ DIFFERS = {
         r"default (\d+) \d+ \d+ \d+ (\d+)",
     ),
     "getLiteGroupInfo": Differs("with `-l`, trmq shows the lag of a group that has no offset yet; Apache shows none"),
+    "cleanExpiredCQ": Differs(
+        "Apache removes a queue whose messages have all expired, so its offsets begin again at 0; trmq keeps the offsets",
+        r"^broker-a 0 (\d+) (\d+)",
+    ),
+    "resetMasterFlushOffset": Differs("trmq's slave refuses it, because it never acts as the master; a master ignores it", fails=True),
     "copyUser": Differs("it fails, because it needs the password, which trmq never shows; use `createUser`", fails=True),
 }
 STATIC, CONTAINER, ROCKSDB = "trmq has no static topics", "trmq has no broker container", "trmq has no RocksDB store"
@@ -50,22 +55,21 @@ NOT_APPLICABLE = {
 }
 """Those that the script runs must be refused with code 3 and a reason."""
 ANSWER_ONLY = {
-    "cleanExpiredCQ": "no queue has expired",
-    "cleanUnusedTopic": "no topic is unused",
-    "deleteExpiredCommitLog": "no file has expired",
-    "getLiteClientInfo": "for a client that does not exist, so each field is `N/A`",
-    "resetMasterFlushOffset": "on a master, where it changes nothing; trmq's slave refuses it",
-    "setConsumeMode": "no consumer uses the mode",
+    "cleanUnusedTopic": (
+        "no topic is unused. If a broker starts with queues whose topic is not in its table, the systems differ: "
+        "trmq adds the topic again and keeps the queues; on Apache this command removes them"
+    ),
     "switchTimerEngine": "with `-e F`, which changes nothing; trmq refuses RocksDB",
-    "triggerLiteDispatch": "no client is subscribed",
-    "updateControllerConfig": "only for `enableElectUncleanMaster`, and until the controller restarts",
+    "triggerLiteDispatch": "a client is subscribed, but both brokers have dispatched its messages already",
 }
 """Commands that pass, but would also pass if the server did nothing and answered with success."""
 NOTES = {
     "consumerStatus": "the file with the consumer's state is not compared",
     "exportMetrics": "mqadmin reads `cpuNum` from the key `clientCallbackExecutorThreads`; trmq reports 1 there, only for this command",
-    "haStatus": "of a master without slaves",
+    "haStatus": "of an idle master and slave without a controller. Under one, the offsets differ, because trmq also logs its tables",
+    "setConsumeMode": "a Java consumer then pops or pulls; the effect of `-q` is not compared",
     "topicList": "trmq creates Apache's system topics, also those that it never uses, such as `RMQ_SYS_ROCKSDB_*`",
     "updateBrokerConfig": "only for [some keys](how-to/administration.md#change-a-running-broker)",
+    "updateControllerConfig": "only for `enableElectUncleanMaster`, and until a restart. The new master is compared, but not the epochs",
 }
 """Limits of the other commands that pass."""

@@ -72,7 +72,7 @@ def ha_status(broker: BrokerState, conn: Connection, command: Command) -> Answer
 def _slave_status(slave: Slave, end: int) -> HARuntimeInfo:
     state = slave.statistics()
     client = HAClientRuntimeInfo(
-        master_addr=state.master,
+        master_addr=state.ha_address,
         transferred_byte_in_second=state.bytes_per_second,
         max_offset=end,
         last_read_timestamp=state.last_read_ms,
