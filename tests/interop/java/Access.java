@@ -88,6 +88,7 @@ public class Access extends MQAdminStartup {
     static DefaultMQProducer producer(RPCHook user) throws Exception {
         DefaultMQProducer producer = new DefaultMQProducer("p", user);
         producer.setSendMsgTimeout(30_000);
+        producer.setMqClientApiTimeout(30_000);
         producer.start();
         return producer;
     }

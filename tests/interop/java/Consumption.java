@@ -38,6 +38,7 @@ public class Consumption {
 
     static <C extends ClientConfig> C configured(C client) {
         client.setNamesrvAddr(nameServer);
+        client.setMqClientApiTimeout(30_000);
         client.setInstanceName("shared");
         client.setPollNameServerInterval(1000);
         client.setHeartbeatBrokerInterval(1000);  // a lite pull consumer sends none at its start

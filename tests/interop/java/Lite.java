@@ -56,6 +56,7 @@ public class Lite extends MQAdminStartup {
 
     static void start() throws Exception {
         producer.setNamesrvAddr(nameServer);
+        producer.setMqClientApiTimeout(30_000);
         producer.setSendMsgTimeout((int) TIMEOUT);
         producer.start();
         api = new MQClientAPIExt(new ClientConfig(), new NettyClientConfig(), new ClientRemotingProcessor(null) {

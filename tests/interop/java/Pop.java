@@ -24,6 +24,7 @@ public class Pop {
         try {
             producer = new DefaultMQProducer("java_pop_producer");
             producer.setNamesrvAddr(arguments[0]);
+            producer.setMqClientApiTimeout(30_000);
             producer.setSendMsgTimeout((int) WAIT);
             producer.start();
             api = producer.getDefaultMQProducerImpl().getMqClientFactory().getMQClientAPIImpl();

@@ -13,6 +13,7 @@ public class RequestReply {
     public static void main(String[] arguments) throws Exception {
         DefaultMQProducer producer = new DefaultMQProducer("java_requests");
         producer.setNamesrvAddr(arguments[0]);
+        producer.setMqClientApiTimeout(30_000);
         producer.setSendMsgTimeout(30_000);
         producer.start();
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer("java_replies");

@@ -30,6 +30,7 @@ public class Timers {
 
     static void run(String nameServer) throws Exception {
         producer.setNamesrvAddr(nameServer);
+        producer.setMqClientApiTimeout(30_000);
         producer.setSendMsgTimeout(30_000);
         producer.start();
         DefaultMQPullConsumer consumer = new DefaultMQPullConsumer("java_timers");

@@ -16,6 +16,7 @@ public class Transactions implements TransactionListener {
     public static void main(String[] arguments) throws Exception {
         TransactionMQProducer producer = new TransactionMQProducer("java_shop");
         producer.setNamesrvAddr(arguments[0]);
+        producer.setMqClientApiTimeout(30_000);
         producer.setSendMsgTimeout(30_000);
         producer.setHeartbeatBrokerInterval(500);
         producer.setTransactionListener(new Transactions());
