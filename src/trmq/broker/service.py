@@ -85,6 +85,7 @@ class Broker(BrokerState):
 
     def _round_started(self, role: Role) -> None:
         self.role = role
+        self.rounds.began.set()
         self._task_status.started(self.address)
         self._task_status = trio.TASK_STATUS_IGNORED
 

@@ -27,6 +27,8 @@ class Transitions:
 
     def __init__(self) -> None:
         self.leaving = Signal()
+        self.began = Signal()
+        """Set in each round when clients can connect."""
         self.stopping = trio.Event()
         self.failure: DiskFailed | None = None
         self.change: RoleChange | None = None

@@ -4,15 +4,21 @@ from __future__ import annotations
 
 import ctypes
 import gc
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 import trio
+
+from trmq.signals import Signal
 
 GARBAGE = gc.get_threshold()
 GARBAGE_AT_START = 100_000
 """The collector's threshold while the broker loads its store."""
 YOUNG_MAX, YOUNG_EVERY_S = 10_000, 0.1
 """The limit of objects that the collector has not examined yet, and how often they are counted."""
+OLD_AFTER_S = 2.0
+"""A collection of all objects waits this long after a round began, so that it does not delay a failover."""
+OLD_REST = 500
+"""After a collection of all objects, pause for this many times its duration."""
 
 
 def expect_objects() -> None:
@@ -24,8 +30,8 @@ def settle_memory() -> None:
     """Call this after the start: freeze all objects, and return unused memory to the system (1 MB).
 
     From now on, each object that survives a full collection is frozen too. With 6,000 clients, a collection of all objects took 180 ms.
-    A frozen object is still freed when its last reference goes, unless it is part of a cycle. A test checks that the broker creates no
-    cycles.
+    A frozen object is still freed when its last reference goes, unless it is part of a cycle. A test checks that clients leave no
+    cycles. Roles do: see `collect_old`.
     """
     gc.collect()
     gc.freeze()
@@ -54,3 +60,18 @@ async def collect_young() -> None:
         await trio.sleep(YOUNG_EVERY_S)
         if keep_survivors in gc.callbacks and len(gc.get_objects()) > YOUNG_MAX:
             gc.collect()
+
+
+async def collect_old(round_began: Signal, is_slave: Callable[[], bool]) -> None:
+    """Free the frozen cycles of past rounds: about 0.1 MB for each role, with the tracebacks of its cancelled tasks.
+
+    This examines all objects. So only a slave does it, because it has few clients. A master that changes its role becomes a slave.
+    """
+    while True:
+        await round_began.wait()
+        await trio.sleep(OLD_AFTER_S)
+        if is_slave() and not round_began.is_set():
+            began = trio.current_time()
+            gc.unfreeze()
+            settle_memory()
+            await trio.sleep((trio.current_time() - began) * OLD_REST)

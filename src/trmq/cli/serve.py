@@ -25,7 +25,7 @@ from trmq.route import NameServer
 from trmq.tls import expect_name
 
 from .common import DEFAULT_STORE, folder_of, text_of
-from .garbage import expect_objects, settle_memory
+from .garbage import collect_old, expect_objects, settle_memory
 from .running import address_text, list_unneeded, run_until_signal, say_namesrv
 
 DEFAULT_NAMESRV_PORT = 9876
@@ -104,6 +104,8 @@ async def _serve(loaded: Loaded[BrokerConfig], namesrv_port: int | None, stop: t
                 await broker.registration.answered.wait()
             _say_broker(broker.config, port, folder)
             settle_memory()
+            broker.rounds.began.clear()  # the first round has no garbage before it
+            outer.start_soon(collect_old, broker.rounds.began, lambda: broker.is_slave)
         outer.cancel_scope.cancel()
 
 
