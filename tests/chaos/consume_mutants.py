@@ -16,7 +16,6 @@ from trmq.broker.delay import DelayService
 from trmq.broker.delay_level import Level
 from trmq.broker.detours import Draft
 from trmq.broker.handlers import pull as pull_handler
-from trmq.broker.handlers import send as send_handler
 from trmq.broker.handlers import sendback
 from trmq.broker.locks import QueueLocks as BrokerLocks
 from trmq.broker.master_role import MasterRole
@@ -35,6 +34,7 @@ from trmq.client.start_offsets import StartOffsets
 from trmq.log import dispatch
 from trmq.message import KEYS, ORIGIN_MESSAGE_ID, UNIQ_KEY
 from trmq.route import rebalance
+from trmq.wire import command as wire_command
 from trmq.wire.codes import RequestCode, ResponseCode
 
 __all__ = ["MUTANTS"]
@@ -178,12 +178,11 @@ def broadcasting_repeats(patch: Patch) -> None:
 @mutant("P-ORD-1", scenarios=("in_order",))
 def offsets_in_the_order_of_ids(patch: Patch) -> None:
     """The answer names another offset than the record's."""
-    wrap(
-        patch,
-        send_handler,
-        "send_ok",
-        lambda original, command, code, id, queue, offset, unique="": original(command, code, id, queue, 1000 - offset, unique),
-    )
+
+    def send_ok(original: Any, request: Any, code: int, message_id: str, queue_id: int, queue_offset: int, *args: Any, **more: Any) -> Any:
+        return original(request, code, message_id, queue_id, 1000 - queue_offset, *args, **more)
+
+    wrap(patch, wire_command, "send_ok", send_ok)
 
 
 @mutant("P-ORD-2", scenarios=("in_order",))

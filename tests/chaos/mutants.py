@@ -328,7 +328,7 @@ def refused_is_stored(patch: Patch) -> None:
     def sent(original: Any, request: Any, answer: Any, *args: Any) -> Any:
         if refused:
             refused.clear()
-            answer = frames[args[-1]] = encode_response(request, 1, remark="IN_SYNC_REPLICAS_NOT_ENOUGH: too late")
+            answer = frames[args[5]] = encode_response(request, 1, remark="IN_SYNC_REPLICAS_NOT_ENOUGH: too late")
         return original(request, answer, *args)
 
     wrap(patch, Replication, "check", check)

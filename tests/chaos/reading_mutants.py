@@ -11,7 +11,6 @@ from chaos.mutants import Patch, mutant
 from property.mutants import wrap
 from trmq.broker import slave_role, topics
 from trmq.broker.handlers import pull as pull_handler
-from trmq.broker.handlers import send as send_handler
 from trmq.broker.replication import Replication
 from trmq.broker.service import Broker
 from trmq.broker.slave_role import SlaveRole
@@ -20,6 +19,7 @@ from trmq.client.process_queue import ProcessQueue
 from trmq.client.puller import Puller
 from trmq.log import Store
 from trmq.log.follower import Follower
+from trmq.wire import command as wire_command
 
 STORE_TIME_AT = 63
 """The position of the last byte of a record's store timestamp. Apache's checksum does not cover it."""
@@ -121,7 +121,7 @@ def answers_name_another_place(patch: Patch) -> None:
     def send_ok(original: Any, request: Any, code: int, message_id: str, queue_id: int, queue_offset: int, *args: Any, **more: Any) -> Any:
         return original(request, code, message_id, queue_id, queue_offset + 1, *args, **more)
 
-    wrap(patch, send_handler, "send_ok", send_ok)
+    wrap(patch, wire_command, "send_ok", send_ok)
 
 
 @mutant("P-HIS-3", "P-HIS-5", scenarios=("consumer_lags",))

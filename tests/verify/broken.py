@@ -13,10 +13,11 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from trmq.broker.handlers import pull, send
+from trmq.broker.handlers import pull
 from trmq.cli import main
 from trmq.log import PullStatus
 from trmq.log.store import Store
+from trmq.wire import command as wire_command
 
 EVERY = 20
 BUGS: dict[str, tuple[set[str], Callable[[], None]]] = {}
@@ -63,12 +64,12 @@ def stores_twice() -> None:
 
 @bug("P-HIS-2")
 def names_another_offset() -> None:
-    original = send.send_ok
+    original = wire_command.send_ok
 
     def send_ok(request: Any, code: int, msg_id: str, queue_id: int, queue_offset: int, *rest: Any, **more: Any) -> bytes:
         return original(request, code, msg_id, queue_id, queue_offset + (queue_offset % EVERY == 2), *rest, **more)
 
-    send.send_ok = send_ok
+    wire_command.send_ok = send_ok
 
 
 @bug("P-HIS-3")
