@@ -15,7 +15,7 @@ import trmq
 from client.lab import ClusterRig, running
 from client.test_giving_back import store
 from trmq.cli import consume, produce
-from trmq.cli.input_lines import parse
+from trmq.cli.input_lines import Line, parse
 from trmq.cli.output import Output
 from trmq.cli.produce import LineTracker, spans
 from trmq.message import COMPRESSED
@@ -108,7 +108,7 @@ async def test_two_topics_are_consumed_side_by_side_without_naming_groups(
 async def test_a_line_with_a_wrong_field_is_named(line: bytes, why: str, autojump_clock: trio.testing.MockClock) -> None:
     async with running() as lab, lab.connect() as mq, mq.producer() as producer:
         with pytest.raises(trmq.MessageIllegal, match=f"line 7.*{why}"):
-            parse(producer, "T", line, 7, True, None, ())
+            parse(producer, "T", line, 7, True, Line(""))
 
 
 async def test_a_peek_begins_where_it_is_told_to(
@@ -171,7 +171,7 @@ async def test_a_message_that_was_printed_in_part_is_not_acknowledged(
 async def test_the_copy_of_a_committed_message_begins_no_transaction(autojump_clock: trio.testing.MockClock) -> None:
     line = b'{"body": "paid", "properties": {"TRAN_MSG": "true", "PGROUP": "shop"}}'
     async with running() as lab, lab.connect() as mq, mq.producer() as producer:
-        assert "TRAN_MSG" not in parse(producer, "T", line, 1, True, None, ()).properties
+        assert "TRAN_MSG" not in parse(producer, "T", line, 1, True, Line("")).properties
 
 
 @pytest.mark.parametrize("how", ["plain", "orderly", "peek"])
