@@ -89,7 +89,7 @@ class Stub(ast.NodeTransformer):
             if isinstance(found, ast.ImportFrom) and node.id in [alias.asname or alias.name for alias in found.names]:
                 package = self.module.__name__.rsplit(".", found.level)[0] if found.level else ""
                 home = ".".join(filter(None, (package, found.module)))
-                if home.startswith("trmq") and home in sys.modules and not (isinstance(value, type) or node.id.isupper()):
+                if home.startswith("trmq") and node.id in vars(self.module) and not (isinstance(value, type) or node.id.isupper()):
                     return self.within(sys.modules[home], node)
                 self.imports.add(f"from {home} import {node.id}")
                 return node

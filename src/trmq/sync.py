@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from . import client, entry
+from .client.access import Access as _Access
 from .client.admin import Admin as _Admin
 from .faces.blocking import class_for, opened
 from .faces.proxies import arguments_of, is_live
@@ -38,7 +39,7 @@ def connect(*args: Any, **options: Any) -> Any:
 
 def __getattr__(name: str) -> type:
     """`Client`, `Producer`, `Consumer`, `Delivery` and so on, for annotations and `isinstance`."""
-    kind = _Admin if name == "Admin" else getattr(client, name, None)
+    kind = {"Admin": _Admin, "Access": _Access}.get(name) or getattr(client, name, None)
     if not isinstance(kind, type) or not is_live(kind):
         raise AttributeError(f"module 'trmq.sync' has no attribute {name!r}")
     return class_for(kind)
