@@ -18,7 +18,7 @@ def mutant(*kills: str, seeds: Sequence[int] = range(12)) -> Callable[[Seed], Se
 
     def register(bug: Seed) -> Seed:
         feature = bug.__module__.rpartition(".")[2].removesuffix("_bugs")
-        scenario = f"{feature}/{bug.__name__}"
+        scenario = f"{feature}/{seeds}"  # bugs with the same seeds share the run without a bug
         SCENARIOS[scenario] = lambda _seed, _patient: (play_seed(feature, seed).history for seed in seeds)
         MUTANTS[bug.__name__] = Mutant(bug.__name__, kills, (scenario,), bug)
         return bug
