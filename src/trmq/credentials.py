@@ -9,7 +9,7 @@ import attrs
 class Credentials:
     """A user of a broker with access control. `access_key` is the user's name, and `secret_key` is the password.
 
-    >>> Credentials("billing", "s3cret")
+    >>> trmq.Credentials("billing", "s3cret")
     Credentials(access_key='billing')
     """
 

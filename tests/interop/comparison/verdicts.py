@@ -14,7 +14,7 @@ class Differs(NamedTuple):
 
 
 OWN_KEYS = "trmq prints the keys that it honours; Apache prints all of its own"
-NO_PASSWORD = Differs("trmq never shows a password; the other columns are equal", r"^\w+ (\S+) (?:Normal|Super) ")
+NO_PASSWORD = Differs("trmq shows no password; the other columns are equal", r"^\w+ (\S+) (?:Normal|Super) ")
 DIFFERS = {
     "getBrokerConfig": Differs(f"{OWN_KEYS}. trmq adds one that it ignores: see `exportMetrics`"),
     "getNamesrvConfig": Differs(OWN_KEYS),
@@ -32,8 +32,8 @@ DIFFERS = {
         "Apache removes a queue whose messages have all expired, so its offsets begin again at 0; trmq keeps the offsets",
         r"^broker-a 0 (\d+) (\d+)",
     ),
-    "resetMasterFlushOffset": Differs("trmq's slave refuses it, because it never acts as the master; a master ignores it", fails=True),
-    "copyUser": Differs("it fails, because it needs the password, which trmq never shows; use `createUser`", fails=True),
+    "resetMasterFlushOffset": Differs("trmq's slave refuses it, because it does not act as the master; a master ignores it", fails=True),
+    "copyUser": Differs("it fails, because it needs the password, which trmq does not show; use `createUser`", fails=True),
 }
 STATIC, CONTAINER, ROCKSDB = "trmq has no static topics", "trmq has no broker container", "trmq has no RocksDB store"
 COLD_DATA = "trmq reads old messages in threads, and has no flow control for them"
@@ -68,7 +68,7 @@ NOTES = {
     "exportMetrics": "mqadmin reads `cpuNum` from the key `clientCallbackExecutorThreads`; trmq reports 1 there, only for this command",
     "haStatus": "of an idle master and slave without a controller. Under one, the offsets differ, because trmq also logs its tables",
     "setConsumeMode": "a Java consumer then pops or pulls; the effect of `-q` is not compared",
-    "topicList": "trmq creates Apache's system topics, also those that it never uses, such as `RMQ_SYS_ROCKSDB_*`",
+    "topicList": "trmq creates Apache's system topics, also those that it does not use, such as `RMQ_SYS_ROCKSDB_*`",
     "updateBrokerConfig": "only for [some keys](how-to/administration.md#change-a-running-broker)",
     "updateControllerConfig": "only for `enableElectUncleanMaster`, and until a restart. The new master is compared, but not the epochs",
 }
