@@ -168,6 +168,8 @@ def rows_of(wanted: Iterable[Key], commit: str) -> list[Row]:
         )
         for mutants, scenarios, ids in parts:
             green: dict[str, bool] = {}
+            if ids is FEATURES:
+                patch.undo()  # as in their own tests
             for mutant in mutants.values():
                 if (STORIES, mutant.name) in keys:
                     found.append(said(row(mutant, scenarios, ids, green), commit))

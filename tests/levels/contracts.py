@@ -185,7 +185,7 @@ def pulled(offset: int, low: int, high: int) -> tuple[int, int]:
 
 
 # CrossHair cannot make a msgspec struct, so results are tuples with the same fields. This module is only loaded in its process.
-vars(reader)["Pull"] = namedtuple("Pull", reader.Pull.__struct_fields__)
+vars(reader)["Pull"] = namedtuple("Pull", reader.Pull.__struct_fields__, defaults=reader.Pull.__struct_defaults__)
 
 
 class _Reader(reader.StoreReader):

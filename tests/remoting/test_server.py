@@ -208,7 +208,7 @@ async def test_deferred_answers_come_once_the_batch_is_finished() -> None:
         assert bench.service.batches == [3], "nothing deferred, nothing to finish"
 
 
-async def test_large_answers_are_written_before_the_batch_ends() -> None:
+async def test_large_answers_are_written_before_the_batch_ends(autojump_clock: trio.testing.MockClock) -> None:
     big = bytes(50_000)
     service = Echo(code11=lambda conn, command: encode_response(command, 0, body=big), code12=lambda conn, command: Late(command))
     async with serving(service, Limits(batch_bytes_max=200_000)) as bench:
