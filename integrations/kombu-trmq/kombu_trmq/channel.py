@@ -8,7 +8,9 @@ that is bound to it is a *listener*: it reads that topic and picks its messages.
 from __future__ import annotations
 
 import threading
+from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -49,7 +51,7 @@ class Channel(virtual.Channel):
 
     def forget(self) -> None:
         """Have no consumers and no messages. In a forked child they are the parent's."""
-        self._subscriptions: dict[str, Subscription] = {}
+        self._subscriptions: OrderedDict[str, Subscription] = OrderedDict()
         self._polled: set[str] = set()
         """The queues of `basic_get`. Their feeds stay open until the channel closes."""
         self._unacked: dict[str, Unacked] = {}
@@ -168,7 +170,8 @@ class Channel(virtual.Channel):
                 continue
             for feed in self._session.feeds(subscription.queue):
                 if (item := feed.take()) is not None:
-                    self._subscriptions[tag] = self._subscriptions.pop(tag)
+                    with suppress(KeyError):  # another thread has cancelled it
+                        self._subscriptions.move_to_end(tag)  # never absent: an ack in another thread would leave the group
                     subscription.callback(self._accept(subscription.queue, subscription.no_ack, *item))
                     return True
         return False
@@ -245,7 +248,7 @@ class Channel(virtual.Channel):
         if not self.closed and self.connection is not None and self.connection.owns_session:
             self.basic_recover()
             queues = self._polled | {one.queue for one in self._subscriptions.values()}
-            self._polled, self._subscriptions = set(), {}
+            self._polled, self._subscriptions = set(), OrderedDict()
             for queue in queues:
                 self._leave(queue)
         super().close()
