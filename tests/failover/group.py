@@ -54,7 +54,7 @@ class Group:
         return [other for other in self.names if other != name]
 
     async def master(self, but: str | None = None, within: float = 10.0) -> str:
-        """Wait until a broker serves as the master, and a slave counts for its sends."""
+        """Wait until a broker serves as the master, a slave counts for its sends, and it has committed what it inherited."""
 
         def has_slave(broker: Broker) -> bool:
             alone = self.mode == "controller" and len(broker.failover.serving.rule.members) == 1
@@ -62,7 +62,7 @@ class Group:
 
         def found() -> list[str]:
             brokers = [(name, broker) for name, broker in self.lab.brokers.items() if name != but and not broker.is_slave]
-            return [name for name, broker in brokers if has_slave(broker)]
+            return [name for name, broker in brokers if has_slave(broker) and not broker.failover.unsure]
 
         await until(lambda: bool(found()), within)
         return found()[0]

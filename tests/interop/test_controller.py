@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -53,6 +54,10 @@ def test_mqadmin_reads_elects_and_cleans_through_a_follower(tmp_path: Path, java
 
 @pytest.mark.long
 def test_mqadmin_moves_the_master_of_trmqs_brokers_and_lists_their_epochs(tmp_path: Path, java_home: Path) -> None:
+    def has_two_copies(master: Broker) -> bool:
+        """The controller keeps the set, so it shows the slave before the roles have changed. A slow slave leaves and returns."""
+        return call(master.port, SEND, {key: str(value) for key, value in send_fields("t").items()}, b"x")[0] == 0
+
     group = Controlled(tmp_path)
     one, two = group.add("one"), group.add("two")
     with ExitStack() as stack:
@@ -65,7 +70,7 @@ def test_mqadmin_moves_the_master_of_trmqs_brokers_and_lists_their_epochs(tmp_pa
             group.wait_in_sync(slave, master)
             mqadmin("electMaster", "-a", address, "-c", "DefaultCluster", "-bn", "broker-a", "-b", str(group.view().ids[master.port]))
             group.wait_in_sync(master, slave)
-            assert call(master.port, SEND, {key: str(value) for key, value in send_fields("t").items()}, b"x")[0] == 0
+            wait_for(partial(has_two_copies, master), "the slave follows its new master")
             ends.append((group.view().epoch, commit_log_end(master.port)))
         assert f"#MasterAddr\t127.0.0.1:{one.port}\n" in mqadmin("getSyncStateSet", "-a", address, "-c", "DefaultCluster")
         text = mqadmin("getBrokerEpoch", "-b", "broker-a")
