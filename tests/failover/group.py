@@ -67,6 +67,13 @@ class Group:
         await until(lambda: bool(found()), within)
         return found()[0]
 
+    async def begin_a_failing_transfer(self, master: str) -> None:
+        """Under a vote, the master's log then pauses for a second."""
+        away = self.others(master)[0]
+        self.cut(away)
+        await self[master].failover.transfer(int(away) + 1)
+        await trio.sleep(0.05)
+
     async def client(self, name: str) -> Client:
         return await Pair(self.lab).client(name)
 

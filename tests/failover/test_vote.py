@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 import trio
 
+from broker.popping import ack, ask, pop
 from client.lab import SMALL
 from failover.group import OK, Group, group, until
 from trmq.broker.failover.changes import log_topic
@@ -12,7 +15,8 @@ from trmq.broker.failover.vote import PATH
 from trmq.broker.handlers import offset
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig
-from trmq.errors import ConfigError, StoreMismatch
+from trmq.errors import ConfigError, ConnectionLost, StoreMismatch
+from trmq.record import decode_records
 from trmq.sim.world import World
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -137,6 +141,32 @@ async def test_a_transfer_succeeds_while_timers_fall_due(autojump_clock, seed):
         assert not missing
 
 
+async def test_a_pop_during_a_failing_transfer_can_be_acked(autojump_clock, seed):
+    async with group("vote", seed=seed) as made:
+        master = await made.master()
+        assert await made.send(master, b"1") == [OK]
+        await made.settled()
+        client = await made.client(master)
+        await made.begin_a_failing_transfer(master)
+        [popped] = await pop(client)
+        assert await ack(client, popped) == OK
+
+
+async def test_a_message_that_is_popped_during_a_transfer_stays_invisible(autojump_clock, seed):
+    async with group("vote", seed=seed) as made:
+        old = await made.master()
+        assert await made.send(old, b"1") == [OK]
+        await made.settled()
+        client, new, got = await made.client(old), made.others(old)[0], []
+        made.world.net.delay = 0.03
+        await made[old].failover.transfer(int(new) + 1)
+        with suppress(ConnectionLost):
+            got += decode_records((await ask(client, invisibleTime=60_000)).body)
+        assert await made.master(but=old) == new
+        await made.settled()
+        assert len(got) + len(await pop(await made.client(new))) == 1
+
+
 async def test_a_group_without_room_has_a_master_and_serves_consumers(autojump_clock, seed):
     async with group("vote", seed=seed, clean_resource_interval=500) as made:
         old = await made.master()
@@ -246,12 +276,41 @@ async def test_removed_voters_that_return_do_not_elect_with_a_lagging_one(autoju
         assert await made.read(await made.master()) == [b"1"]
 
 
-async def refused(made: Group, name: str, peers: str) -> None:
+async def refused(made: Group, name: str, peers: str, why: str = "must keep a majority of both lists") -> None:
     config = BrokerConfig(**(SMALL | {"broker_name": "a"} | made.keys(name) | {"dleger_peers": peers}))
     host = made.world.host(f"broker-{name}")
-    with trio.fail_after(5), pytest.raises(StoreMismatch, match="must keep a majority of both lists"):
+    with trio.fail_after(5), pytest.raises(StoreMismatch, match=why):
         await Broker(host, config).run()
     host.crash()
+
+
+async def test_a_voter_refuses_the_next_list_until_it_has_caught_up(autojump_clock, seed):
+    """After 0, 3 and 4, the list of 3, 4 and an empty 1 would share a majority with both, and none of them would have the message."""
+
+    def peers(names: str) -> str:
+        return ";".join(entries[int(name)] for name in names)
+
+    async def restart(names: str, **config: str) -> None:
+        for name in list(made.lab.brokers):
+            made.crash(name)
+        made.peers = peers(names)
+        for name in names:
+            await made.start(name, **config)
+        await trio.sleep(1)
+
+    async with group("vote", 5, seed, start=False) as made:
+        entries = made.peers.split(";")
+        await restart("012")
+        assert await made.send(await made.master(), b"1") == [OK]
+        await made.settled()
+        await restart("013", broker_ip2="10.9.9.9")
+        made.crash("3")
+        await refused(made, "3", peers("034"), "has not caught up")
+        await restart("013")
+        await made.settled()
+        await restart("034")
+        await made.settled()
+        assert await made.read("4") == [b"1"]
 
 
 async def test_a_lagging_voter_does_not_start_alone(autojump_clock, seed):

@@ -39,6 +39,8 @@ class VoteFile:
         for former in () if found is None else (found.members, found.former):
             self._check_members(former)
         self._other_list = found is not None and found.members not in (None, sorted(self._group.addresses))
+        if found is not None and self._other_list:
+            self._check_caught_up(found)
         if found is None or self._other_list:
             return None
         self._has_floor = found.vote.floor is not None
@@ -56,6 +58,17 @@ class VoteFile:
                 f"{self._path} belongs to a group of {', '.join(former)}, but {self._group.keys}Peers has {', '.join(listed)}: "
                 "a change must keep a majority of both lists, or committed messages may be lost. Start with the former ids, or join "
                 "with an empty store. To found a new group on this log, remove the file, and give all other voters empty stores"
+            )
+
+    def _check_caught_up(self, found: _Content) -> None:
+        """A member below its floor may only go back. Each further change could remove one more of those that have all that was committed,
+        and an id that is in both lists may have an empty store by now."""
+        listed = sorted(self._group.addresses)
+        if found.vote.floor is not None and listed != found.former:
+            members = ", ".join(found.members or ())
+            raise StoreMismatch(
+                f"{self._path} shows that this voter has not caught up in the group of {members}, but {self._group.keys}Peers has "
+                f"{', '.join(listed)}: this change may lose committed messages. Start the group with {members} until all have caught up"
             )
 
     async def settle(self) -> None:

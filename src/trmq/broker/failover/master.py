@@ -78,7 +78,7 @@ class ElectedMaster(MasterRole):
             self._pause_log(False)
 
     def _pause_log(self, paused: bool) -> None:
-        """A successor wins only with the whole log. So timers, checks and acks wait during a transfer, for one election timeout at most."""
+        """A successor needs the whole log. So timers, checks, pops and acks wait for the transfer, at most one election timeout."""
         if paused:
             self._resumed = trio.Event()
         else:

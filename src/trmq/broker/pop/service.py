@@ -102,7 +102,9 @@ class Pops:
     # --- for requests
 
     def check(self) -> None:
-        """Raises `Held` or `RemoteProtocolError` unless the leases are known."""
+        """Raises `Held` or `RemoteProtocolError` unless the leases are known, and the log does not pause."""
+        if self.store.paused is not None:
+            raise Held(self.store.paused)
         if self._serving:
             return
         if trio.current_time() < self._loading_until:
