@@ -1,4 +1,4 @@
-"""The pytest plugin: the fixtures `trmq_broker` and `trmq_session_broker`, and the marker `trmq_broker`.
+"""The pytest plugin: the fixtures `trmq_broker`, `trmq_session_broker` and `trmq_failed_checks`, and the marker `trmq_broker`.
 
 Every pytest run in the environment loads this module. So it imports the rest of trmq only when a test asks for a broker.
 It must also load under pytest 6 and an old pluggy.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Generator, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 
 _REPORTED: WeakSet[Exception] = WeakSet()
 """The crashes that have failed a test, and need no second report when the broker stops."""
-failed_asserts: list[Exception] = []
-"""Those that `with message:` and `serve` have seen since the last phase ended."""
+_FAILED_CHECKS: list[BaseException] = []
+"""Those that `with message:` and `serve` have seen since the last report, in any thread."""
 phase: object = None
 """A new object for each setup, call and teardown of a test. None outside a run."""
 
@@ -59,6 +59,12 @@ def trmq_session_broker() -> Iterator[RunningBroker]:
     yield from _running({})
 
 
+@pytest.fixture
+def trmq_failed_checks() -> list[BaseException]:
+    """The checks that have failed in a handler or in `with message:`. A test that expects one takes it out of this list."""
+    return _FAILED_CHECKS
+
+
 def _running(options: dict[str, Any]) -> Iterator[RunningBroker]:
     from trmq.testing import BrokerCrashed, broker
 
@@ -71,31 +77,49 @@ def _running(options: dict[str, Any]) -> Iterator[RunningBroker]:
                 raise
 
 
-@contextmanager
-def _new_phase() -> Iterator[None]:
-    """A failed `assert` fails the phase, also if it ended in another thread or in a `serve` that goes on."""
-    global phase
-    phase = object()
-    try:
-        yield
-    finally:
-        errors = [failed_asserts.pop(0) for _ in range(len(failed_asserts))]  # other threads may append meanwhile
-    if errors:
-        errors[0].add_note("this failed in a handler or in `with message:`; a test that expects it needs raise_errors=True")
+def _leaves(error: BaseException) -> list[BaseException]:
+    return [leaf for each in error.exceptions for leaf in _leaves(each)] if isinstance(error, BaseExceptionGroup) else [error]
+
+
+def _is_check(error: BaseException) -> bool:
+    return isinstance(error, (AssertionError, pytest.fail.Exception)) and not isinstance(error, pytest.xfail.Exception)
+
+
+def record(error: BaseException) -> None:
+    """Every error that leaves a `with message:` block comes here, whatever happens to it afterwards."""
+    if any(map(_is_check, _leaves(error))):
+        _FAILED_CHECKS.append(error)
+
+
+def is_failed_check(error: BaseException) -> bool:
+    """False for a group that also has a cancellation or Ctrl-C, which nobody may suppress."""
+    leaves = _leaves(error)
+    return any(map(_is_check, leaves)) and all(isinstance(leaf, Exception) or _is_check(leaf) for leaf in leaves)
+
+
+def pytest_runtest_makereport(call: pytest.CallInfo[None]) -> None:
+    """A failed check takes the place of a pass or a skip. This runs after pytest has read the result of a `unittest` case."""
+    errors = [_FAILED_CHECKS.pop(0) for _ in range(len(_FAILED_CHECKS))]  # other threads may append meanwhile
+
+    def fail() -> None:
+        errors[0].add_note("this failed in a handler or in `with message:`; a test that expects it needs the fixture trmq_failed_checks")
         raise errors[0]
 
+    if errors and (call.excinfo is None or call.excinfo.errisinstance(pytest.skip.Exception)):
+        call.excinfo = call.from_call(fail, call.when).excinfo
 
-def _around_fixtures() -> Generator[None, None, None]:
-    with _new_phase():
-        yield
+
+def _new_phase() -> Generator[None, None, None]:
+    global phase
+    phase = object()
+    yield
 
 
 def _around_test(item: pytest.Item) -> Generator[None, None, None]:
     """A crash of its broker fails the test itself. It is probably the cause of any other failure."""
     _check_marker(item)
     try:
-        with _new_phase():
-            yield
+        yield from _new_phase()
     finally:
         if (kind := getattr(sys.modules.get("trmq.testing"), "RunningBroker", None)) is not None:
             for value in (getattr(item, "funcargs", None) or {}).values():
@@ -105,7 +129,7 @@ def _around_test(item: pytest.Item) -> Generator[None, None, None]:
 
 with suppress(TypeError):  # pluggy before 1.1 has no such wrappers; the fixtures work without them
     pytest_runtest_call = pytest.hookimpl(wrapper=True)(_around_test)
-    pytest_runtest_setup = pytest_runtest_teardown = pytest.hookimpl(wrapper=True)(_around_fixtures)
+    pytest_runtest_setup = pytest_runtest_teardown = pytest.hookimpl(wrapper=True)(_new_phase)
 
 
 def _check_marker(item: pytest.Item) -> None:

@@ -1,4 +1,4 @@
-"""What the pytest plugin does with an `assert` that fails in a handler or in `with message:`."""
+"""What the pytest plugin does with a check that fails in a handler or in `with message:`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from source_tree import ROOT
 
 CASES = """
-import asyncio, contextlib, queue, threading, pytest, trmq.aio, trmq.sync
+import asyncio, contextlib, queue, threading, unittest, pytest, trio, trmq.aio, trmq.sync
 
 @pytest.fixture(scope="module")
 def mq(trmq_session_broker):
@@ -61,12 +61,82 @@ def bad_teardown(bad):
 
 def test_error_in_teardown(bad_teardown): pass
 
+def test_failed_after_its_ack(bad):
+    bad.ack()
+    check_unseen(bad)
+
 def test_failed_unseen(bad):
     check_unseen(bad)
 
-def test_passed_with_raise_errors(mq):
+def test_passed_as_it_expects_the_failure(mq, trmq_failed_checks):
     with opened(mq, "expected", raise_errors=True) as consumer:
         check_unseen(consumer.receive(timeout=60))
+    assert isinstance(trmq_failed_checks.pop(), AssertionError)
+
+def test_failed_before_a_skip(bad):
+    check_unseen(bad)
+    pytest.skip("later")
+
+class Case(unittest.TestCase):
+    @pytest.fixture(autouse=True)
+    def keep(self, bad):
+        self.bad = bad
+    def test_failed_before_a_skip_of_unittest(self):
+        check_unseen(self.bad)
+        self.skipTest("later")
+
+@pytest.mark.xfail(strict=True)
+def test_xfail_by_its_marker(bad):
+    check_unseen(bad)
+
+def test_xfail_in_the_block(bad):
+    with bad:
+        pytest.xfail("no check")
+
+def by_assert():
+    assert False
+
+def by_fail():
+    pytest.fail("wrong")
+
+def by_raises():
+    with pytest.raises(ValueError):
+        pass
+
+def by_group():
+    raise BaseExceptionGroup("tasks", [pytest.fail.Exception("wrong"), ValueError()])
+
+def test_failed_beside_ctrl_c(bad):
+    with contextlib.suppress(BaseExceptionGroup), bad:
+        raise BaseExceptionGroup("tasks", [AssertionError(), KeyboardInterrupt()])
+
+def serve_in(face, namesrv, topic, handle, **options):
+    options |= dict(group=topic, from_where="first", concurrency=1)
+    async def handle_async(message):
+        handle(message)
+    async def main(connect):
+        async with connect(namesrv) as mq:
+            await mq.serve(topic, handle_async, **options)
+    with contextlib.suppress(BaseException):
+        if face == "sync":
+            with trmq.sync.connect(namesrv) as mq:
+                mq.serve(topic, handle, **options)
+        elif face == "aio":
+            asyncio.run(main(trmq.aio.connect))
+        else:
+            trio.run(main, trmq.connect)
+
+@pytest.mark.parametrize("face", ["trio", "aio", "sync"])
+@pytest.mark.parametrize("how, raise_errors", [(by_assert, True), (by_fail, False), (by_raises, True), (by_group, False)])
+def test_failed_in_a_thread(mq, trmq_session_broker, face, how, raise_errors):
+    topic = trmq_session_broker.unique("thread")
+    mq.producer().send(topic, b"bad")
+    args = (face, trmq_session_broker.namesrv, topic, lambda message: how())
+    thread = threading.Thread(target=serve_in, args=args, kwargs=dict(raise_errors=raise_errors), daemon=True)
+    thread.start()
+    thread.join(60)
+    if thread.is_alive():
+        pytest.exit("serve went on")
 
 def test_failed_in_its_own_serve(mq):
     def handle(message):
@@ -74,33 +144,25 @@ def test_failed_in_its_own_serve(mq):
     mq.producer().send("own", b"bad")
     mq.serve("own", handle, group="own", from_where="first")
 
-@pytest.fixture(scope="module", params=["sync", "aio"])
+@pytest.fixture(scope="module", params=["trio", "aio", "sync"])
 def served(mq, trmq_session_broker, request):
     def handle(message):
-        message.ack()
         seen.put(message.body)
-        assert message.body == b"good"
-    async def handle_async(message):
-        await message.ack()
-        seen.put(message.body)
-        assert message.body == b"good"
-    async def serve_async():
-        async with trmq.aio.connect(trmq_session_broker.namesrv) as other:
-            await other.serve(topic, handle_async, **options)
-    def serve():
-        mq.serve(topic, handle, **options) if topic == "sync" else asyncio.run(serve_async())
+        if message.reconsume_times == 0:
+            {b"good": lambda: None, b"bad": by_assert, b"fail": by_fail}[message.body]()
     def send(body):
         mq.producer().send(topic, body)
-        assert seen.get(timeout=20) == body
+        while seen.get(timeout=20) != body:
+            pass
     seen, topic = queue.Queue(), request.param
-    options = dict(group=topic, from_where="first", concurrency=1)
     mq.admin.create_topic(topic, queues=1)
-    threading.Thread(target=serve, daemon=True).start()
+    threading.Thread(target=serve_in, args=(topic, trmq_session_broker.namesrv, topic, handle), daemon=True).start()
     send(b"good")
     return send
 
-def test_failed_in_a_shared_serve(served):
-    served(b"bad")
+@pytest.mark.parametrize("body", [b"bad", b"fail"])
+def test_failed_in_a_shared_serve(served, body):
+    served(body)
     served(b"good")
 
 def test_passed_in_that_serve(served):
@@ -115,7 +177,8 @@ def test_each_case_ends_as_its_name_says(tmp_path: Path) -> None:
     environment |= {"PYTHONPATH": str(ROOT / "src"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     command = [sys.executable, "-m", "pytest", "-p", "trmq.pytest_plugin", "-rA", "--tb=short"]
     out = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=240).stdout
-    ends = {(name, end.lower()) for end, name in re.findall(r"(?m)^(PASSED|FAILED|ERROR) test_cases.py::(\w+)", out)}
+    ends = {(name, end.lower()) for end, name in re.findall(r"(?m)^(PASSED|FAILED|ERROR|XFAIL) test_cases.py::(?:Case::)?(\w+)", out)}
     expected = {(name, name.split("_")[1]) for name in re.findall(r"def (test_\w+)", CASES)}
     assert ends == expected | {("test_error_in_teardown", "passed")}, out
     assert "WENT ON" not in out
+    assert "Empty" not in out, "a shared serve has ended"

@@ -32,6 +32,7 @@ else:
 
 logger = logging.getLogger("trmq.client")
 
+_PLUGIN = "trmq.pytest_plugin"
 OPEN, DECIDED, LINED_UP = 0, 1, 2
 """The states of a delivery. One that is lined up waits in `serve` for an earlier message with its key."""
 
@@ -109,38 +110,34 @@ class Delivery(Received, Generic[V]):
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool:
-        if self.state != OPEN:
-            if not isinstance(error, Exception) or self.owner.raise_errors:
-                return False
-            logger.warning("the handler of %r failed after its ack, nack or put_back; that decision stands", self, exc_info=error)
-            return not _fails_test(error)
         if error is None:
-            self.state = DECIDED
-            self.owner.acked(self)
+            if self.state == OPEN:
+                self.state = DECIDED
+                self.owner.acked(self)
             return False
-        self.state = DECIDED
-        if isinstance(error, Exception):
-            if self.owner.raise_errors:
+        if pytest_phase() is not None:
+            sys.modules[_PLUGIN].record(error)
+        check = is_failed_check(error)  # it is raised: if its loop went on, the test could wait for ever
+        failed = check or isinstance(error, Exception)
+        logged = failed and not self.owner.raise_errors
+        if self.state == OPEN:
+            self.state = DECIDED
+            if logged:
+                logger.warning("handling %r failed; %s", self, self.owner.after_failure(self), exc_info=error)
+            if failed:
                 self.owner.nacked(self, 0)
-                return False
-            logger.warning("handling %r failed; %s", self, self.owner.after_failure(self), exc_info=error)
-            self.owner.nacked(self, 0)
-            return not _fails_test(error)
-        self.owner.abandoned(self)
-        return False
+            else:
+                self.owner.abandoned(self)
+        elif logged:
+            logger.warning("the handler of %r failed after its ack, nack or put_back; that decision stands", self, exc_info=error)
+        return logged and not check
 
 
 def pytest_phase() -> object:
     """The setup, call or teardown that the pytest plugin runs now, or None."""
-    return getattr(sys.modules.get("trmq.pytest_plugin"), "phase", None)
+    return getattr(sys.modules.get(_PLUGIN), "phase", None)
 
 
-def is_failed_assert(error: Exception) -> bool:
-    return isinstance(error, AssertionError) or (isinstance(error, ExceptionGroup) and error.subgroup(AssertionError) is not None)
-
-
-def _fails_test(error: Exception) -> bool:
-    """Under the plugin a failed `assert` is recorded and raised. If its loop went on, the test could wait for ever."""
-    if fails := pytest_phase() is not None and is_failed_assert(error):
-        sys.modules["trmq.pytest_plugin"].failed_asserts.append(error)
-    return fails
+def is_failed_check(error: BaseException) -> bool:
+    """Whether the pytest plugin runs a test, and this is a failed `assert`, `pytest.fail` or `pytest.raises`."""
+    return pytest_phase() is not None and bool(sys.modules[_PLUGIN].is_failed_check(error))

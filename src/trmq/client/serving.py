@@ -13,7 +13,7 @@ import trio
 from trmq.errors import ConfigError
 
 from .consumer import Consumer
-from .delivery import DECIDED, LINED_UP, OPEN, Delivery, is_failed_assert, pytest_phase
+from .delivery import DECIDED, LINED_UP, OPEN, Delivery, is_failed_check, pytest_phase
 from .scopes import find_error
 
 Handler = Callable[[Delivery], Awaitable[object]]
@@ -96,9 +96,9 @@ async def _handle(consumer: Consumer, handler: Handler, message: Delivery) -> No
     except (KeyboardInterrupt, SystemExit):
         consumer.stop()  # no other worker begins another message now
         raise
-    except Exception as error:
+    except BaseException as error:
         shared_by_tests = pytest_phase() not in (None, consumer.opened_in)
-        if consumer.raise_errors or not (shared_by_tests and is_failed_assert(error)):
+        if consumer.raise_errors or not (shared_by_tests and is_failed_check(error)):
             raise
 
 
