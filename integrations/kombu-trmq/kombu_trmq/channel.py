@@ -10,7 +10,6 @@ from __future__ import annotations
 import threading
 from collections import OrderedDict
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -43,7 +42,10 @@ class Unacked(NamedTuple):
 
 
 class Channel(virtual.Channel):
-    """One thread takes the messages, and any thread may ack them."""
+    """One thread takes the messages. Any thread may ack them, cancel a consumer, or close the channel.
+
+    The session's lock guards the subscriptions and the feeds. It is taken before the channel's lock, which guards the decisions.
+    """
 
     def __init__(self, connection: Any, **options: Any) -> None:
         super().__init__(connection, **options)
@@ -95,8 +97,9 @@ class Channel(virtual.Channel):
             self.queue_unbind(queue, exchange, routing_key, arguments)
         self.state.queue_bindings_delete(queue)
         self._session.temporary.discard(queue)
-        for feed in self._session.listeners.pop(queue, {}).values():
-            feed.close()
+        with self._session.lock:  # `deliver_one` must not take from a closed feed
+            for feed in self._session.listeners.pop(queue, {}).values():
+                feed.close()
 
     def _has_queue(self, queue: str, **options: Any) -> bool:
         return queue in self._session.temporary or self._session.cluster.exists(self._topic(queue))
@@ -148,8 +151,11 @@ class Channel(virtual.Channel):
         self._session.bell.ring()
 
     def basic_cancel(self, consumer_tag: str) -> None:
-        if (subscription := self._subscriptions.pop(consumer_tag, None)) is not None:
-            self._leave(subscription.queue)
+        if consumer_tag in self._subscriptions:  # a closed channel has none, and no session
+            session = self._session
+            with session.lock:
+                if (subscription := self._subscriptions.pop(consumer_tag, None)) is not None:
+                    session.release(subscription.queue)
 
     def basic_get(self, queue: str, no_ack: bool = False, **options: Any) -> Any:
         self._polled.add(queue)
@@ -162,19 +168,25 @@ class Channel(virtual.Channel):
         self.qos.prefetch_count = prefetch_count
         self._session.bell.ring()
 
-    def deliver_one(self) -> bool:
+    def deliver_one(self, session: Session) -> bool:
         """Call one consumer with a message that has arrived, if the prefetch limit allows it. The queues take turns."""
+        with session.lock:  # nobody may leave the group between taking a message and holding it
+            taken = self._take_one(session)
+        if taken is not None:
+            subscription, message = taken
+            subscription.callback(message)
+        return taken is not None
+
+    def _take_one(self, session: Session) -> tuple[Subscription, Any] | None:
         limit = self.qos.prefetch_count
         for tag, subscription in list(self._subscriptions.items()):
             if limit and len(self._unacked) >= limit and not subscription.no_ack:
                 continue
-            for feed in self._session.feeds(subscription.queue):
+            for feed in session.feeds(subscription.queue):
                 if (item := feed.take()) is not None:
-                    with suppress(KeyError):  # another thread has cancelled it
-                        self._subscriptions.move_to_end(tag)  # never absent: an ack in another thread would leave the group
-                    subscription.callback(self._accept(subscription.queue, subscription.no_ack, *item))
-                    return True
-        return False
+                    self._subscriptions.move_to_end(tag)  # never absent: an ack reads the table without the lock
+                    return subscription, self._accept(subscription.queue, subscription.no_ack, *item)
+        return None
 
     def _accept(self, queue: str, no_ack: bool, envelope: Envelope, delivery: trmq.sync.Delivery | None) -> Any:
         message = self.Message(envelope, channel=self)
@@ -215,10 +227,11 @@ class Channel(virtual.Channel):
         with self._lock:
             if (unacked := self._unacked.get(tag)) is None:
                 return None
+            session = self._session  # without this message, another thread can close the channel
             result = decide(unacked.delivery)
             del self._unacked[tag]
-        self._session.bell.ring()
-        self._leave(unacked.queue)
+        session.bell.ring()
+        session.release(unacked.queue)
         return result
 
     # --- the end
@@ -229,28 +242,15 @@ class Channel(virtual.Channel):
     def holds(self, queue: str) -> bool:
         return any(one.queue == queue for one in list(self._unacked.values()))
 
-    def _is_taken(self, queue: str) -> bool:
-        return any(channel.takes(queue) for channel in list(self.connection.channels))
-
-    def _leave(self, queue: str) -> None:
-        """A cancelled consumer stays in its group until its messages are decided. Otherwise a stopping worker's tasks would run twice."""
-        if self._is_taken(queue):  # the usual ack must not wait for the lock, which is held during network calls
-            return
-        with self._session.lock:
-            if self._is_taken(queue):
-                return
-            if any(channel.holds(queue) for channel in list(self.connection.channels)):
-                self._session.pass_on(queue)
-            else:
-                self._session.leave(queue)
-
     def close(self) -> None:
         if not self.closed and self.connection is not None and self.connection.owns_session:
-            self.basic_recover()
-            queues = self._polled | {one.queue for one in self._subscriptions.values()}
-            self._polled, self._subscriptions = set(), OrderedDict()
-            for queue in queues:
-                self._leave(queue)
+            session = self._session
+            with session.lock:  # a message that was taken after the requeue would never be decided
+                self.basic_recover()
+                queues = self._polled | {one.queue for one in self._subscriptions.values()}
+                self._polled, self._subscriptions = set(), OrderedDict()
+                for queue in queues:
+                    session.release(queue)
         super().close()
 
 

@@ -5,16 +5,21 @@ from __future__ import annotations
 import os
 import threading
 from contextlib import ExitStack
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from .cluster import Cluster
 from .feed import Bell, Feed, QueueFeed, SharedFeed
 
+if TYPE_CHECKING:
+    from .channel import Channel
+
 
 class Session:
-    def __init__(self, namesrv: list[str], prefix: str, options: dict[str, Any]) -> None:
+    def __init__(self, namesrv: list[str], prefix: str, options: dict[str, Any], channels: list[Channel]) -> None:
         self.process_id, self.prefix = os.getpid(), prefix
         self._namesrv, self._options = namesrv, options
+        self._channels = channels
+        """The transport's own list."""
         self.cluster = Cluster(namesrv, options)
         self.bell = Bell()
         self.lock = threading.RLock()
@@ -35,6 +40,21 @@ class Session:
         else:
             self.consumers[queue] = QueueFeed(self.bell, self.cluster, topic)
 
+    def _is_taken(self, queue: str) -> bool:
+        return any(channel.takes(queue) for channel in list(self._channels))
+
+    def release(self, queue: str) -> None:
+        """A cancelled consumer stays in its group until its messages are decided. Otherwise a stopping worker's tasks would run twice."""
+        if self._is_taken(queue):  # the usual ack must not wait for the lock, which is held during network calls
+            return
+        with self.lock:
+            if self._is_taken(queue):
+                return
+            if any(channel.holds(queue) for channel in list(self._channels)):
+                self.pass_on(queue)
+            else:
+                self.leave(queue)
+
     def pass_on(self, queue: str) -> None:
         with self.lock:
             if (feed := self.consumers.get(queue)) is not None:
@@ -47,7 +67,8 @@ class Session:
                 feed.leave(self.bell)
 
     def close(self) -> None:
-        with ExitStack() as stack:
+        with self.lock, ExitStack() as stack:
+            stack.callback(self.consumers.clear)  # a late ack finds nothing to leave
             stack.callback(self.bell.close)
             stack.callback(self.cluster.close)
             for queue in self.listeners.keys() | self.consumers.keys():

@@ -52,7 +52,8 @@ class Transport(virtual.Transport):
             client, inherited = self.client, self._session
             places = [(client.hostname or "localhost", client.port), *((url.hostname, url.port) for url in map(urlsplit, client.alt))]
             namesrv = list(dict.fromkeys(f"{host}:{port or PORT}" for host, port in places))
-            self._session = Session(namesrv, (client.virtual_host or "").strip("/") or "kombu", client.transport_options)
+            prefix = (client.virtual_host or "").strip("/") or "kombu"
+            self._session = Session(namesrv, prefix, client.transport_options, self.channels)
             if inherited is not None:  # the declarations stay valid
                 self._session.temporary, self._session.listeners = inherited.temporary, {queue: {} for queue in inherited.listeners}
                 self._hub = None
@@ -78,8 +79,9 @@ class Transport(virtual.Transport):
 
     def _deliver_one(self) -> bool:
         self._turn += 1
-        start = self._turn % max(1, len(self.channels))
-        return any(channel.deliver_one() for channel in self.channels[start:] + self.channels[:start])
+        session, channels = self.session, list(self.channels)
+        start = self._turn % max(1, len(channels))
+        return any(channel.deliver_one(session) for channel in channels[start:] + channels[:start])
 
     def drain_events(self, connection: Any, timeout: float | None = None) -> None:
         """Deliver one message. Raises `TimeoutError` (which is `socket.timeout`) if none comes in time."""
