@@ -117,6 +117,18 @@ def test_after_a_close_only_the_unacked_messages_come_again(trmq_broker: trmq.te
     assert [inbox.next().payload, inbox.next().payload] == ["unacked", "last"]
 
 
+def test_a_connection_that_closes_a_channel_requeues_each_message_once(
+    trmq_broker: trmq.testing.RunningBroker, connection: Connection
+) -> None:
+    publish(connection, 1, 2, "acked")
+    with connect(trmq_broker) as other:
+        inbox = Inbox(other, channel=other.channel())
+        [inbox.next() for _ in range(3)][-1].ack()
+    publish(connection, "last")
+    inbox = Inbox(connection)
+    assert [inbox.next().payload for _ in range(3)] == [1, 2, "last"]
+
+
 def test_a_cancelled_consumer_leaves_its_group_after_its_last_ack(connection: Connection, mq: trmq.sync.Client) -> None:
     publish(connection, 1, 2)
     inbox = Inbox(connection)

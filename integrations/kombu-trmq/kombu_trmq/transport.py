@@ -69,6 +69,8 @@ class Transport(virtual.Transport):
     def close_connection(self, connection: Any) -> None:
         try:
             self.unregister_from_event_loop(connection, self._hub)
+            for channel in list(self.channels):  # kombu would unlist it first, and the session would not see its unacked messages
+                channel.close()
             super().close_connection(connection)
         finally:
             if self.owns_session:
