@@ -86,8 +86,8 @@ def _is_check(error: BaseException) -> bool:
 
 
 def record(error: BaseException) -> None:
-    """Every error that leaves a `with message:` block comes here, whatever happens to it afterwards."""
-    if any(map(_is_check, _leaves(error))):
+    """Every error that leaves a `with message:` block comes here, whatever happens to it afterwards. Nested blocks bring it twice."""
+    if any(map(_is_check, _leaves(error))) and error not in _FAILED_CHECKS:
         _FAILED_CHECKS.append(error)
 
 

@@ -73,6 +73,11 @@ def test_passed_as_it_expects_the_failure(mq, trmq_failed_checks):
         check_unseen(consumer.receive(timeout=60))
     assert isinstance(trmq_failed_checks.pop(), AssertionError)
 
+def test_passed_as_it_expects_one_failure_of_two_blocks(bad, trmq_failed_checks):
+    with pytest.raises(AssertionError), bad, bad:
+        assert False
+    trmq_failed_checks.pop()
+
 def test_failed_before_a_skip(bad):
     check_unseen(bad)
     pytest.skip("later")
