@@ -5,7 +5,7 @@ Source: `FilterAPI`, `MessageFilter`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 
 import attrs
 
@@ -30,7 +30,7 @@ class Filter:
 
     codes: frozenset[int] | None = None
     """The accepted tags codes. The store finds them in the consume queue, and reads no record for this stage."""
-    accepts: Callable[[memoryview], bool] | None = None
-    """Decides by the whole record, as a filter on properties (SQL92) must."""
+    accepts: Callable[[Sequence[memoryview]], Iterable[bool]] | None = None
+    """Decides for each of some whole records, as a filter on properties (SQL92) must."""
     cost: int = 10
     """The work of `accepts` for each KiB of a record, in about half microseconds. A pull ends early when it has worked enough."""

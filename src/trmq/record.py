@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import struct
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from .errors import CorruptRecord
 from .message import BORN_HOST_V6, HOST_V4_SIZE, HOST_V6_SIZE, HOSTS_V6, STORE_HOST_V6, StoredMessage, decode_host, decode_properties
@@ -43,6 +43,9 @@ BORN_HOST_AT = 48
 STORE_TIME_END = BORN_HOST_AT + HOST_V6_SIZE + 8
 """Every record has its store time within this many bytes."""
 _PREFIX = struct.Struct(">II")
+_BODY_AT, _V2_BYTE = HEAD_V4.size, MAGIC_V2 & 0xFF
+_kind_and_body_size = struct.Struct(">7xB31xB44xI").unpack_from
+"""The low bytes of magic and sysFlag, and bodyLen if both hosts are IPv4."""
 
 
 def record_size(
@@ -144,16 +147,21 @@ def decode_record(
     )
 
 
-def properties_of(record: memoryview) -> memoryview | None:
-    """The encoded properties of exactly one record, without a copy of its body. None if its lengths do not add up."""
-    if len(record) < FIXED_SIZE:
-        return None
-    hosts = record[SYS_FLAG_AT + 3]
-    at = HEADS[bool(hosts & BORN_HOST_V6), bool(hosts & STORE_HOST_V6)].size
-    at += int.from_bytes(record[at - 4 : at])
-    width = 2 if record[7] == MAGIC_V2 & 0xFF else 1
-    at += width + int.from_bytes(record[at : at + width]) + 2
-    return record[at:] if at + int.from_bytes(record[at - 2 : at]) == len(record) else None
+def properties_of(records: Iterable[memoryview]) -> list[bytes]:
+    """The encoded properties of each record, with 0x02 before them. Empty for a record whose lengths do not add up."""
+    found = []
+    for record in records:
+        try:
+            magic, hosts, body_size = _kind_and_body_size(record)
+            at = _BODY_AT + body_size
+            if hosts & HOSTS_V6:
+                at = HEADS[bool(hosts & BORN_HOST_V6), bool(hosts & STORE_HOST_V6)].size
+                at += int.from_bytes(record[at - 4 : at])
+            at += record[at] + 3 if magic != _V2_BYTE else record[at] * 256 + record[at + 1] + 4
+            found.append(b"\x02" + record[at:] if at + record[at - 2] * 256 + record[at - 1] == len(record) else b"")
+        except (IndexError, struct.error):
+            found.append(b"")
+    return found
 
 
 def store_time(front: memoryview) -> int | None:

@@ -116,9 +116,19 @@ def test_properties_are_found_in_each_form_of_record(others: int, host: bytes, t
         body = "\x02a\x01ü\x02".encode()
         return memoryview(encode_record(topic=topic, body=body, properties=properties.encode(), born_host=host, store_host=host, **fields))
 
-    assert all(accepts(record(text)) for text in ("a\x01ü", "b\x011\x02a\x01ü\x02", "a\x01x\x02a\x01ü\x02"))
-    assert not any(accepts(record(text)) for text in ("", "ba\x01ü\x02", "b\x01a\x01ü\x02", "a\x01üü\x02", "a\x01\x02"))
-    assert accepts(record("b\x011")[:-1]), "the consumer must see a damaged record, to report it"
+    selected = [record(text) for text in ("a\x01ü", "b\x011\x02a\x01ü\x02", "a\x01x\x02a\x01ü\x02")]
+    rejected = [record(text) for text in ("", "ba\x01ü\x02", "b\x01a\x01ü\x02", "a\x01üü\x02", "a\x01\x02")]
+    assert list(accepts(selected + rejected)) == [True] * 3 + [False] * 5
+    damaged = [record("b\x011")[:end] for end in range(len(record("b\x011")))]
+    assert all(accepts(damaged)), "the consumer must see a damaged record, to report it"
+    assert list(accepts([rejected[1], damaged[-1], rejected[2], selected[0]])) == [False, True, False, True]
+
+
+async def test_an_expression_without_names_selects_all_or_nothing(autojump_clock: MockClock) -> None:
+    async with running(enable_property_filter=True) as lab:
+        client = await lab.client()
+        await fill(client, 3)
+        assert [offsets(await pull(client, text)) for text in ("1 = 1", "1 = 2")] == [[0, 1, 2], []]
 
 
 async def test_different_subscriptions_are_logged_and_counted(autojump_clock: MockClock, caplog: pytest.LogCaptureFixture) -> None:

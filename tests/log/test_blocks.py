@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from log.store_world import Machine, everything, put, serving
-from trmq.errors import Unreadable
+from trmq.errors import CorruptRecord, Unreadable
 from trmq.log import StoreConfig
 from trmq.log.blocks import BLOCK_BYTES
 from trmq.log.checksums import KeptChecksums
@@ -72,3 +72,17 @@ async def test_a_page_that_cannot_be_read_costs_only_what_is_in_it(autojump_cloc
         assert service.store.pull("A", 0, 0, 10, 1 << 20).count == 10
         for start, count in (8, 5), (5, 12), (0, 32):  # near each other, or out of blocks
             assert service.store.pull("A", 1, start, count, 1 << 20).count == count
+
+
+async def test_each_batch_of_a_queue_is_read_with_one_call(autojump_clock: object) -> None:
+    async with serving(Machine(), WIDE) as service:
+        places = [put(service, "A", 0, body(number)) for number in range(5)]
+        put(service, "A", 1, bytes(3 * BLOCK_BYTES))
+        places += [put(service, "A", 0, body(number)) for number in range(5)]
+        service.store.commit()
+        log, starts, sizes = service.store.log, [place.phy_offset for place in places], [place.size for place in places]
+        single = [log.read(start, size) or b"" for start, size in zip(starts, sizes, strict=True)]
+        assert log.blocks.records(starts, sizes, sum(sizes), log.max_phy) == [b"".join(single[:5]), b"".join(single[5:])]
+        assert log.blocks.records(starts, sizes, sum(sizes), log.max_phy, merged=False) == single
+        with pytest.raises(CorruptRecord):
+            log.blocks.records([starts[0], log.max_phy, starts[2]], sizes[:3], sum(sizes[:3]), log.max_phy, merged=False)

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from trmq.errors import LocalProtocolError, RemoteProtocolError
 from trmq.wire.codes import ResponseCode
-from trmq.wire.command import Command, encode_request, encode_response, pull_answer, send_ok
+from trmq.wire.command import Command, encode_request, encode_response, plain_ok, pull_answer, send_ok
 from trmq.wire.frame import BLOCK_BYTES, FrameDecoder
 from trmq.wire.headers import Header
 from trmq.wire.headers.pull import PullMessage, PullMessageResponse, SearchOffset
@@ -337,3 +337,9 @@ def test_few_headers_with_many_fields_are_decoded_at_once() -> None:
         counts.append(len(decoder.feed(b"")))
     assert max(counts) <= 20
     assert sum(counts) == 250
+
+
+@given(INT32, st.sampled_from([0, 1]))
+def test_the_plain_answer_has_the_bytes_of_the_general_form(opaque: int, serialize: int) -> None:
+    request = Command(1, opaque, serialize=serialize)
+    assert plain_ok(request) == encode_response(request, ResponseCode.SUCCESS)

@@ -225,8 +225,9 @@ class OffsetTable:
     def query(self, group: str, topic: str, queue_id: int) -> int | None:
         """The pending reset, or else the committed offset. None if the group never committed."""
         key = f"{topic}@{group}"
-        reset = self.resets.get(key, {}).get(queue_id)
-        return reset if reset is not None else self.table.get(key, {}).get(queue_id)
+        if self.resets and (reset := self.resets.get(key, {}).get(queue_id)) is not None:
+            return reset
+        return None if (queues := self.table.get(key)) is None else queues.get(queue_id)
 
     def commit_pull(self, group: str, topic: str, queue_id: int, offset: int) -> None:
         key = f"{topic}@{group}"

@@ -5,18 +5,22 @@ Source: ref:features#4; `ExpressionMessageFilter`. Apache's Bloom filter only sa
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
+from operator import not_, or_
 
 from trmq.errors import RemoteProtocolError
 from trmq.message import decode_properties
 from trmq.message_filter import SQL92, Filter
 from trmq.record import properties_of
-from trmq.sql92 import BadSelector, read_selector
+from trmq.sql92 import BadSelector, Selector, read_selector
 from trmq.wire.codes import ResponseCode
 
 SHORT_CHARS_MAX = 200
 SEARCHED_NAMES_MAX = 8
 """Up to this many properties are searched one by one. That is faster than decoding all."""
+VERDICTS_MAX, VERDICT_BYTES_MAX = 32, 128
+"""How many results a filter keeps, and how long the values of one may be."""
 RECORD_COST = 8
 """The work to read a record, in operators."""
 
@@ -34,27 +38,44 @@ def switched_off(kind: str) -> RemoteProtocolError:
     return RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
 
 
+class _Verdicts(dict[tuple[bytes, ...], bool]):
+    """Whether the selector is true for these values of its names. An empty value is a missing one.
+
+    Filters mostly ask for properties with few values, such as a region. So some results are kept."""
+
+    def __init__(self, selector: Selector) -> None:
+        self._value, self._names = selector.value, selector.names
+
+    def __missing__(self, row: tuple[bytes, ...]) -> bool:
+        verdict = self._value({name: one.decode("utf-8", "replace") for name, one in zip(self._names, row, strict=True) if one}) is True
+        if len(self) < VERDICTS_MAX and sum(map(len, row)) <= VERDICT_BYTES_MAX:
+            self[row] = verdict
+        return verdict
+
+
 def _compile(expression: str) -> Filter:
     try:
-        value, names, cost = read_selector(expression)
+        value, names, cost = selector = read_selector(expression)
     except BadSelector as error:
         raise RemoteProtocolError(f"the SQL92 filter is refused {error}", ResponseCode.SUBSCRIPTION_PARSE_FAILED) from None
-    marks = [(name, f"\x02{name}\x01".encode()) for name in names]
+    marks, known = [f"\x02{name}\x01".encode() for name in names], _Verdicts(selector)
 
-    def searched(properties: memoryview) -> dict[str, str]:
-        text, found = b"".join((b"\x02", properties, b"\x02")), {}
-        for name, mark in marks:
-            if (at := text.rfind(mark)) >= 0:
-                at += len(mark)
-                if (end := text.index(2, at)) > at:
-                    found[name] = text[at:end].decode("utf-8", "replace")
-        return found
+    def searched(texts: list[bytes]) -> Iterable[bool]:
+        if len(known) == VERDICTS_MAX:
+            known.clear()
+        columns = [[text.rpartition(mark)[2].partition(b"\x02")[0] for text in texts] for mark in marks]
+        return map(known.__getitem__, zip(*columns, strict=True) if columns else [()] * len(texts))
 
-    read = searched if len(names) <= SEARCHED_NAMES_MAX else decode_properties
+    def decoded(texts: list[bytes]) -> Iterable[bool]:
+        return (value(decode_properties(text)) is True for text in texts)
 
-    def accepts(record: memoryview) -> bool:
-        properties = properties_of(record)
-        return properties is None or value(read(properties)) is True  # a damaged record passes, so that the consumer reports it
+    decide = searched if len(names) <= SEARCHED_NAMES_MAX else decoded
+
+    def accepts(records: Sequence[memoryview]) -> Iterable[bool]:
+        texts = properties_of(records)
+        if all(texts):
+            return decide(texts)
+        return map(or_, map(not_, texts), decide(texts))  # a damaged record passes, so that the consumer reports it
 
     return Filter(accepts=accepts, cost=RECORD_COST + cost + len(names) * 2 * (len(names) > SEARCHED_NAMES_MAX))
 

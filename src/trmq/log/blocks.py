@@ -7,6 +7,7 @@ between one queue's records. Whole blocks are read, and the latest are cached. O
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import pairwise
 
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import Buffer
@@ -40,15 +41,24 @@ class Blocks:
         at, data = self.last_write
         return memoryview(data) if at == start and len(data) == size else None
 
-    def records(self, starts: Sequence[int], sizes: Sequence[int], total: int, log_end: int) -> list[memoryview]:
-        """The records at these log offsets, in order, with `total` bytes together. Neighbours may share one slice. Raises `CorruptRecord`
-        for an offset where no record can be."""
+    def records(self, starts: Sequence[int], sizes: Sequence[int], total: int, log_end: int, *, merged: bool = True) -> list[memoryview]:
+        """The records at these log offsets, in order, with `total` bytes together. With `merged`, neighbours may share one slice. Raises
+        `CorruptRecord` for an offset where no record can be."""
         first, count = starts[0], len(starts)
         span = starts[-1] + sizes[-1] - first
         if span == total or span <= min(BLOCK_BYTES, count * NEAR_BYTES):
             view = self._try_read(first, span)
             if view is not None:
-                return [view] if span == total else [view[s - first : s - first + n] for s, n in zip(starts, sizes, strict=True)]
+                if span == total and merged:
+                    return [view]
+                found = [view[s - first : s - first + n] for s, n in zip(starts, sizes, strict=True)]
+                if sum(map(len, found)) == total:  # else a damaged unit points elsewhere
+                    return found
+        elif count >= MANY and span > count * SPARSE_BYTES:
+            cuts = [at for at in range(1, count) if starts[at] != starts[at - 1] + sizes[at - 1]]
+            if len(cuts) < count // 2:  # batches of one queue, far from each other
+                runs = [(starts[a:b], sizes[a:b]) for a, b in pairwise([0, *cuts, count])]
+                return [view for at, its in runs for view in self.records(at, its, sum(its), log_end, merged=merged)]
         return self._scattered(starts, sizes, log_end, in_blocks=count >= MANY and span <= count * SPARSE_BYTES)
 
     def _scattered(self, starts: Sequence[int], sizes: Sequence[int], log_end: int, *, in_blocks: bool) -> list[memoryview]:

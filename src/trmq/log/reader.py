@@ -10,12 +10,14 @@ ref:store#2.4, #3, #14 and ref:client#4. Upholds P-CQ-5, P-IDX-1, P-IDX-3, P-TIM
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cache
+from itertools import accumulate, compress
 
 from trmq.errors import CorruptRecord, Unreadable
-from trmq.host import NotInMemory
+from trmq.host import Buffer, NotInMemory
 from trmq.log.checksums import check_at, record_check
 from trmq.log.commit_log import CommitLog
 from trmq.log.config import StoreConfig
@@ -35,6 +37,8 @@ from trmq.record import STORE_TIME_END, decode_record, store_time
 FILTER_SCAN_BYTES_MAX = 16_000
 FILTER_COST_MAX = 8_000
 """A pull reads no further record when it has spent this much `Filter.cost`."""
+PART_KIB = 256
+"""A filter gets about this much of records at once, or less."""
 CANDIDATES_MAX = 64
 """Records that a query reads in one step."""
 STEP_BYTES = 256 << 10
@@ -49,6 +53,21 @@ ALL_AT_ONCE = 64
 def _offsets_and_sizes(count: int) -> struct.Struct:
     """Unpacks log offset and size, alternating, from `count` queue units."""
     return struct.Struct(">" + "qi8x" * count)
+
+
+def _candidates(
+    units: Buffer, first: int, end: int, min_phy: int, tags: frozenset[int] | None
+) -> tuple[Sequence[int], Sequence[int], Sequence[int], int]:
+    """Numbers, log offsets and sizes of the units from `first` to `end` that have one of `tags` and are not expired. The last value is
+    `end`, or the number of a lost unit before it."""
+    places = _offsets_and_sizes(end - first).unpack_from(units, first * UNIT_SIZE)
+    starts, sizes = places[::2], places[1::2]
+    if tags is None and min(starts) >= min_phy and all(sizes):
+        return range(first, end), starts, sizes, end
+    end = end if all(sizes) else first + sizes.index(0)
+    part = enumerate(UNIT.iter_unpack(units[first * UNIT_SIZE : end * UNIT_SIZE]))
+    kept = [at for at, (phy, _, code) in part if phy >= min_phy and (tags is None or code in tags)]
+    return [first + at for at in kept], [starts[at] for at in kept], [sizes[at] for at in kept], end
 
 
 class StoreReader:
@@ -142,32 +161,40 @@ class StoreReader:
     def _sift(
         self, index: QueueIndex, units: bytes | bytearray | memoryview, offset: int, max_messages: int, max_bytes: int, wanted: Filter
     ) -> Pull:
-        """`_gather` for a filter that reads the records."""
-        log, tags, accepts = self.log, wanted.codes, wanted.accepts
+        """`_gather` for a filter that reads the records. It gets them in parts, and the last part may have more than the pull needs."""
+        log, accepts = self.log, wanted.accepts
         assert accepts is not None
         found: list[memoryview] = []
-        total, cost, read, last_phy = 0, 0, 0, -1
-        for phy, size, code in UNIT.iter_unpack(units):
-            if cost >= FILTER_COST_MAX or (found and (len(found) >= max_messages or total + size > max_bytes)):
-                break
-            if not size:
-                raise LostUnit(index.folder, offset)
-            if phy >= log.min_phy and (tags is None or code in tags):
+        total, cost, done, count = 0, 0, 0, len(units) // UNIT_SIZE
+        while done < count and cost < FILTER_COST_MAX:
+            end = min(count, done + min(max(done, max_messages, 1), ALL_AT_ONCE))
+            numbers, starts, sizes, end = _candidates(units, done, end, log.min_phy, wanted.codes)
+            if end == done:
+                raise LostUnit(index.folder, offset + done)
+            if numbers:
+                spent = list(accumulate([1 + (size >> 10) for size in sizes]))
+                if (most := bisect_left(spent, min(PART_KIB, (FILTER_COST_MAX - cost) / wanted.cost)) + 1) < len(numbers):
+                    end, starts, sizes = numbers[most - 1] + 1, starts[:most], sizes[:most]
                 try:
-                    record = log.read(phy, size) or log.blocks.records([phy], [size], size, log.max_phy)[0]  # that one raises
-                except NotInMemory:
-                    if read < max_messages:
+                    records = log.blocks.records(starts, sizes, sum(sizes), log.max_phy, merged=False)
+                except (NotInMemory, Unreadable, CorruptRecord):
+                    if not done:
                         raise
-                    break  # each load runs the pull again, so wait for no more records than a pull without a filter does
-                read += 1
-                cost += wanted.cost * (1 + (size >> 10))
-                if accepts(record):
-                    found.append(record)
-                    total += size
-            last_phy = phy
-            offset += 1
+                    break  # wait or fail for no more records than a pull without a filter does
+                cost += wanted.cost * spent[len(records) - 1]
+                for at in compress(range(len(records)), accepts(records)):
+                    if total + sizes[at] > max_bytes and found:
+                        end = count = numbers[at]
+                        break
+                    found.append(records[at])
+                    total += sizes[at]
+                    if len(found) >= max_messages:
+                        end = count = numbers[at] + 1
+                        break
+            done = end
         status = PullStatus.FOUND if found else PullStatus.NO_MATCHED_MESSAGE
-        return Pull(status, offset, index.min_offset, index.max_offset, found, total, len(found), last_phy, cost / FILTER_COST_MAX)
+        last_phy = UNIT.unpack_from(units, (done - 1) * UNIT_SIZE)[0]
+        return Pull(status, offset + done, index.min_offset, index.max_offset, found, total, len(found), last_phy, cost / FILTER_COST_MAX)
 
     # --- by physical offset
 

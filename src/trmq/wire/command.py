@@ -7,7 +7,7 @@ A broker reads millions of commands, so decoding has two stages. The first decod
 the handler converts the fields into a typed struct. If strict decoding fails (bare numbers and booleans, nulls, an unknown language), a
 slower path tries again, because Java accepts such headers.
 
-The two most frequent answers are formatted directly as text. Their members are in Java's order.
+The three most frequent answers are formatted directly as text. Their members are in Java's order.
 
 Source: `RemotingCommand`, `RocketMQSerializable`; ref:protocol#1 to #4, #T3 to #T9.
 """
@@ -287,6 +287,15 @@ def encode_response(
 
 
 _TAIL = f',"serializeTypeCurrentRPC":"JSON","version":{VERSION}}}'
+_PLAIN_OK = b'{"code":0,"extFields":{},"flag":1,"language":"JAVA","opaque":%d' + _TAIL.encode()
+
+
+def plain_ok(request: Command) -> bytes:
+    """The answer SUCCESS without fields, as to an ack."""
+    if request.serialize != JSON:
+        return encode_response(request, ResponseCode.SUCCESS)
+    header = _PLAIN_OK % request.opaque
+    return _PREFIX.pack(4 + len(header), len(header)) + header
 
 
 DEFAULT_REGION = "DefaultRegion"

@@ -61,8 +61,10 @@ class Handle(NamedTuple):
     def parse(cls, text: str) -> Handle:
         """Raises `RemoteProtocolError`. Old clients leave out the last parts, which their requests have in other fields."""
         try:
-            start, pop_ms, invisible_ms, revive_qid, flag, broker_name, *place = text.split(" ", 7)
-            queue_id, offset, *_ = *place, -1, -1
+            parts = text.split(" ", 7)
+            if 6 <= len(parts) < 8:
+                parts += ["-1"] * (8 - len(parts))
+            start, pop_ms, invisible_ms, revive_qid, flag, broker_name, queue_id, offset = parts
             return cls(int(start), int(pop_ms), int(invisible_ms), int(revive_qid), flag, broker_name, int(queue_id), int(offset))
         except ValueError:
             raise RemoteProtocolError(f"extraInfo {text[:80]!r} is no handle: send the POP_CK of the popped message") from None

@@ -28,7 +28,7 @@ from trmq.log.cold_reads import read_nowait
 from trmq.remoting import Answer, Connection, Steps
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import ResponseCode
-from trmq.wire.command import Command, encode_response
+from trmq.wire.command import Command, encode_response, plain_ok
 from trmq.wire.headers.pop import AckMessage, ChangeInvisibleTime, ChangeInvisibleTimeResponse, PoppedMessage
 from trmq.wire.pop import MESSAGES_MAX, ORDERLY, BatchAck, BatchAckBody, Handle, real_topic
 
@@ -55,11 +55,11 @@ def ack_message(broker: BrokerState, conn: Connection, command: Command) -> Answ
         return ack_lite(broker, command, header, header.lite_topic)
     progress, handle = _named(broker, header)
     offset = header.offset
-    if not progress.is_finished(offset):
+    if offset in progress.leases:  # else it is finished
         _check_handle(progress, offset, handle)
     end = _record(broker, [Span(progress.place, offset, offset + 1)])
     _finish(broker, progress, [offset], handle.revive_qid)
-    return _answer(broker, command, encode_response(command, ResponseCode.SUCCESS), end)
+    return _answer(broker, command, plain_ok(command), end)
 
 
 def change_invisible_time(broker: BrokerState, conn: Connection, command: Command) -> Answer:
@@ -128,17 +128,18 @@ def _progress(broker: BrokerState, place: Place) -> Progress | None:
     pops = broker.pops
     pops.check()
     broker.check_committed()
-    if place.topic not in broker.topics:
+    _, topic, queue_id = place
+    if topic not in broker.topics.table:
         return None
-    find = partial(broker.store.find_queue, place.topic, place.queue_id)
-    queue = find() if place in pops.table else read_nowait(broker.host.disk, find)
+    find = broker.store.find_queue
+    queue = find(topic, queue_id) if place in pops.table else read_nowait(broker.host.disk, partial(find, topic, queue_id))
     return None if queue is None else pops.progress(place, queue)
 
 
 def _named(broker: BrokerState, header: PoppedMessage) -> tuple[Progress, Handle]:
     """Raises the refusal of the first rule that fails."""
     topic, queue_id, offset = header.topic, header.queue_id, header.offset
-    config = broker.topics.get(topic)
+    config = broker.topics.table.get(topic)
     if config is None:
         raise RemoteProtocolError(f"topic[{topic}] not exist, apply first please!", ResponseCode.TOPIC_NOT_EXIST)
     if not 0 <= queue_id < config.read_queue_nums:
@@ -184,4 +185,4 @@ def _answer(broker: BrokerState, command: Command, frame: bytes, end: int | None
         broker.commits.commit_soon()
         remark = "the ack is in effect, but a failover may undo it, because the log did not take a record: repeat the request"
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
-    return frame if end is None else AckAnswer(command, None if command.is_oneway else frame, end, waits=True)
+    return frame if end is None else AckAnswer(command, None if command.is_oneway else frame, end, True)

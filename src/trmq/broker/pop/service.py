@@ -118,7 +118,8 @@ class Pops:
     def progress(self, place: Place, queue: Queue) -> Progress | None:
         """None if the group has no offset in the queue. Raises `Held` or `DiskFull` if the journal cannot record that it was moved."""
         offsets, known = self.offsets, self.table.get(place)
-        stored, reset = offsets.query(*place), bool(offsets.resets) and offsets.reset_pending(*place)
+        group, topic, queue_id = place  # faster than `*place`, and each ack comes here
+        stored, reset = offsets.query(group, topic, queue_id), bool(offsets.resets) and offsets.reset_pending(*place)
         if known is not None and stored == known.committed and known.number == queue.number and not reset:
             return known
         if stored is None:
@@ -156,8 +157,8 @@ class Pops:
 
     def moved(self, progress: Progress) -> None:
         """Call this after each change."""
-        floor, place = progress.floor, progress.place
-        if floor != progress.committed == self.offsets.query(*place) and self.offsets.commit(*place, floor):
+        floor, offsets, (group, topic, queue_id) = progress.floor, self.offsets, progress.place
+        if floor != progress.committed == offsets.query(group, topic, queue_id) and offsets.commit(group, topic, queue_id, floor):
             progress.committed = floor
         progress.used = True
         self._changed.set()
