@@ -14,7 +14,7 @@ from broker.harness import running
 from broker.lite_helpers import ack, control, create_group, create_topic, drain, pop, prepared, send
 from failover.group import group
 from trmq.broker.lite import index
-from trmq.errors import DiskFull
+from trmq.errors import DiskFull, Unreadable
 from trmq.message import LITE_TOPIC
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -244,3 +244,44 @@ async def test_a_damaged_position_skips_no_message(autojump_clock: MockClock, at
         client = await lab.client()
         await control(client, "a")
         assert await drain(client) == ["a1", "a2", "a3"]
+
+
+async def test_an_unreadable_queue_does_not_stop_a_wildcard_group_in_the_others(autojump_clock: MockClock) -> None:
+    world = World(3)
+    async with running(world) as lab:
+        client = await prepared(await lab.client(), wildcard="true")
+        await send(client, "a0", "a1", "a2", queue_id=0)
+        await send(client, *(sent := [f"b{number}" for number in range(10)]), queue_id=1)
+    async with running(world) as lab:
+        lab.disk.rot(f"consumequeue/T/0/{0:020d}", 20, bytes(20))
+        client, seen = await lab.client(), []
+        await control(client)
+        for _ in range(30):
+            with suppress(AssertionError):
+                for got in await pop(client, maxMsgNum=2):
+                    seen.append(got.body)
+                    await ack(client, got)
+        assert seen == sent
+        with pytest.raises(AssertionError, match="consumequeue"):
+            await pop(client)
+
+
+@KINDS
+async def test_a_triggered_dispatch_resumes_a_lite_topic_after_a_read_error(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, kind: dict[str, str]
+) -> None:
+    def unreadable(*_: object) -> None:
+        raise Unreadable("the disk cannot read it")
+
+    async with running() as lab:
+        client = await prepared(await lab.client(), **kind)
+        await send(client, "a0")
+        await control(client, "a")
+        with monkeypatch.context() as patch:
+            patch.setattr(index.LiteIndex, "record", unreadable)
+            with pytest.raises(AssertionError, match="cannot read"):
+                await pop(client)
+        await control(client, "a")
+        assert await pop(client) == []
+        assert (await client.ask(RequestCode.TRIGGER_LITE_DISPATCH, {"group": "g"})).code == 0
+        assert await drain(client) == ["a0"]

@@ -178,16 +178,19 @@ def group_info(broker: BrokerState, conn: Connection, command: Command) -> Steps
 
 
 def dispatch(broker: BrokerState, conn: Connection, command: Command) -> Steps:
-    """Let the pops of a group or a client look at all their lite topics again."""
+    """Let the pops of a group or a client look at all their lite topics again. Only a read error makes pops leave one out."""
     header = command.header(TriggerLiteDispatch)
     bound_group(broker, header.group)
     for number, one in enumerate(list(broker.lite.subscribers.table.values()), 1):
         if one.group == header.group and header.client_id in (None, "", one.client_id):
-            names = list(one.names)
+            wanted = one.names if one.sweep is None else one.sweep.open
+            names = list(wanted)
             for first in range(0, len(names), A_STEP):
-                one.ready.update((name, None) for name in names[first : first + A_STEP] if name in one.names)
+                one.ready.update((name, None) for name in names[first : first + A_STEP] if name in wanted)
                 yield
             broker.holds.look_again(one.key)
+            if one.sweep is not None:  # all members share it
+                break
         if not number % A_STEP:
             yield
     return encode_response(command, ResponseCode.SUCCESS)

@@ -24,7 +24,7 @@ import msgspec
 import trio
 
 from trmq.broker.deletion import GROUP, DeletedTopics
-from trmq.errors import CorruptRecord, Unreadable
+from trmq.errors import CorruptRecord
 from trmq.host import Held, NotInMemory
 from trmq.log import Put, Store
 from trmq.log.cold_reads import read_in_steps, read_nowait
@@ -85,7 +85,7 @@ class _Search:
             else:
                 try:
                     self.found = yield from read_in_steps(disk, partial(self._read, phy))
-                except (CorruptRecord, Unreadable) as error:
+                except CorruptRecord as error:
                     if not self._is_position:
                         self.found = f"the record of a lite topic at log offset {phy} cannot be read ({error}): run `trmq store check`"
                 if self.found is not None:

@@ -12,9 +12,10 @@ import trio
 from trmq.broker.deletion import GROUP
 from trmq.broker.offsets import OffsetTable
 from trmq.broker.pop.progress import Lease, Progress
-from trmq.errors import CorruptRecord, RemoteProtocolError, Unreadable
+from trmq.errors import CorruptRecord, RemoteProtocolError
 from trmq.host import Held
 from trmq.log.cold_reads import read_nowait
+from trmq.log.index_files import UNUSABLE
 from trmq.message import LITE_SINCE, LITE_TOPIC
 from trmq.record import decode_records
 from trmq.wire.codes import ResponseCode
@@ -71,24 +72,30 @@ class LiteSearch:
         if (sweep := one.sweep) is not None:
             deleted = self.lite.deleted.table
             sweep.follow((deleted.get(one.topic, 0), deleted.get(GROUP + one.group, 0)))
-        try:
-            if sweep is not None and sweep.unread and len(one.ready) < self.count_max:
+        damage = None
+        if sweep is not None and sweep.unread and len(one.ready) < self.count_max:
+            try:
                 self._read_on(one, sweep)
+            except (CorruptRecord, *UNUSABLE) as error:  # an unreadable queue must not hide the lite topics of the others
+                damage = error
+        try:
             for name in list(islice(one.ready, LOOKS_MAX)):
                 if len(self.records) == self.count_max or self.size >= self.size_max:
                     break
                 try:
                     finished = self._look(one.group, one.topic, name)
-                except (CorruptRecord, Unreadable):
+                except CorruptRecord:
                     if not self.records:  # this pop reports it; later ones must get to the other lite topics
                         del one.ready[name]
                     raise
                 del one.ready[name]
                 if finished and sweep is not None:
                     self._commit(one, sweep, sweep.close(name))
-        except (Held, CorruptRecord, Unreadable):
+        except (Held, CorruptRecord):
             if not self.records:
                 raise
+        if damage is not None and not self.records:
+            raise damage
         self.unfinished = bool(one.ready or (sweep is not None and sweep.unread))
 
     def _look(self, group: str, topic: str, name: str) -> bool:
@@ -129,7 +136,7 @@ class LiteSearch:
                     break
                 found.append((offset, self.lite.index.record(entry)))
                 size += entry.size
-        except (Held, CorruptRecord, Unreadable):
+        except (Held, CorruptRecord):
             if not found:
                 raise
         return found
