@@ -27,7 +27,9 @@ DIFFERS = {
         "trmq has no limit in `#Max LMQ`, and counts all topics in `#CQTableSize`; the other columns are equal",
         r"default (\d+) \d+ \d+ \d+ (\d+)",
     ),
-    "getLiteGroupInfo": Differs("with `-l`, trmq shows the lag of a group that has no offset yet; Apache shows none"),
+    "getLiteGroupInfo": Differs(
+        "trmq also shows the lag of a group that has no offset yet, and fills the list by lag time; Apache leaves both empty"
+    ),
     "cleanExpiredCQ": Differs(
         "Apache removes a queue whose messages have all expired, so its offsets begin again at 0; trmq keeps the offsets",
         r"^broker-a 0 (\d+) (\d+)",
@@ -59,14 +61,20 @@ ANSWER_ONLY = {
         "no topic is unused. If a broker starts with queues whose topic is not in its table, the systems differ: "
         "trmq adds the topic again and keeps the queues; on Apache this command removes them"
     ),
-    "switchTimerEngine": "with `-e F`, which changes nothing; trmq refuses RocksDB",
-    "triggerLiteDispatch": "a client is subscribed, but both brokers have dispatched its messages already",
+    "switchTimerEngine": "trmq has one engine, so it never switches: it accepts `-e F`, and refuses RocksDB",
+    "triggerLiteDispatch": (
+        "both brokers have dispatched the client's messages already. On trmq it resumes lite topics after a read error; "
+        "`tests/broker/test_lite_faults.py` shows that"
+    ),
 }
-"""Commands that pass, but would also pass if the server did nothing and answered with success."""
+"""Commands whose output is equal, but would also be equal if the server did nothing and answered with success."""
 NOTES = {
+    "cloneGroupOffset": "to a group that is offline",
     "consumerStatus": "the file with the consumer's state is not compared",
     "exportMetrics": "mqadmin reads `cpuNum` from the key `clientCallbackExecutorThreads`; trmq reports 1 there, only for this command",
+    "getBrokerEpoch": "of a group with an empty log. Later the offsets differ, because trmq also logs its tables",
     "haStatus": "of an idle master and slave without a controller. Under one, the offsets differ, because trmq also logs its tables",
+    "resetOffsetByTime": "the group that is online is at the end already; `tests/interop/test_mqadmin.py` moves one back on trmq",
     "setConsumeMode": "a Java consumer then pops or pulls; the effect of `-q` is not compared",
     "topicList": "trmq creates Apache's system topics, also those that it does not use, such as `RMQ_SYS_ROCKSDB_*`",
     "updateBrokerConfig": "only for [some keys](how-to/administration.md#change-a-running-broker)",
