@@ -12,6 +12,7 @@ from functools import lru_cache
 from operator import mul
 
 import attrs
+import msgspec
 
 from .errors import MessageIllegal
 
@@ -129,11 +130,11 @@ def encode_properties(properties: Mapping[str, str]) -> bytes:
 def decode_properties(text: str | bytes | bytearray | memoryview) -> dict[str, str]:
     """The pairs of a properties text; tolerates a missing final 0x02 and drops pairs without a name or a value, as Java does."""
     if not isinstance(text, str):
-        text = bytes(text).decode("utf-8", "replace")
+        text = str(text, "utf-8", "replace")
     found = {}
     for pair in text.split("\x02"):
-        name, mark, value = pair.partition("\x01")
-        if mark and name and value:
+        name, _, value = pair.partition("\x01")
+        if name and value:
             found[name] = value
     return found
 
@@ -201,7 +202,7 @@ def encode_host(address: tuple[str, int]) -> bytes:
 
 def decode_host(data: bytes | memoryview) -> tuple[str, int]:
     """The inverse of `encode_host`: 8 bytes are IPv4, 20 are IPv6."""
-    return _decode_host(bytes(data))
+    return _decode_host(data if type(data) is bytes else bytes(data))
 
 
 @lru_cache(maxsize=8192)
@@ -234,8 +235,7 @@ class MessageQueue:
     queue_id: int
 
 
-@attrs.frozen
-class StoredMessage:
+class StoredMessage(msgspec.Struct, frozen=True, gc=False):
     """One decoded record. `body` is as stored (possibly compressed, see `sys_flag`); offsets as in the record."""
 
     topic: str

@@ -42,6 +42,7 @@ SYS_FLAG_AT = 36
 BORN_HOST_AT = 48
 STORE_TIME_END = BORN_HOST_AT + HOST_V6_SIZE + 8
 """Every record has its store time within this many bytes."""
+_LENGTH = {1: struct.Struct(">b").unpack_from, 2: struct.Struct(">h").unpack_from}
 _PREFIX = struct.Struct(">II")
 _BODY_AT, _V2_BYTE = HEAD_V4.size, MAGIC_V2 & 0xFF
 _kind_and_body_size = struct.Struct(">7xB31xB44xI").unpack_from
@@ -119,25 +120,25 @@ def decode_record(
         raise CorruptRecord(f"magic {magic:#010x} is not a message's magic")
     if size < FIXED_SIZE or size > len(view):
         raise CorruptRecord(f"record size {size} with {len(view)} bytes available")
-    sys_flag = int.from_bytes(view[SYS_FLAG_AT : SYS_FLAG_AT + 4], "big")
-    head = HEADS[bool(sys_flag & BORN_HOST_V6), bool(sys_flag & STORE_HOST_V6)]
+    hosts = view[SYS_FLAG_AT + 3]
+    head = HEADS[hosts & BORN_HOST_V6 != 0, hosts & STORE_HOST_V6 != 0]
     if size < head.size:
         raise CorruptRecord(f"record size {size} is shorter than its header")
     fields = head.unpack_from(view)
-    _, _, crc, queue_id, flag, queue_offset, phy, _, born_ms, born_host, store_ms, store_host, times, prepared, body_size = fields
+    _, _, crc, queue_id, flag, queue_offset, phy, sys_flag, born_ms, born_host, store_ms, store_host, times, prepared, body_size = fields
     body_at = head.size
     topic_len_size = 2 if magic == MAGIC_V2 else 1
     topic_at = body_at + body_size + topic_len_size
     if body_size < 0 or topic_at > size:
         raise CorruptRecord(f"body length {body_size} does not fit a record of {size}")
-    topic_size = int.from_bytes(view[topic_at - topic_len_size : topic_at], "big", signed=True)
+    (topic_size,) = _LENGTH[topic_len_size](view, topic_at - topic_len_size)
     properties_at = topic_at + topic_size + 2
     if topic_size < 0 or properties_at > size:
         raise CorruptRecord(f"topic length {topic_size} does not fit a record of {size}")
-    properties_size = int.from_bytes(view[properties_at - 2 : properties_at], "big", signed=True)
+    (properties_size,) = _LENGTH[2](view, properties_at - 2)
     if properties_size < 0 or properties_at + properties_size != size:
         raise CorruptRecord(f"the parts add up to {properties_at + properties_size}, not to the record size {size}")
-    body = bytes(view[body_at : body_at + body_size])
+    body = view[body_at : body_at + body_size].tobytes()
     if check_crc and zlib.crc32(body) & CRC_MASK != crc:
         raise CorruptRecord("the body does not match its CRC")
     topic, properties = str(view[topic_at : topic_at + topic_size], "utf-8", "replace"), read_properties(view[properties_at:size])

@@ -42,6 +42,23 @@ def test_an_agenda_is_a_sorted_list(seed: int) -> None:
         assert len(agenda) == len(model)
 
 
+def test_an_agenda_gives_runs_in_the_order_of_its_entries(seed: int) -> None:
+    rng, agenda, model = random.Random(seed), Agenda(), list[tuple[int, int]]()
+    for start in range(BLOCK - 320, BLOCK + 320, 16):
+        at_ms = rng.randrange(5)
+        agenda.add(new := [(at_ms if rng.random() < 0.9 else rng.randrange(5), offset) for offset in range(start, start + 16)])
+        model = sorted(model + new)
+        while model and (rng.random() < 0.6 or start == BLOCK + 304):
+            assert agenda.lowest() == min(offset for _, offset in model)
+            run = agenda.run(until := model[0][0] + rng.randrange(2), count_max := rng.choice((1, 5, 40)))
+            assert list(run) == [offset for at_ms, offset in model[:count_max] if at_ms <= until][: len(run)]
+            count = rng.randint(1, len(run))
+            assert agenda.pop(count) == model[count - 1]
+            del model[:count]
+    agenda.add([(7, offset) for offset in range(2 * BLOCK, 2 * BLOCK + 9)])
+    assert len(agenda.run(7, 8)) == 8
+
+
 async def some_timers(lab: BrokerRig) -> None:
     """After it, "done" is delivered. "overdue" and "recalled" are due in 7 s, and "late" in 57 s."""
     client = await lab.client()

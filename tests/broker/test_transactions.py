@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 import trio
+from msgspec.structs import replace
 from trio.testing import MockClock
 
 from broker.harness import BrokerRig, Client, running
-from trmq.broker.detours import Draft
 from trmq.broker.transactions import half, ledger, service
 from trmq.broker.truncation import end_tables
 from trmq.message import CHECK_MAX_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, StoredMessage, encode_host, message_id
@@ -208,9 +208,9 @@ async def test_a_delay_begins_at_the_commit(autojump_clock: MockClock, delay: di
 async def test_a_result_whose_op_record_was_lost_does_not_come_twice(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, torn: str
 ) -> None:
-    world = World(1)
+    world, op_record = World(1), half.op_record
     with monkeypatch.context() as patch:
-        patch.setattr(half, "op_record", lambda offset: Draft("elsewhere", 0, b"x", {}))
+        patch.setattr(half, "op_record", lambda *args: replace(op_record(*args), topic="elsewhere"))
         patch.setattr(service, "SAVE_S", 1000)
         async with running(world, transaction_check_max=1) as lab:
             sent = await begin(

@@ -1,14 +1,15 @@
 """Detours: some messages wait in a system topic before they reach their own topic.
 
 `BrokerState.put` offers each `Draft` to the broker's list of detours. The first detour that returns another draft decides where the
-message is stored. A `QueueWorker` reads it there, and `RealTopics` puts it into its own topic.
+message is stored. A `QueueWorker` reads it there, and `RealTopics` puts it into its own topic. The usual half messages and timers
+skip the list (`handlers.shortcuts`).
 
 Source: `HookUtils#handleScheduleMessage`, `SendMessageProcessor#sendMessage`; ref:features#1.1, #2.1.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TypeAlias
 
 import attrs
@@ -16,7 +17,19 @@ import msgspec
 from msgspec.structs import replace
 
 from trmq.host import Buffer
-from trmq.message import DELAY, HALF_TOPIC, REAL_QID, REAL_TOPIC, RETRY_PREFIX, RETRY_TOPIC, TIMERS, TRAN_MSG, StoredMessage, encode_host
+from trmq.message import (
+    DELAY,
+    HALF_TOPIC,
+    REAL_QID,
+    REAL_TOPIC,
+    RETRY_PREFIX,
+    RETRY_TOPIC,
+    TIMER_OUT_MS,
+    TIMERS,
+    TRAN_MSG,
+    StoredMessage,
+    encode_host,
+)
 
 from .deletion import DeletedTopics
 from .topics import TopicTable
@@ -47,13 +60,37 @@ class Draft(msgspec.Struct, frozen=True):
     def copy_of(cls, message: StoredMessage, topic: str, queue_id: int, properties: Mapping[str, str], **changes: int) -> Draft:
         """A stored message for another queue. It keeps its body, flags, born time and host, and retry count, unless `changes` name them."""
         born = message.born_ms, encode_host(message.born_host)
-        kept = cls(topic, queue_id, message.body, properties, message.flag, message.sys_flag, *born, message.reconsume_times)
-        return replace(kept, again=True, **changes)
+        kept = cls(topic, queue_id, message.body, properties, message.flag, message.sys_flag, *born, message.reconsume_times, 0, True)
+        return replace(kept, **changes) if changes else kept
 
     def via(self, topic: str, queue_id: int, properties: Mapping[str, str]) -> Draft:
         """The message for a system queue. REAL_TOPIC and REAL_QID name its own queue."""
         real = {REAL_TOPIC: self.topic, REAL_QID: str(self.queue_id)}
         return replace(self, topic=topic, queue_id=queue_id, properties={**properties, **real})
+
+
+class Encoded(msgspec.Struct, frozen=True, gc=False):
+    """A message whose properties are encoded already: the arguments of `Store.append`. See `handlers.shortcuts`."""
+
+    topic: str
+    queue_id: int
+    body: Buffer
+    properties: bytes
+    flag: int
+    sys_flag: int
+    born_ms: int
+    born_host: bytes
+    reconsume_times: int
+    tags_code: int
+    keys: Sequence[str]
+    prepared_offset: int = 0
+    again: bool = False
+    decoded: Mapping[str, str] | None = None
+
+    @property
+    def real_queue(self) -> str:
+        """The properties that `Draft.via` adds."""
+        return f"{REAL_TOPIC}\x01{self.topic}\x02{REAL_QID}\x01{self.queue_id}\x02"
 
 
 Detour: TypeAlias = Callable[[Draft], Draft | None]
@@ -62,6 +99,8 @@ Detour: TypeAlias = Callable[[Draft], Draft | None]
 
 def take_detour(detours: Iterable[Detour], draft: Draft) -> Draft:
     """The draft that is to be stored."""
+    if draft.again and TIMER_OUT_MS in draft.properties and DELAY not in draft.properties:
+        return draft  # a timer has delivered it
     if not (TIMED if draft.again else DETOUR_PROPERTIES).isdisjoint(draft.properties):
         for detour in detours:
             if (moved := detour(draft)) is not None:
@@ -82,16 +121,17 @@ class RealTopics:
         topic, queue = message.properties.get(REAL_TOPIC), message.properties.get(REAL_QID, "")
         if not topic or not queue.isascii() or not queue.isdigit() or topic == HALF_TOPIC or self.was_deleted(message):
             return False
-        self._put(Draft.copy_of(message, topic, self._read_queue(topic, int(queue)), properties, **changes))
+        self._put(Draft.copy_of(message, topic, self.read_queue(topic, int(queue)), properties, **changes))
         return True
 
     def was_deleted(self, message: StoredMessage) -> bool:
         """Whether the message's topic was deleted since it was stored. Ask before it is copied: the copy lies behind the deletion."""
         topic = message.properties.get(REAL_TOPIC, "")
-        origin = message.properties.get(RETRY_TOPIC, topic) if topic.startswith(RETRY_PREFIX) else topic
-        return self._deleted.covers(topic, message.phy_offset) or self._deleted.covers(origin, message.phy_offset)
+        if topic.startswith(RETRY_PREFIX) and self._deleted.covers(message.properties.get(RETRY_TOPIC, topic), message.phy_offset):
+            return True
+        return self._deleted.covers(topic, message.phy_offset)
 
-    def _read_queue(self, topic: str, queue_id: int) -> int:
+    def read_queue(self, topic: str, queue_id: int) -> int:
         """A queue that consumers read. The topic may have fewer queues by now, or be in no table because the broker died just after the
         message had come."""
         config = self._topics.get(topic) or self._topics.adopt(topic, queue_id + 1)

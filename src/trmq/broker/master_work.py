@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Protocol
+
+import trio
 
 
 class MasterWork(Protocol):
@@ -16,3 +20,29 @@ class MasterWork(Protocol):
 
     async def stopped(self) -> None:
         """Stop, and return when the state agrees with all appended records. The master then hands over to a slave."""
+
+
+class Stoppable:
+    """`stop` and `stopped` for a `MasterWork` that runs inside `running`."""
+
+    def __init__(self) -> None:
+        self._scope = trio.CancelScope()
+        self._ended: trio.Event | None = None
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        self._scope, self._ended = trio.CancelScope(), trio.Event()
+        try:
+            with self._scope:
+                yield
+        finally:
+            self._ended.set()
+
+    def stop(self) -> None:
+        """Cancel the work. A shielded commit that has begun is finished."""
+        self._scope.cancel()
+
+    async def stopped(self) -> None:
+        self.stop()
+        if self._ended is not None:
+            await self._ended.wait()

@@ -32,6 +32,7 @@ from trmq.message import StoredMessage
 from trmq.record import decode_record
 from trmq.signals import Signal
 
+from .master_work import Stoppable
 from .queue_cursor import Cursor, QueueUnit, unit_at
 from .skipped import Skipped
 
@@ -80,7 +81,7 @@ class _Batch:
         return self.handled + self.lost
 
 
-class QueueWorker(Generic[C]):
+class QueueWorker(Stoppable, Generic[C]):
     """The worker of one system topic. It runs on a master only, and may run again after `stopped`.
 
     It calls `save` `save_after_s()` seconds after a cursor has moved. `save` must have the offsets written only when the log is durable, as
@@ -95,6 +96,7 @@ class QueueWorker(Generic[C]):
         save: Callable[[], object],
         save_after_s: Callable[[], float],
     ) -> None:
+        super().__init__()
         self.cursors: dict[int, C] = {}
         """By queue id. The feature adds them."""
         self.skipped = Skipped()
@@ -107,8 +109,6 @@ class QueueWorker(Generic[C]):
         self._save, self._save_after_s = save, save_after_s
         self._idle: set[int] = set()  # ids of the queues that were found empty
         self._arrival, self._moved = Signal(), Signal()
-        self._scope = trio.CancelScope()
-        self._ended: trio.Event | None = None
         self._first = 0  # position of the cursor with which the next round begins
         self._last_error = ""
         self._held: Held | None = None  # a message that is due waits for the disk, or for room behind a held write
@@ -152,25 +152,12 @@ class QueueWorker(Generic[C]):
 
     async def run(self) -> None:
         """Work until `stop`. Call `fit_to_queues` first. Raises `DiskFailed`."""
-        self._scope, self._ended, self._held = trio.CancelScope(), trio.Event(), None
-        try:
-            with self._scope:
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._run_rounds)
-                    nursery.start_soon(self._save_progress)
-                    nursery.start_soon(self.skipped.run, self._retry)
-        finally:
-            self._ended.set()
-
-    def stop(self) -> None:
-        """Handle no more messages. A commit that has begun is finished."""
-        self._scope.cancel()
-
-    async def stopped(self) -> None:
-        """Stop, and return when the cursors have passed all handled messages."""
-        self.stop()
-        if self._ended is not None:
-            await self._ended.wait()
+        self._held = None
+        with self.running():
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._run_rounds)
+                nursery.start_soon(self._save_progress)
+                nursery.start_soon(self.skipped.run, self._retry)
 
     async def _save_progress(self) -> None:
         while True:

@@ -15,6 +15,7 @@ from typing import TypeAlias
 import attrs
 import msgspec
 import trio
+from msgspec.structs import astuple
 
 from trmq.config import BrokerConfig, Loaded, read_updates, updated, updates
 from trmq.config.load import attributes
@@ -52,7 +53,7 @@ from .clients import Clients
 from .commits import Commits
 from .deletion import DeletedTopics
 from .departures import Departures
-from .detours import Detour, Draft, RealTopics, take_detour
+from .detours import Detour, Draft, Encoded, RealTopics, take_detour
 from .duplicates import Duplicates
 from .failover.answers import committed_frames
 from .failover.change_writer import ChangeWriter
@@ -232,7 +233,7 @@ class BrokerState:
     def _make_transactions(self, service: StoreService) -> None:
         tables = self.offsets, self.topics, self.deleted, self.clients
         self.transactions: Transactions = Transactions(
-            self.store, lambda: self.config, *tables, self.commits, self.put, self.detours, self.guard
+            self.store, lambda: self.config, *tables, self.commits, self.put, self.put_encoded, self.now_ms, self.detours, self.guard
         )
         self.detours.insert(0, self.transactions.detour)  # a delay begins at the commit
         self.system_queues[HALF_TOPIC] = self.transactions.arrived
@@ -312,6 +313,11 @@ class BrokerState:
         indexed = tags_code(draft.properties.get(TAGS)), index_keys(draft.properties)
         put = self.store.append(*content, *born, draft.reconsume_times, *indexed, draft.prepared_offset, draft.again)
         self.stats.topic_puts[draft.topic] += 1
+        return put
+
+    def put_encoded(self, message: Encoded) -> Put:
+        put = self.store.append(*astuple(message))
+        self.stats.topic_puts[message.topic] += 1
         return put
 
     async def commit(self) -> None:

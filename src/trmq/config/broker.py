@@ -222,7 +222,8 @@ class BrokerConfig(ServerConfig):
     @property
     def timer_slot_ms(self) -> int:
         """timerPrecisionMs, rounded down as Apache does."""
-        return next((ms for ms in (1000, 500, 200) if self.timer_precision_ms >= ms), 100)
+        ms = self.timer_precision_ms
+        return 1000 if ms >= 1000 else 500 if ms >= 500 else 200 if ms >= 200 else 100
 
     @property
     def master_heartbeat_s(self) -> float:

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import zlib
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Protocol
 
@@ -138,9 +138,11 @@ class Store(StoreReader):
         keys: Sequence[str],
         prepared_offset: int = 0,
         again: bool = False,
+        decoded: Mapping[str, str] | None = None,
     ) -> Put:
         """Gather one record. Raises `MessageIllegal`, `DiskFull`, `LogError` when closed, or `Held`; nothing has changed then. `again`
-        means that the body was accepted before, so it may exceed the present size limit.
+        means that the body was accepted before, so it may exceed the present size limit. In a timed topic, `decoded` may hold the
+        properties that decide the time.
 
         Records of prepared and rolled-back transactions get no queue unit and queue offset 0 (ref:store#2).
         """
@@ -174,7 +176,7 @@ class Store(StoreReader):
             )
             tail = queue.topic_field + len(properties).to_bytes(2, "big") + properties
             if queue.timed:
-                tags_code = unit_tags(queue.topic, decode_properties(properties), store_ms, self.config.delay_levels_ms)
+                tags_code = unit_tags(queue.topic, decoded or decode_properties(properties), store_ms, self.config.delay_levels_ms)
             log.parts += (head, body, tail)
             log.next_phy = phy + size
             log.checks.append(_crc32(tail, _crc32(head)))

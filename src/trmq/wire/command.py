@@ -319,7 +319,7 @@ def send_ok(
     sends the UNIQ_KEY there), "" leaves it out; `more` takes rare fields such as recallHandle or batchUniqId.
     """
     trace = "true" if trace_on else "false"
-    if request.serialize != JSON or more or region != DEFAULT_REGION:
+    if request.serialize != JSON or region != DEFAULT_REGION:
         fields = {"queueId": str(queue_id), "transactionId": extra, "msgId": msg_id, "TRACE_ON": trace, "MSG_REGION": region}
         fields["queueOffset"] = str(queue_offset)
         if not extra:
@@ -327,9 +327,10 @@ def send_ok(
         return encode_response(request, code, fields | dict(more or {}))
     if extra:
         extra = f'"transactionId":{_quote(extra).decode()},'
+    end = f",{_quote(more).decode()[1:]}" if more else "}"
     header = (
         f'{{"code":{code},"extFields":{{"queueId":"{queue_id}",{extra}"msgId":"{msg_id}","TRACE_ON":"{trace}","MSG_REGION":"{region}",'
-        f'"queueOffset":"{queue_offset}"}},"flag":1,"language":"JAVA","opaque":{request.opaque}{_TAIL}'
+        f'"queueOffset":"{queue_offset}"{end},"flag":1,"language":"JAVA","opaque":{request.opaque}{_TAIL}'
     ).encode()
     size = len(header)
     return _PREFIX.pack(4 + size, size) + header

@@ -19,8 +19,9 @@ from functools import lru_cache
 
 import msgspec
 
-from trmq.broker.detours import DETOUR_PROPERTIES, Draft, take_detour
+from trmq.broker.detours import DETOUR_PROPERTIES, Draft, Encoded, take_detour
 from trmq.broker.handlers.repeats import first_key, repeated, repeated_batch
+from trmq.broker.handlers.shortcuts import Shortcut, shortcut_for
 from trmq.broker.pending_acks import SendAnswer
 from trmq.broker.recent_keys import has_window, key_hash
 from trmq.broker.state import BrokerState
@@ -111,6 +112,7 @@ class PropertySummary(msgspec.Struct, frozen=True, gc=False):
     """The facts about a message's properties that a send needs."""
 
     rare: bool  # needs the slow path, which parses and encodes the properties again
+    shortcut: Shortcut | None  # stores a half message or a timer that is not rare
     alone: bool  # not allowed in a batch
     unique: str
     tags_code: int
@@ -137,8 +139,11 @@ def _read(text: str) -> PropertySummary:
     if pairs.get(KEYS, "").count(KEY_SEPARATOR) >= KEYS_MAX:
         raise RemoteProtocolError(f"a message may have {KEYS_MAX} keys at most", ResponseCode.MESSAGE_ILLEGAL)
     keys = tuple(index_keys(pairs))
+    rare = not RARE.isdisjoint(pairs) or "" in pairs
+    shortcut = shortcut_for(pairs, RARE.intersection(pairs)) if rare and "" not in pairs else None
     return PropertySummary(
-        rare=not RARE.isdisjoint(pairs) or "" in pairs,
+        rare=rare and shortcut is None,
+        shortcut=shortcut,
         alone=not ALONE.isdisjoint(pairs),
         unique=unique,
         tags_code=tags_code(tags) if tags else 0,
@@ -183,7 +188,7 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
     unique, own = _own(text)
     if own.slow:
         wait_for_index(broker)
-    if topic[0] == "%" or own.rare:
+    if topic[0] == "%" or own.rare or (own.shortcut and header.reconsume_times):
         return _send_rare(broker, conn, command, header, config, queue_id, _pairs(text))
     if broker.replication.policy.gated and own.waits:
         broker.replication.check()
@@ -204,19 +209,25 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
         if (again := repeated(broker, duplicates, command, draft, hashed)) is not None:
             return again
         duplicates.window.add(hashed, phy)
-    host, times, keys = conn.state["born_host"], header.reconsume_times or 0, (unique, *own.keys)
+    born_ms, host, times, keys = header.born_timestamp, conn.state["born_host"], header.reconsume_times or 0, (unique, *own.keys)
     try:
-        put = store.append(topic, queue_id, body, stored, header.flag, sys_flag, header.born_timestamp, host, times, own.tags_code, keys)
+        if own.shortcut is None:
+            put, more = store.append(topic, queue_id, body, stored, header.flag, sys_flag, born_ms, host, times, own.tags_code, keys), None
+            broker.stats.topic_puts[topic] += 1
+        else:
+            message = Encoded(topic, queue_id, body, stored, header.flag, sys_flag, born_ms, host, times, own.tags_code, keys)
+            put, more = own.shortcut(broker, message)
     except Exception:
         if duplicates is not None:
             duplicates.misplaced(hashed, phy, None)
         raise
     if duplicates is not None and put.phy_offset != phy:
         duplicates.misplaced(hashed, phy, put.phy_offset)
-    broker.stats.topic_puts[topic] += 1
     message_id, queue_offset = broker.message_id_prefix + put.phy_offset.to_bytes(8).hex().upper(), put.queue_offset
-    answer = None if command.flag & FLAG_ONEWAY else broker.send_ok(command, 0, message_id, queue_id, queue_offset, unique)
-    return SendAnswer(command, answer, put.phy_offset + put.size, own.waits, message_id, queue_id, queue_offset, unique, broker.send_ok)
+    answer = None if command.flag & FLAG_ONEWAY else broker.send_ok(command, 0, message_id, queue_id, queue_offset, unique, more=more)
+    return SendAnswer(
+        command, answer, put.phy_offset + put.size, own.waits, message_id, queue_id, queue_offset, unique, broker.send_ok, more
+    )
 
 
 def admit(broker: BrokerState, header: SendMessage) -> TopicConfig:
@@ -260,7 +271,7 @@ def _send_rare(
     queue_id: int,
     properties: dict[str, str],
 ) -> Answer:
-    """The slow path, for delayed, retried, forwarded and transactional messages. It encodes the properties again."""
+    """The slow path, for delayed, retried and forwarded messages, and others without a shortcut. It encodes the properties again."""
     topic = header.topic
     properties = {name: value for name, value in properties.items() if name and value and name not in (POP_CK, LITE_SINCE)}
     if properties.get(WAIT) != "false":

@@ -48,6 +48,11 @@ def end_transaction(broker: BrokerState, conn: Connection, command: Command) -> 
         raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
     store, offset = broker.store, header.tran_state_table_offset
     ledger = broker.transactions.ready(offset)
+    recent = broker.transactions.take_recent(offset)
+    if recent is not None and wanted == State.COMMITTED and _names(header, recent):
+        broker.guard.check_topic(conn, command, recent.committed.topic, "Pub")
+        if broker.transactions.commit_recent(ledger, recent):
+            return _stored(broker, command)
     message = read_nowait(store.disk, lambda: half.read(store, store.queue(HALF_TOPIC, 0), offset))
     if message is not None:
         broker.guard.check_topic(conn, command, message.properties.get(REAL_TOPIC, HALF_TOPIC), "Pub")
@@ -55,6 +60,17 @@ def end_transaction(broker: BrokerState, conn: Connection, command: Command) -> 
     if state != wanted and state in ENDED_AS and (state, wanted) != (State.DISCARDED, State.ROLLED_BACK):
         raise RemoteProtocolError(f"the transaction has ended: it was {ENDED_AS[state]}", ResponseCode.TRANSACTION_FAILED)
     return _stored(broker, command)
+
+
+def _names(header: EndTransaction, recent: half.Recent) -> bool:
+    """The usual case of `_checked`."""
+    message = recent.committed
+    return (
+        header.commit_log_offset == message.prepared_offset
+        and header.producer_group == recent.group
+        and message.keys[0] in (header.msg_id, header.transaction_id)
+        and header.topic in (message.topic, None)
+    )
 
 
 def _checked(message: StoredMessage | None, header: EndTransaction) -> StoredMessage:

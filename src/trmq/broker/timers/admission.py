@@ -33,7 +33,7 @@ def timer_draft(draft: Draft, config: BrokerConfig, now_ms: int) -> Draft | None
     if TIMER_OUT_MS in properties or properties.keys().isdisjoint(TIMERS):
         return None
     try:
-        due_ms = _checked_ms(draft, config, now_ms)
+        due_ms = checked_ms(properties, config, now_ms)
     except RemoteProtocolError:
         if draft.again:  # it was accepted before, and its producer cannot be told
             return None
@@ -48,25 +48,29 @@ def recall_field(broker_name: str, topic: str, properties: Mapping[str, str]) ->
     """The field that the answer to a send gets if the message is stored in this topic, with these properties."""
     if topic != TIMER_TOPIC or properties[REAL_TOPIC].startswith(RETRY_PREFIX):
         return None
-    handle = RecallHandle(properties[REAL_TOPIC], broker_name, int(properties[TIMER_OUT_MS]), properties[UNIQ_KEY])
-    return {"recallHandle": handle.encode()}
+    return recall_handle(properties[REAL_TOPIC], broker_name, int(properties[TIMER_OUT_MS]), properties[UNIQ_KEY])
 
 
-def _checked_ms(draft: Draft, config: BrokerConfig, now_ms: int) -> int:
+def recall_handle(topic: str, broker_name: str, out_ms: int, unique_key: str) -> dict[str, str]:
+    return {"recallHandle": RecallHandle(topic, broker_name, out_ms, unique_key).encode()}
+
+
+def checked_ms(properties: Mapping[str, str], config: BrokerConfig, now_ms: int) -> int:
+    """The time that a message asks for. Raises `RemoteProtocolError`."""
     if not config.timer_wheel_enable:
         complaint = "accurate timer message is not enabled, timerWheelEnable is false; set it to true, or use a delay level"
         raise RemoteProtocolError(complaint, ResponseCode.SYSTEM_ERROR)
     try:
-        due_ms = asked_ms(draft.properties, now_ms) or 0
+        due_ms = asked_ms(properties, now_ms) or 0
     except ValueError:
-        raise _illegal(draft, "must be a whole number") from None
+        raise _illegal(properties, "must be a whole number") from None
     if due_ms - now_ms > (limit_ms := config.timer_max_delay_sec * 1000):
-        raise _illegal(draft, f"is beyond the max delay {limit_ms}ms: send it later, or raise timerMaxDelaySec")
-    if due_ms <= now_ms and TIMER_DEL_UNIQKEY in draft.properties:
-        raise _illegal(draft, f"has passed, so {TIMER_DEL_UNIQKEY} can cancel nothing")
+        raise _illegal(properties, f"is beyond the max delay {limit_ms}ms: send it later, or raise timerMaxDelaySec")
+    if due_ms <= now_ms and TIMER_DEL_UNIQKEY in properties:
+        raise _illegal(properties, f"has passed, so {TIMER_DEL_UNIQKEY} can cancel nothing")
     return due_ms
 
 
-def _illegal(draft: Draft, why: str) -> RemoteProtocolError:
-    asked = ", ".join(f"{name}={draft.properties[name][:40]}" for name in TIMERS if name in draft.properties)
+def _illegal(properties: Mapping[str, str], why: str) -> RemoteProtocolError:
+    asked = ", ".join(f"{name}={properties[name][:40]}" for name in TIMERS if name in properties)
     return RemoteProtocolError(f"timer message illegal, {asked} {why}", ResponseCode.MESSAGE_ILLEGAL)

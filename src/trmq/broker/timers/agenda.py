@@ -26,6 +26,8 @@ class Agenda:
         self._heads: list[Entry] = []
         """A heap. It may also have entries that are no longer the earliest of their block."""
         self._count = 0
+        self._lowest: int | None = None
+        """The lowest offset, while it is known."""
 
     def __len__(self) -> int:
         return self._count
@@ -43,6 +45,8 @@ class Agenda:
         else:
             keys = array("q", sorted([*keys, *new]))
         self._count += len(new)
+        if self._lowest is not None:
+            self._lowest = min(self._lowest, *(offset for _, offset in entries))
         self._put(number, keys)
 
     def first(self) -> Entry | None:
@@ -59,12 +63,40 @@ class Agenda:
         first = self.first()
         if first is None or first[0] > at_ms:
             return None
-        number = heappop(self._heads)[1] >> BLOCK_BITS
-        keys = self._blocks[number]
-        keys.pop()
-        self._count -= 1
-        self._put(number, keys if len(keys) & len(keys) - 1 else keys[:])  # `pop` frees no memory
+        self.pop(1)
         return first
+
+    def run(self, at_ms: int, count_max: int) -> range:
+        """The offsets of the first entries, as far as they are consecutive and due at `at_ms`. The first entry must exist, and counts."""
+        first = self.first()
+        assert first is not None
+        start = first[1]
+        keys, last = self._blocks[start >> BLOCK_BITS], min([(at_ms + 1, 0), *self._heads[1:3]])  # other blocks may have the next entry
+        limit = last[0] << BLOCK_BITS | min(max(0, last[1] - (start & ~IN_BLOCK)), IN_BLOCK)
+        end = start + 1
+        for key in keys[-2 : -count_max - 1 : -1]:
+            if -key >= limit or -key & IN_BLOCK != end - (start & ~IN_BLOCK):
+                break
+            end += 1
+        return range(start, end)
+
+    def pop(self, count: int) -> Entry:
+        """Remove the first entries of `run`. Returns the last of them."""
+        start = heappop(self._heads)[1]
+        keys = self._blocks[number := start >> BLOCK_BITS]
+        last, size = _entry(number, keys[-count]), len(keys)
+        del keys[-count:]
+        self._count -= count
+        if self._lowest == start:
+            self._lowest = last[1] + 1 if keys and _entry(number, keys[-1])[1] == last[1] + 1 else None
+        self._put(number, keys if len(keys).bit_length() == size.bit_length() else keys[:])  # `del` may free no memory
+        return last
+
+    def lowest(self) -> int:
+        """The lowest offset. It must not be empty."""
+        if self._lowest is None:
+            self._lowest = min(self.oldest_block())
+        return self._lowest
 
     def oldest_block(self) -> list[int]:
         """The offsets in the lowest block, in no order."""
@@ -72,7 +104,7 @@ class Agenda:
 
     def ends(self) -> tuple[int, int]:
         """The lowest and the highest offset. It must not be empty."""
-        return min(self.oldest_block()), max(self._offsets(max(self._blocks)))
+        return self.lowest(), max(self._offsets(max(self._blocks)))
 
     def _offsets(self, number: int) -> list[int]:
         start = number << BLOCK_BITS
@@ -83,7 +115,7 @@ class Agenda:
         number, last = divmod(offset, BLOCK)
         if keys := self._blocks.get(number):
             kept = array("q", [key for key in keys if -key & IN_BLOCK > last])
-            self._count -= len(keys) - len(kept)
+            self._count, self._lowest = self._count - len(keys) + len(kept), None
             self._put(number, kept)
 
     def blocks(self) -> Iterator[list[Entry]]:

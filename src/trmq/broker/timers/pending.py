@@ -73,7 +73,7 @@ class Pending:
         return {offset for agenda in self.timers.values() for offset in agenda.oldest_block()}
 
     def floor(self) -> int:
-        return min([self.scanned, *(min(offsets) for agenda in self.agendas() if (offsets := agenda.oldest_block()))])
+        return min([self.scanned, *(agenda.lowest() for agenda in self.agendas() if agenda)])
 
     def delivered(self, era: Era, last: Entry) -> None:
         """The entries of an era up to `last` have left its agenda."""

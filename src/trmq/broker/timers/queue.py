@@ -14,8 +14,8 @@ from trmq.log import Store
 from trmq.log.cold_reads import loaded
 from trmq.log.index_files import UNIT
 from trmq.log.timer_code import CODE_MIN, timer_code
-from trmq.message import TIMER_TOPIC, StoredMessage
-from trmq.record import decode_record
+from trmq.message import TIMER_OUT_MS, TIMER_TOPIC, StoredMessage
+from trmq.record import decode_record, decode_records
 
 from .admission import QUEUE
 from .eras import Eras
@@ -63,6 +63,22 @@ class TimerQueue:
             if message.topic == TIMER_TOPIC and (queue_id != QUEUE or timer_code(message.properties, message.store_ms)):
                 return message
         return None
+
+    def messages(self, offsets: range, room: int) -> list[StoredMessage]:
+        """The first of these timers, until they fill `room` bytes. Empty if one has a fault: `message` tells which, and what it is."""
+        log, starts, sizes = self._store.log, list[int](), list[int]()
+        with suppress(CorruptRecord):
+            for phy, size, _ in self.units(offsets.start, offsets.stop):
+                starts.append(phy)
+                sizes.append(size)
+                if (room := room - size) <= 0:
+                    break
+            if starts and min(sizes) > 0:
+                found = [one for part in log.blocks.records(starts, sizes, sum(sizes), log.max_phy) for one in decode_records(part)]
+                timers = [one for one in found if one.topic == TIMER_TOPIC and one.properties.get(TIMER_OUT_MS, "").isdecimal()]
+                if [one.phy_offset for one in timers] == starts:
+                    return timers
+        return []
 
     async def read(self, offset: int) -> StoredMessage | None:
         return await loaded(self._store.disk, partial(self.message, offset))

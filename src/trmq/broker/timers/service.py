@@ -11,6 +11,7 @@ from math import inf
 import trio
 
 from trmq.broker.detours import Draft, RealTopics
+from trmq.broker.master_work import Stoppable
 from trmq.config import BrokerConfig
 from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError
 from trmq.log import StoreService
@@ -39,7 +40,7 @@ ROLL_BYTES = 32
 """Room in the properties for TIMER_ROLL_TIMES."""
 
 
-class TimerService:
+class TimerService(Stoppable):
     """A `MasterWork`. `config` returns the present configuration."""
 
     def __init__(
@@ -50,6 +51,7 @@ class TimerService:
         put: Callable[[Draft], object],
         commit: Callable[[], Awaitable[None]],
     ) -> None:
+        super().__init__()
         self._service, self._store, self._config = service, service.store, config
         self._queue = TimerQueue(service.store)
         self.outlet = Outlet(real_topics, put, commit, self._storing)
@@ -58,8 +60,7 @@ class TimerService:
         self._eras = self._new_eras()
         self._wake = Signal()
         self._roll_below = 0
-        self._scope = trio.CancelScope()
-        self._ended: trio.Event | None = None
+        self._series: tuple[Eras, int, int, int] | None = None
 
     def _new_eras(self) -> Eras:
         return Eras(lambda stored_ms: self._service.now_ms(self._config().timer_max_delay_sec, stored_ms))
@@ -75,22 +76,30 @@ class TimerService:
 
     def admit(self, draft: Draft, topic_size: int, share: int) -> None:
         """Check a record for the timer queue. It may fill the broker up to `share` times timerPendingMax."""
-        size = len(encode_properties(draft.properties)) + ROLL_BYTES
+        self.admit_size(len(draft.body), topic_size, len(encode_properties(draft.properties)), inf if draft.again else share)
+
+    def admit_size(self, body_size: int, topic_size: int, properties_size: int, share: float = 1) -> None:
+        size = properties_size + ROLL_BYTES
         if size > PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the properties of a timer message would have {size} bytes, at most {PROPERTIES_BYTES_MAX} can be stored")
-        self._store.log.must_fit(record_size(len(draft.body), max(topic_size, len(TIMER_TOPIC)), size, HOST_V6_SIZE, HOST_V6_SIZE))
+        self._store.log.must_fit(record_size(body_size, max(topic_size, len(TIMER_TOPIC)), size, HOST_V6_SIZE, HOST_V6_SIZE))
         config, offset = self._config(), self._store.open_queue_nowait(TIMER_TOPIC, QUEUE).next_offset
         limit = config.timer_pending_max
         count = 0 if self.pending is None or offset < limit else len(self.pending) + offset - self.pending.scanned
-        if count >= limit * share and not draft.again:
+        if count >= limit * share:
             complaint = f"timer message is under flow control, {count} timers are pending: send it later, or raise timerPendingMax"
             raise RemoteProtocolError(complaint, ResponseCode.SYSTEM_ERROR)
-        self._storing()
+        self._storing(offset)
 
-    def _storing(self) -> None:
-        self._service.look_at_clock()
-        self._store.look_at_clock()
-        self._eras.storing(self._queue.next_offset(), self._service.host.wall_ms(), steady_ms())
+    def _storing(self, offset: int | None = None) -> None:
+        """Note the clocks for the record that gets this queue offset. Once is enough for a series within one millisecond."""
+        offset = self._queue.next_offset() if offset is None else offset
+        eras, wall_ms, now_ms = self._eras, self._service.host.wall_ms(), steady_ms()
+        if self._series != (eras, offset, wall_ms, now_ms):
+            self._service.look_at_clock()
+            self._store.look_at_clock()
+            eras.storing(offset, wall_ms, now_ms)
+        self._series = eras, offset + 1, wall_ms, now_ms
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
         if queue_id == QUEUE or self.pending is None:
@@ -100,31 +109,19 @@ class TimerService:
 
     async def run(self) -> None:
         """Deliver until `stop`. It may run again after a role change. Raises `DiskFailed`."""
-        self._scope, self._ended = trio.CancelScope(), trio.Event()
         self._eras, self._roll_below = self._new_eras(), 0
-        try:
-            with self._scope:
-                while True:
-                    try:
-                        await self._work()
-                    except DiskFull:
-                        pause_s = FULL_DISK_PAUSE_S  # no event reports free space
-                    except UNUSABLE as error:
-                        logger.error("timer messages wait: %s", error)
-                        pause_s = HELD_UP_PAUSE_S
+        with self.running():
+            while True:
+                try:
+                    await self._work()
+                except DiskFull:
+                    pause_s = FULL_DISK_PAUSE_S  # no event reports free space
+                except UNUSABLE as error:
+                    logger.error("timer messages wait: %s", error)
+                    pause_s = HELD_UP_PAUSE_S
+                finally:
                     self.pending = None
-                    await trio.sleep(pause_s)
-        finally:
-            self.pending = None
-            self._ended.set()
-
-    def stop(self) -> None:
-        self._scope.cancel()
-
-    async def stopped(self) -> None:
-        self.stop()
-        if self._ended is not None:
-            await self._ended.wait()
+                await trio.sleep(pause_s)
 
     async def _work(self) -> None:
         await self._dispatched(PROGRESS_QUEUE)

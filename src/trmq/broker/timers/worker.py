@@ -32,6 +32,8 @@ from .queue import OWED_MAX, PROGRESS_QUEUE, TimerQueue, owe
 logger = logging.getLogger("trmq.broker")
 
 BATCH_MAX, BATCH_BYTES = 128, 256 << 10
+RUN_MAX = 32
+"""Records that are read together. `loaded` must be able to load each of them."""
 ROLL_AGE_MIN_S, ROLL_AGE_MAX_S = 600.0, 86_000.0
 """A timer is rolled at half the log's retention, within these limits. An Apache slave expects the copy of a long timer after a day."""
 OWED_RETRY_S = 10.0
@@ -91,16 +93,18 @@ class Worker:
     # --- delivery
 
     async def _deliver(self, era: Era, agenda: Agenda, now_ms: int) -> None:
-        messages, size, last = [], 0, None
-        for _ in range(BATCH_MAX):
-            first = agenda.first()
-            if first is None or first[0] > now_ms or size >= BATCH_BYTES:
-                break
+        messages, count, room, last, run_max = list[StoredMessage](), 0, BATCH_BYTES, None, RUN_MAX
+        while count < BATCH_MAX and room > 0 and (first := agenda.first()) is not None and first[0] <= now_ms:
             await self._read_cancels(first[0])
-            last = agenda.pop_until(now_ms)
-            if (message := await self._read(first[1])) is not None:
-                messages.append(message)
-                size += message.size
+            cancel = self._pending.unread.first()
+            run = agenda.run(now_ms if cancel is None else min(now_ms, cancel[0] - 1), min(run_max, BATCH_MAX - count))
+            found = await loaded(self._store.disk, partial(self._queue.messages, run, room))
+            last = agenda.pop(taken := len(found) or 1)
+            if not found:
+                run_max = 1  # a failing disk may take long for each attempt
+                found = [] if (message := await self._read(first[1])) is None else [message]
+            messages += found
+            count, room = count + taken, room - sum([message.size for message in found])
         if last is not None:
             self._pending.delivered(era, last)
             await self.write([partial(self._put_real, message) for message in messages])

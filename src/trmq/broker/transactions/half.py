@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Mapping
 
+import msgspec
 from msgspec.structs import replace
 
-from trmq.broker.detours import Draft
+from trmq.broker.detours import Draft, Encoded
 from trmq.broker.queue_cursor import unit_at
 from trmq.errors import CorruptRecord, MessageIllegal
-from trmq.log import Store
+from trmq.log import Store, index_keys
 from trmq.log.queue_index import QueueIndex
 from trmq.message import (
     HALF_TOPIC,
@@ -22,10 +24,12 @@ from trmq.message import (
     TRANSACTION_MASK,
     UNIQ_KEY,
     StoredMessage,
+    decode_host,
     encode_host,
     encode_properties,
+    tags_code,
 )
-from trmq.record import decode_record, encode_record
+from trmq.record import CRC_MASK, decode_record, encode_record
 from trmq.wire.transaction import CHECK_IMMUNITY, CHECK_TIMES, HELD, RELEASED, TRANSACTION_ID, renamed
 
 WAIT_LEFT_MS = "TRMQ_CHECK_AFTER_MS"
@@ -35,6 +39,21 @@ OF_A_COPY = frozenset({CHECK_TIMES, WAIT_LEFT_MS, "TRAN_PREPARED_QUEUE_OFFSET"})
 ADDED_BYTES_MAX = 256
 """The room that a half message leaves for the properties of its copies."""
 OP_PROPERTIES = {TAGS: "d"}
+_OP_ENCODED, _OP_CODE, _OP_KEYS = encode_properties(OP_PROPERTIES), tags_code(OP_PROPERTIES[TAGS]), index_keys(OP_PROPERTIES)
+
+
+class Recent(msgspec.Struct, frozen=True, gc=False):
+    """A new half message, kept in memory as the message that its commit stores."""
+
+    offset: int
+    group: str
+    committed: Encoded
+
+    def identity(self) -> int:
+        """Equal to `identity` of its record."""
+        message = self.committed
+        names = message.keys[0], self.group, message.topic
+        return hash((names, message.born_ms, decode_host(message.born_host), zlib.crc32(message.body) & CRC_MASK))
 
 
 def asks_for_transaction(draft: Draft) -> bool:
@@ -104,8 +123,8 @@ def as_checked(half: StoredMessage, checks: int) -> bytes:
     return encode_record(topic, queue_id, half.queue_offset, half.phy_offset, *content, *times)
 
 
-def op_record(offset: int) -> Draft:
-    return Draft(OP_HALF_TOPIC, 0, b"%d," % offset, OP_PROPERTIES, again=True)
+def op_record(offset: int, now_ms: int, host: bytes) -> Encoded:
+    return Encoded(OP_HALF_TOPIC, 0, b"%d," % offset, _OP_ENCODED, 0, 0, now_ms, host, 0, _OP_CODE, _OP_KEYS, 0, True)
 
 
 def named_by(op: StoredMessage) -> list[int]:

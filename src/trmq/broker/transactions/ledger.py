@@ -11,6 +11,9 @@ from heapq import heappop, heappush
 from math import inf
 from typing import NamedTuple
 
+import msgspec
+from msgspec.structs import astuple
+
 REMEMBERED = 1 << 20
 """The outcomes of at least this many transactions before the oldest open one stay known."""
 GRAIN_S = 0.05
@@ -34,7 +37,7 @@ class Copy(NamedTuple):
     checks: int
 
 
-class _Change(NamedTuple):
+class _Change(msgspec.Struct, gc=False):
     log_end: int
     offset: int | None
     identity: int
@@ -88,7 +91,7 @@ class Ledger:
         if (at := offset - self._base) >= 0:
             if at >= len(self._states):
                 self._reach(offset + 1)
-            self._ended += (state != State.OPEN) - (self._states[at] != State.OPEN)
+            self._ended += bool(state) - bool(self._states[at])  # only OPEN is 0
             self._states[at] = state
 
     # --- changes
@@ -107,7 +110,7 @@ class Ledger:
     def undo(self, log_end: int, now: float) -> None:
         """Take back the changes whose records are beyond `log_end`."""
         while self._unsettled and self._unsettled[-1].log_end > log_end:
-            _, offset, identity, before = self._unsettled.pop()
+            _, offset, identity, before = astuple(self._unsettled.pop())
             self.copies.pop(identity, None)
             if before is not None:
                 self.copies[identity] = before

@@ -20,7 +20,7 @@ from trmq.broker.access.guard import Guard
 from trmq.broker.clients import Clients
 from trmq.broker.commits import Commits
 from trmq.broker.deletion import DeletedTopics
-from trmq.broker.detours import Detour, Draft, RealTopics, take_detour
+from trmq.broker.detours import Detour, Draft, Encoded, RealTopics, take_detour
 from trmq.broker.offsets import OffsetTable
 from trmq.broker.topics import TopicTable
 from trmq.config import BrokerConfig
@@ -50,7 +50,7 @@ from trmq.remoting import Connection
 from trmq.signals import Broadcast, Signal
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.send import CheckTransactionState
-from trmq.wire.transaction import CHECK_TIMES, RELEASED, renamed
+from trmq.wire.transaction import CHECK_TIMES, RELEASED, TRANSACTION_ID, renamed
 
 from . import half
 from .ledger import Copy, Ledger, State
@@ -63,8 +63,12 @@ OPEN_MAX = 200_000
 SAVE_S, RETRY_S, REPAIR_S = 1.0, 1.0, 60.0
 HOLD_S = 2.0
 """How long requests wait for the recovery, or for the replicas of their half message. Later ones are refused, and a check repeats them."""
+RECENT_MAX, RECENT_BYTES_MAX = 1024, 16 << 10
+"""How many of the newest half messages are kept in memory, and the size of the largest. Others are read from the log."""
 UNSENT_BYTES_MAX = 1 << 20
 """A producer gets no check while its connection holds this much."""
+
+_OP_MAY_FAIL = suppress(Held, DiskFull, *UNUSABLE)
 
 
 @attrs.define(slots=False, eq=False)
@@ -82,13 +86,17 @@ class Transactions:
     _clients: Clients[Connection]
     _commits: Commits
     _put: Callable[[Draft], Put]
+    _put_encoded: Callable[[Encoded], Put]
+    _now_ms: Callable[[], int]
     _detours: Sequence[Detour]
     _guard: Guard
 
     def __attrs_post_init__(self) -> None:
         self.ledger: Ledger | None = None
         self.position = Position(self._store, self._offsets)
-        self.counts: Counter[str] = Counter()
+        self.counts: Counter[State] = Counter()
+        self._checks = 0
+        self._recent: dict[int, half.Recent] = {}  # by queue offset % RECENT_MAX
         self._real_topics = RealTopics(self._topics, self._deleted, self._put)
         self._scope = trio.CancelScope()
         self._sooner, self._changed, self._progress = Signal(), Signal(), Broadcast()
@@ -101,21 +109,39 @@ class Transactions:
         """The `Detour` of half messages. It also refuses what the commit would refuse: then the producer's own work has not begun."""
         if not half.asks_for_transaction(draft):
             return None
+        self._admit()
+        moved = half.as_half(draft)
+        self._must_fit(draft, len(encode_properties(moved.properties)))
+        if not RELEASED.keys().isdisjoint(moved.properties):
+            others = [detour for detour in self._detours if detour != self.detour]
+            take_detour(others, replace(draft, properties=renamed(draft.properties, RELEASED)))
+        return moved
+
+    def begin(self, message: Encoded, group: str) -> Put:
+        """Append a half message that needs only added properties. Its first key is its UNIQ_KEY."""
+        self._admit()
+        own, sys_flag = message.properties + f"{TRANSACTION_ID}\x01{message.keys[0]}\x02".encode(), message.sys_flag & ~TRANSACTION_MASK
+        properties = own + message.real_queue.encode()
+        self._must_fit(message, len(properties))
+        put = self._put_encoded(replace(message, topic=HALF_TOPIC, queue_id=0, properties=properties, sys_flag=sys_flag))
+        if put.size <= RECENT_BYTES_MAX and self.ledger is not None:
+            committed = replace(message, properties=own, sys_flag=sys_flag | TRANSACTION_COMMIT, prepared_offset=put.phy_offset, again=True)
+            self._recent[put.queue_offset % RECENT_MAX] = half.Recent(put.queue_offset, group, committed)
+        return put
+
+    def _admit(self) -> None:
         config = self._config()
         if config.reject_transaction_message:
             remark = f"the broker[{config.broker_ip1}] sending transaction message is forbidden: rejectTransactionMessage is true"
             raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
         if self.ledger is not None and len(self.ledger) >= OPEN_MAX:
             raise RemoteProtocolError(f"{OPEN_MAX} transactions are open: end some, then try again", ResponseCode.SYSTEM_BUSY)
-        moved = half.as_half(draft)
-        size = len(encode_properties(moved.properties)) + half.ADDED_BYTES_MAX
+
+    def _must_fit(self, message: Draft | Encoded, properties_size: int) -> None:
+        size = properties_size + half.ADDED_BYTES_MAX
         if size > PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the half message's properties take {size} bytes, at most {PROPERTIES_BYTES_MAX} can be stored")
-        self._store.log.must_fit(record_size(len(draft.body), len(draft.topic.encode()), size, HOST_V6_SIZE, HOST_V6_SIZE))
-        if not RELEASED.keys().isdisjoint(moved.properties):
-            others = [detour for detour in self._detours if detour != self.detour]
-            take_detour(others, replace(draft, properties=renamed(draft.properties, RELEASED)))
-        return moved
+        self._store.log.must_fit(record_size(len(message.body), len(message.topic.encode()), size, HOST_V6_SIZE, HOST_V6_SIZE))
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
         """Half messages have reached their queue."""
@@ -166,9 +192,25 @@ class Transactions:
             ):
                 self._close(ledger, identity, offset, wanted)
                 return wanted
-        self._put(half.op_record(offset))
+        self._put_op(offset)
         self._note(ledger, identity, offset, wanted, None)
         return wanted
+
+    def commit_recent(self, ledger: Ledger, recent: half.Recent) -> bool:
+        """`end` without a read of the log. False if the transaction is not open here, or its topic was deleted."""
+        message = recent.committed
+        if ledger.state(recent.offset) != State.OPEN or self._deleted.covers(message.topic, message.prepared_offset):
+            return False
+        self._open_ops()
+        queue_id = self._real_topics.read_queue(message.topic, message.queue_id)
+        self._put_encoded(message if queue_id == message.queue_id else replace(message, queue_id=queue_id))
+        self._close(ledger, recent.identity() if ledger.copies else 0, recent.offset, State.COMMITTED)
+        return True
+
+    def take_recent(self, offset: int) -> half.Recent | None:
+        """The half message at this queue offset, if it is in memory. Call `ready` first."""
+        recent = self._recent.get(offset % RECENT_MAX)
+        return self._recent.pop(offset % RECENT_MAX) if recent is not None and recent.offset == offset else None
 
     def resume(self, ledger: Ledger, discarded: StoredMessage) -> None:
         """Open a discarded transaction again, unless it is open. Raises `RemoteProtocolError` if it has committed since."""
@@ -188,7 +230,7 @@ class Transactions:
         self._topics.create(CHECK_MAX_TOPIC, 1)
         self._put(half.copy_of(message, {}, CHECK_MAX_TOPIC))
         self._close(ledger, half.identity(message), message.queue_offset, State.DISCARDED)
-        if (count := self.counts["DISCARDED"]).bit_count() == 1:
+        if (count := self.counts[State.DISCARDED]).bit_count() == 1:
             group = message.properties.get(PRODUCER_GROUP)
             text = "a transaction of group %.255r had no outcome after %d checks and was moved to %s (%d so far): check its producers"
             logger.warning(text, group, checks, CHECK_MAX_TOPIC, count)
@@ -197,19 +239,23 @@ class Transactions:
         """Raises `Held` before a result is appended, and not between it and its op record."""
         self._store.open_queue_nowait(OP_HALF_TOPIC, 0)
 
+    def _put_op(self, offset: int) -> None:
+        self._put_encoded(half.op_record(offset, self._now_ms(), self._store.config.store_host))
+
     def _close(self, ledger: Ledger, identity: int, offset: int, state: State, copy: Copy | None = None) -> None:
         """The result is appended, and must not come twice. If the op record cannot follow it, `recovery` does without."""
-        with suppress(Held, DiskFull, *UNUSABLE):
-            self._put(half.op_record(offset))
+        with _OP_MAY_FAIL:
+            self._put_op(offset)
         self._note(ledger, identity, offset, state, copy)
 
     def _note(self, ledger: Ledger, identity: int, offset: int | None, state: State, copy: Copy | None) -> None:
         ledger.change(identity, offset, state, copy, self._store.log.next_phy)
-        self.counts[state.name] += 1
+        self.counts[state] += 1
         self._changed.set()
 
     def refused(self) -> None:
         """The log has refused the records that were appended since the last commit."""
+        self._recent.clear()
         if self.ledger is not None:
             self.ledger.undo(self._store.max_phy, trio.current_time())
             self._sooner.set()
@@ -226,6 +272,7 @@ class Transactions:
                     await self._keep_checking(ledger)
         finally:
             self.ledger = None
+            self._recent.clear()
 
     def stop(self) -> None:
         self._scope.cancel()
@@ -244,7 +291,7 @@ class Transactions:
                 await trio.sleep(REPAIR_S)
         with suppress(Held, DiskFull):  # for Apache's broker; the next recovery would find them again
             for offset in lacking:
-                self._put(half.op_record(offset))
+                self._put_op(offset)
                 await self._commits.commit()
                 await trio.lowlevel.checkpoint()
         self.ledger = ledger
@@ -344,11 +391,10 @@ class Transactions:
         offset_id = message_id(encode_host(message.store_host), message.phy_offset)
         header = CheckTransactionState(message.queue_offset, message.phy_offset, topic, key, key, offset_id, self._config().broker_name)
         producer.oneway(RequestCode.CHECK_TRANSACTION_STATE, header, half.as_checked(message, half.checks_of(message) + 1))
-        self.counts["CHECKS"] += 1
+        self._checks += 1
 
     def running_statistics(self) -> dict[str, str]:
         """trmq's own keys of GET_BROKER_RUNTIME_INFO. The totals count from the start of the process."""
-        totals = {"Committed": "COMMITTED", "RolledBack": "ROLLED_BACK", "Discarded": "DISCARDED", "Checks": "CHECKS"}
-        return {"transactionsOpen": str(len(self.ledger or ()))} | {
-            f"transactions{name}": str(self.counts[key]) for name, key in totals.items()
-        }
+        totals = {"Committed": State.COMMITTED, "RolledBack": State.ROLLED_BACK, "Discarded": State.DISCARDED}
+        numbers = {"Open": len(self.ledger or ()), **{name: self.counts[state] for name, state in totals.items()}, "Checks": self._checks}
+        return {f"transactions{name}": str(number) for name, number in numbers.items()}
