@@ -11,7 +11,7 @@ import trio
 
 from broker.pair import Pair, pair
 from controller.rig import start_controller
-from failover.group import Group, group
+from failover.group import Group, group, until
 from trmq import ConfigError, Credentials, SendStatus, TrmqError
 from trmq.config import ControllerConfig
 from trmq.controller.service import Controller
@@ -126,6 +126,26 @@ async def test_controllers_serve_only_their_user_and_still_replace_a_master(auto
         brokers.crash(first)
         await brokers.master(but=first, within=30)
         assert await send(lab) is SendStatus.SEND_OK
+
+
+async def test_the_secret_changes_while_the_controller_checks_none(autojump_clock, seed):
+    async def restart_controller(secret: dict[str, str], *, checks: bool) -> None:
+        made.world.host("n0").crash()
+        await start_controller(made.world, made.lab.nursery, controller_authentication_enabled=checks, **secret)
+
+    [(key, old)] = SECRET.items()
+    new = {key: old.replace("hush", "other")}
+    async with group("controller", 2, seed, **SECURED) as made:
+        await made.master()
+        await restart_controller(SECRET, checks=False)
+        for name in made.names:
+            made.crash(name)
+        for name in made.names:
+            await made.start(name, **new, **{f"former_{key}": old})
+        await made.master(within=30)
+        await restart_controller(new, checks=True)
+        made.crash(master := await made.master(within=30))
+        await until(lambda: not made[made.others(master)[0]].is_slave, 30)
 
 
 def test_a_controller_cannot_authenticate_without_the_secret():

@@ -80,6 +80,20 @@ async def test_a_group_elects_a_new_master_over_tls(autojump_clock, ca, wire, mo
     assert b'"code"' not in wire
 
 
+@pytest.mark.parametrize("named", [True, False])
+async def test_a_voters_certificate_must_name_its_host_in_the_list(autojump_clock, ca, caplog, named):
+    async with cluster(**ca.server(NAMES)) as lab:
+        group = Group(lab, "vote", 3, {})
+        group.peers = ";".join(f"n{name}-broker-{name}:40911" for name in group.names)
+        for name in group.names:
+            await group.start(name, **ca.server(ip(lab, name), *[f"broker-{name}"] * named))
+        if named:
+            await group.master()
+        else:
+            assert all(broker.is_slave for broker in lab.brokers.values())
+            assert "port 40911 refuses a connection" in caplog.text
+
+
 async def test_a_slave_does_not_follow_a_master_that_it_cannot_verify(autojump_clock, ca, other_ca):
     async with cluster() as lab:
         master = await lab.start_master(**other_ca.server(ip(lab, "a"), tls_mode="permissive"))
