@@ -59,6 +59,7 @@ nav:
       - how-to/frameworks.md
       - how-to/typed-messages.md
       - how-to/batching.md
+      - how-to/batch-topics.md
       - how-to/transactions.md
       - how-to/timers.md
       - how-to/filters.md

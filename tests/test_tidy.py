@@ -14,6 +14,7 @@ import pytest
 from source_tree import ROOT, Source, circle, import_edges, import_graph, read
 
 VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles", "key_window", "credentials", "structuring"}
+VALUES |= {"inner_batch"}
 """Modules at the top that every room may use."""
 WAITING = {"watermark", "signals", "nursery", "durable_file"}
 """Modules at the top that only the shell may use."""
@@ -22,6 +23,7 @@ ARROWS: dict[str, set[str]] = {
     "host": {"errors"},
     "message": {"errors"},
     "record": {"errors", "message"},
+    "inner_batch": {"message", "record"},
     "broker_roles": set(),
     "key_window": set(),
     "credentials": set(),

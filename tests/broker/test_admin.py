@@ -92,7 +92,7 @@ async def test_a_deleted_topic_begins_anew(autojump_clock: MockClock) -> None:
         ({"topicFilterType": "X"}, "topicFilterType"),
         ({"attributes": "+nonsense=1"}, "nonsense"),
         ({"attributes": "message.type=FIFO"}, "+name"),
-        ({"attributes": "+queue.type=BatchCQ"}, "BatchCQ"),
+        ({"attributes": "+queue.type=RocksDBCQ"}, "RocksDBCQ"),
         ({"attributes": "+a=1,+a=2"}, "twice"),
         ({"readQueueNums": "many"}, "readQueueNums"),
     ],

@@ -14,17 +14,20 @@ from trmq.errors import RemoteProtocolError
 from trmq.wire import lite
 from trmq.wire.codes import ResponseCode
 
+QUEUE_TYPE, BATCH_QUEUES = "queue.type", "BatchCQ"
 MESSAGE_TYPES = frozenset({"UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "LITE"})
 BOOLEAN = frozenset({"true", "false"})
 Values: TypeAlias = frozenset[str] | range | None
 TOPIC_VALUES: dict[str, Values] = {
-    "queue.type": frozenset({"SimpleCQ"}),
+    QUEUE_TYPE: frozenset({"SimpleCQ", BATCH_QUEUES}),
     "cleanup.policy": frozenset({"DELETE"}),
     "message.type": MESSAGE_TYPES,
     "reserve.time": frozenset({"-1"}),
     lite.EXPIRATION: range(-1, 30 * 24 * 60 + 1),
 }
 """The supported topic attributes and their allowed values (None: any)."""
+FIXED = {QUEUE_TYPE: "SimpleCQ"}
+"""The topic attributes that cannot change, with their defaults."""
 GROUP_VALUES: dict[str, Values] = {
     "priority.factor": None,
     lite.BIND_TOPIC: None,
@@ -70,6 +73,14 @@ def changed(kept: Mapping[str, str], changes: Mapping[str, str], known: Mapping[
             raise _refused(f"attribute {name}={value} is not supported; it may be {', '.join(sorted(values))}")
         result[name] = value
     return result
+
+
+def check_fixed(before: Mapping[str, str], after: Mapping[str, str]) -> None:
+    """Raises `RemoteProtocolError` if a topic changes a `FIXED` attribute. The remark begins like Apache's."""
+    for name, default in FIXED.items():
+        if before.get(name, default) != after.get(name, default):
+            remark = f"attempt to update an unchangeable attribute. key: {name}; create another topic"
+            raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
 
 
 def _refused(sentence: str) -> RemoteProtocolError:

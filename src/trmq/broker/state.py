@@ -21,6 +21,7 @@ from trmq.config import BrokerConfig, Loaded, read_updates, updated, updates
 from trmq.config.load import attributes
 from trmq.errors import ConfigError, DiskFull, MessageIllegal, RemoteProtocolError
 from trmq.host import Address, Host
+from trmq.inner_batch import inner_count
 from trmq.log import Put, Store, StoreService, index_keys
 from trmq.log.config_file import load_json_text
 from trmq.message import (
@@ -312,7 +313,7 @@ class BrokerState:
         born = self.now_ms() if draft.born_ms is None else draft.born_ms, draft.born_host or self.store.config.store_host
         indexed = tags_code(draft.properties.get(TAGS)), index_keys(draft.properties)
         put = self.store.append(*content, *born, draft.reconsume_times, *indexed, draft.prepared_offset, draft.again)
-        self.stats.topic_puts[draft.topic] += 1
+        self.stats.topic_puts[draft.topic] += inner_count(draft.sys_flag, put.queue_offset, stored) or 1
         return put
 
     def put_encoded(self, message: Encoded) -> Put:

@@ -15,12 +15,14 @@ from typing import Any, TypedDict, TypeVar
 import attrs
 
 from trmq.errors import CorruptRecord, MessageIllegal
+from trmq.inner_batch import InnerBatch
 from trmq.message import (
     COMPRESSED,
     COMPRESSION_MASK,
     DELAY,
     DELAY_LEVELS_MS,
     HOSTS_V6,
+    INNER_BATCH,
     KEY_SEPARATOR,
     KEYS,
     LITE_TOPIC,
@@ -412,6 +414,8 @@ def decode_pulled(data: bytes, queue: MessageQueue, kind: type[R], first: int, e
     """Decode a pull answer like `decode_intact`, and check that its offsets rise from `first` to below `end`. A record with a wrong offset
     is damaged too. If two offsets conflict, the record that follows a gap is the damaged one."""
     messages, problem = decode_intact(data, queue, kind)
+    if messages and (messages[0].offset < first or messages[-1].offset >= end):  # an inner batch comes whole
+        messages = [message for message in messages if first <= message.offset < end or not message.sys_flag & INNER_BATCH]
     after_gap = len(messages)
     for number, message in enumerate(messages):
         if not first <= message.offset < end:
@@ -447,9 +451,9 @@ def _walk(data: bytes, queue_of: MessageQueue | str, kind: type[R]) -> Iterator[
         ) = HEAD_V4.unpack_from(data, at)
         body_at = at + HEAD_V4.size
         topic_at = body_at + body_size + 1
-        if magic != MAGIC_V1 or sys_flag & HOSTS_V6 or body_size < 0 or topic_at > end:
-            message = decode_record(data, at)  # long topics and IPv6 hosts are rare: the general decoder
-            yield _from_stored(message, queue_of, kind)
+        if magic != MAGIC_V1 or sys_flag & (HOSTS_V6 | INNER_BATCH) or body_size < 0 or topic_at > end:
+            message = decode_record(data, at)  # long topics, IPv6 hosts and inner batches are rare: the general decoder
+            yield from _from_stored(message, queue_of, kind)
             at += message.size
             continue
         topic_end = topic_at + data[topic_at - 1]
@@ -480,20 +484,12 @@ def _walk(data: bytes, queue_of: MessageQueue | str, kind: type[R]) -> Iterator[
         at += size
 
 
-def _from_stored(message: StoredMessage, queue_of: MessageQueue | str, kind: type[R]) -> R:
+def _from_stored(message: StoredMessage, queue_of: MessageQueue | str, kind: type[R]) -> Iterator[R]:
+    """The messages of a record. They share its size, because flow control adds the sizes up."""
     queue = MessageQueue(message.topic, queue_of, message.queue_id) if isinstance(queue_of, str) else queue_of
-    return kind(
-        queue,
-        message.queue_offset,
-        message.phy_offset,
-        message.body,
-        encode_properties(message.properties),
-        message.flag,
-        message.sys_flag,
-        message.born_ms,
-        encode_host(message.born_host),
-        message.store_ms,
-        encode_host(message.store_host),
-        message.reconsume_times,
-        message.size,
-    )
+    origin = message.born_ms, encode_host(message.born_host), message.store_ms, encode_host(message.store_host), message.reconsume_times
+    parts, sys_flag = [(message.flag, message.body, encode_properties(message.properties))], message.sys_flag & ~INNER_BATCH
+    if message.sys_flag & INNER_BATCH and (batch := InnerBatch(message)).count:
+        parts, sys_flag = [batch.part(number) for number in range(len(batch))], message.sys_flag
+    for offset, (flag, body, properties) in enumerate(parts, message.queue_offset):
+        yield kind(queue, offset, message.phy_offset, body, properties, flag, sys_flag, *origin, message.size // len(parts))

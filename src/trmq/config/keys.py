@@ -53,7 +53,7 @@ PROMISES: dict[str, Promise] = {
     "messageStorePlugIn": Promise(("",), "store plug-ins are Java classes"),
     "enableConsumeQueueExt": Promise(("false",), "extended consume-queue units are not written"),
     "enableLmqQuota": Promise(("false",), "the number of lite topics has no limit"),
-    "enableBatchPush": Promise(("false",), "batch consume queues are not supported"),
+    "enableBatchPush": Promise(("false",), "it is a setting of DLedger, which is not supported"),
     "readUnCommitted": Promise(("false",), "consumers read confirmed messages only"),
     "enabledAppendPropCRC": Promise(("false",), "the checksum property is not written"),
     "forceVerifyPropCRC": Promise(("false",), "the checksum property is not verified"),

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from trmq.host import Disk, File
-from trmq.log.dispatch import TIMED_TOPICS, UNQUEUED
+from trmq.inner_batch import inner_count
+from trmq.log.batch_queues import BATCH_FOLDER
+from trmq.log.dispatch import INNER_TAGS, TIMED_TOPICS, UNQUEUED
 from trmq.log.index_files import UNIT, UNIT_SIZE
 from trmq.log.queue_ends import REMEDY, topic_names
 from trmq.log.queue_index import DUMMY, valid_prefix
 from trmq.log.report import FINDINGS_PER_KIND_MAX, CheckReport
-from trmq.message import INNER_BATCH, TRANSACTION_MASK, java_hash
+from trmq.message import TRANSACTION_MASK, java_hash
 
 _COMPARE_BYTES = 64_000
 _OPEN_MAX = 256
@@ -95,8 +97,8 @@ class QueueCheck:
     def record(
         self, phy: int, size: int, topic: bytes, queue_id: int, queue_offset: int, sys_flag: int, store_ms: int, properties: bytes
     ) -> None:
-        """Expect the record's unit, if it has one."""
-        if sys_flag & TRANSACTION_MASK in UNQUEUED or sys_flag & INNER_BATCH:
+        """Expect the record's units, if it has any."""
+        if sys_flag & TRANSACTION_MASK in UNQUEUED:
             return
         queue = self._queues.get((topic, queue_id))
         if queue is None:
@@ -135,10 +137,11 @@ class QueueCheck:
             tags = properties[at + 5 : end if end >= 0 else len(properties)]
             known = self._codes.get(tags)
             code = self._codes[tags] = java_hash(tags.decode("utf-8", "replace")) if known is None else known
-        queue.expected += _pack(phy, size, code)
-        queue.next = queue_offset + 1
+        inner = inner_count(sys_flag, queue_offset, properties)
+        queue.expected += _pack(phy, size, INNER_TAGS) * inner if inner else _pack(phy, size, code)
+        queue.next = queue_offset + (inner or 1)
         queue.last_phy = phy
-        self._units += 1
+        self._units += inner or 1
         if len(queue.expected) >= _COMPARE_BYTES:
             self._compare(queue)
 
@@ -172,7 +175,10 @@ class QueueCheck:
 
     def _missing(self, queue: _Queue, unit: int) -> None:
         files = queue.files
-        if not files.starts and self._topics is not None and queue.topic not in self._topics:
+        if not files.starts and self._disk.is_folder(f"{BATCH_FOLDER}/{queue.topic}"):
+            problem = f"this queue of a batch topic is in Apache's {BATCH_FOLDER}/, which is not checked"
+            self._report.add("info", "queue-behind", files.folder, None, problem, "the next start builds it")
+        elif not files.starts and self._topics is not None and queue.topic not in self._topics:
             problem = "records of a topic that does not exist any more are still in the log"
             self._report.add("info", "deleted-topic", files.folder, None, problem)
         elif self._clean:

@@ -15,6 +15,7 @@ from trmq.log.timer_code import timer_code
 from trmq.message import (
     DELAY,
     HOSTS_V6,
+    INNER_BATCH,
     KEY_SEPARATOR,
     KEYS,
     LITE_OFFSET,
@@ -35,8 +36,11 @@ UNQUEUED = frozenset({TRANSACTION_PREPARED, TRANSACTION_ROLLBACK})
 """The transaction types of records that consumers never get. They have no queue unit, and queue offset 0."""
 UNINDEXED = frozenset({TRANSACTION_ROLLBACK})
 """The transaction types of records that the key index leaves out."""
-UNCOMMON = TRANSACTION_PREPARED | HOSTS_V6
-"""The sysFlag bits of records that need the general path: they belong to no queue (a rollback has that bit too) or have a longer head."""
+UNCOMMON = TRANSACTION_PREPARED | HOSTS_V6 | INNER_BATCH
+"""The sysFlag bits of records that need the general path: they have no unit (a rollback has that bit too), a longer head, or many units."""
+INNER_MARK = 0x40
+INNER_TAGS = INNER_MARK << 56
+"""The tags code in the units of an inner batch. No hash begins with its first byte."""
 TIMED_TOPICS = frozenset({SCHEDULE_TOPIC, TIMER_TOPIC})
 """Topics whose queue units hold the time of delivery instead of a tags code. `unit_tags` computes it."""
 

@@ -23,6 +23,7 @@ from itertools import pairwise
 
 from trmq.errors import StoreMismatch, Unreadable
 from trmq.host import Buffer, Disk, File
+from trmq.log.dispatch import INNER_TAGS
 from trmq.log.index_files import CHUNK_UNITS, UNIT, UNIT_SIZE, CorruptIndex, FileCache, UnitCounter, first_true, valid_prefix
 from trmq.log.queue_ends import REMEDY
 
@@ -84,8 +85,8 @@ class QueueIndex:
 
     def append(self, queue_offset: int, phy: int, size: int, tags: int) -> bool:
         """Add the unit of a record (`phy`, `size` in log bytes). Returns True if the queue now has the unit, and False if the record
-        belongs to a deleted topic of the same name. Raises `CorruptIndex` for a gap or a contradiction."""
-        if queue_offset != self.max_offset or phy < self.end_phy:
+        belongs to a deleted topic of the same name. An inner batch repeats its unit. Raises `CorruptIndex` for a gap or a contradiction."""
+        if queue_offset != self.max_offset or (phy < self.end_phy and (tags != INNER_TAGS or phy + size != self.end_phy)):
             built = self._built(queue_offset, phy)
             if built is not None:
                 return built

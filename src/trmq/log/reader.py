@@ -21,7 +21,7 @@ from trmq.host import Buffer, NotInMemory
 from trmq.log.checksums import check_at, record_check
 from trmq.log.commit_log import CommitLog
 from trmq.log.config import StoreConfig
-from trmq.log.dispatch import TAGS_KEY_PREFIX
+from trmq.log.dispatch import INNER_MARK, TAGS_KEY_PREFIX
 from trmq.log.entries import Queue
 from trmq.log.index_files import UNIT, UNIT_SIZE
 from trmq.log.key_index import QUERY_MAX, KeyIndex
@@ -30,6 +30,7 @@ from trmq.log.results import FRONT_SIZE, Pull, PullStatus, record_front
 from trmq.log.segment import Segment
 from trmq.log.time_search import Boundary
 from trmq.log.time_search import offset_by_time as search_time
+from trmq.log.unpacking import Unpacker
 from trmq.message import KEY_SEPARATOR, KEYS, TAGS, UNIQ_KEY
 from trmq.message_filter import Filter
 from trmq.record import STORE_TIME_END, decode_record, store_time
@@ -47,6 +48,8 @@ FOUND_BYTES_MAX = (16 << 20) - 4096
 """The size limit of a query result with several records. No client accepts a frame above 16 MiB."""
 ALL_AT_ONCE = 64
 """Units that are decoded with one call."""
+TAGS_AT = 12
+"""Where the tags code begins in a unit."""
 
 
 @cache
@@ -75,6 +78,7 @@ class StoreReader:
 
     config: StoreConfig
     log: CommitLog
+    unpacker: Unpacker
     index: KeyIndex | None
     confirm: int
     last_store_ms: int
@@ -89,9 +93,12 @@ class StoreReader:
 
     # --- by queue offset
 
-    def pull(self, topic: str, queue_id: int, offset: int, max_messages: int, max_bytes: int, wanted: Filter | None = None) -> Pull:
+    def pull(
+        self, topic: str, queue_id: int, offset: int, max_messages: int, max_bytes: int, wanted: Filter | None = None, unpacks: bool = False
+    ) -> Pull:
         """Messages from queue offset `offset` on: at most `max_messages` and (beyond the first) `max_bytes`, only those that
-        `wanted` selects. `next_offset` is where to go on, also when nothing was found."""
+        `wanted` selects. `next_offset` is where to go on, also when nothing was found. If the reader `unpacks` inner batches, the first
+        record may hold more than `max_messages`."""
         queue = self.find_queue(topic, queue_id)
         if queue is None:
             return Pull(PullStatus.NO_MATCHED_LOGIC_QUEUE, 0, 0, 0, [], 0, 0, -1)
@@ -110,6 +117,8 @@ class StoreReader:
             units = index.units(offset, max(FILTER_SCAN_BYTES_MAX // UNIT_SIZE, max_messages))
         if not units:
             return Pull(PullStatus.OFFSET_FOUND_NULL, offset, low, high, [], 0, 0, -1)
+        if INNER_MARK in bytes(units)[TAGS_AT::UNIT_SIZE]:
+            return self.unpacker.pull(index, bytes(units), offset, max_messages, max_bytes, wanted, unpacks)
         if wanted is not None and wanted.accepts is not None:
             return self._sift(index, units, offset, max_messages, max_bytes, wanted)
         return self._gather(index, units, offset, max_messages, max_bytes, wanted)

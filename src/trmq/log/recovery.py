@@ -28,14 +28,16 @@ import attrs
 
 from trmq.errors import CorruptRecord, StoreMismatch, Unreadable
 from trmq.host import Disk, File
+from trmq.inner_batch import inner_count
+from trmq.log.batch_queues import batch_queue_ends
 from trmq.log.checkpoint import ABORT_PATH, Checkpoints, Marks
 from trmq.log.commit_log import CommitLog
 from trmq.log.config import StoreConfig
 from trmq.log.deleted_topics import read_deleted_topics
-from trmq.log.dispatch import UNINDEXED, UNQUEUED, tags_and_keys
+from trmq.log.dispatch import INNER_TAGS, UNINDEXED, UNQUEUED, tags_and_keys
 from trmq.log.end_check import EndCheck
 from trmq.log.foreign import queues_start
-from trmq.log.index_files import UNIT_SIZE, CorruptIndex
+from trmq.log.index_files import UNIT, UNIT_SIZE, CorruptIndex
 from trmq.log.key_index import Indexed, KeyIndex
 from trmq.log.log_end import LogEnd
 from trmq.log.queue_ends import Ends, distance, first_file, read_ends
@@ -46,7 +48,7 @@ from trmq.log.scan import Scan, Scanned, good_after
 from trmq.log.segment import load_segments
 from trmq.log.slices import Slices, Step
 from trmq.log.store import QUEUE_FOLDER, Store
-from trmq.message import TRANSACTION_MASK
+from trmq.message import INNER_BATCH, TRANSACTION_MASK
 
 INDEX_FOLDER = "index"
 
@@ -225,6 +227,7 @@ class Recovery(Slices):
     def _unclean(self) -> Generator[Step, None, Recovered]:
         queues_from, index_from = self._start_points()
         lost = self._queues_to_restore(queues_from)
+        batch_ends = self._take_batch_queues() if self.foreign else {}
         start = max(self.log.min_phy, min(queues_from, index_from))
         scan = self._begin_scan(start, queues_from, index_from)
         rewrite_from = yield from self._replay(scan, queues_from, index_from)
@@ -235,6 +238,9 @@ class Recovery(Slices):
         if self.broken:
             yield from self._rebuild(scan.end)
         self._restore_ends(lost)
+        for key, end in batch_ends.items():
+            if not (queue := self.indexes.get_or_create(*key)).max_offset and end:  # all its messages have expired
+                queue.begin_at(end)
         how = "trmq" if not self.foreign else "apache-dirty" if self.dirty_stop else "apache-clean"
         recovered = self._finish(how, start, scan, scan.end if rewrite_from is None else rewrite_from)
         recovered.void, recovered.building_from = (None, queues_from) if self.foreign else (self.void, None)
@@ -249,6 +255,14 @@ class Recovery(Slices):
                 self.indexes.expect(self._known_ends(), self.ends.min_phy)
             self.broken |= lost
         return lost
+
+    def _take_batch_queues(self) -> dict[tuple[str, int], int]:
+        """Have Apache's queues of batch topics built from the log. Returns their ends."""
+        ends = batch_queue_ends(self.disk)
+        for key in ends:
+            self.indexes.remove_queue(*key)  # an interrupted start may have left a part
+        self.broken.update(ends)
+        return ends
 
     def _begin_scan(self, start: int, queues_from: int, index_from: int) -> Scan:
         log, marks = self.log, self.marks
@@ -331,7 +345,7 @@ class Recovery(Slices):
                 pass
 
     def _put_unit(self, record: Scanned, tags: int, queues_from: int) -> None:
-        phy, size, topic, queue_id, queue_offset, *_ = record
+        phy, _, topic, queue_id, queue_offset, *_ = record
         key = (topic, queue_id)
         if phy < self.deleted.get(topic, 0):
             return
@@ -344,7 +358,7 @@ class Recovery(Slices):
             if not queue.max_offset and queue_offset and queues_from > self.log.min_phy:
                 raise CorruptIndex(f"queue {key}: its files are gone")
             self.replaced += queue_offset < queue.max_offset and drop_reused(self.log, queue, topic, queue_id, queue_offset, phy)
-            queue.append(queue_offset, phy, size, tags)
+            _append(queue, record, tags)
         except (CorruptIndex, Unreadable):
             self.queues.pop(key, None)
             self.indexes.remove_queue(*key)
@@ -382,7 +396,7 @@ class Recovery(Slices):
         queue = self.indexes.get_or_create(record.topic, record.queue_id)
         self.replaced += drop_reused(self.log, queue, record.topic, record.queue_id, record.queue_offset, record.phy)
         try:
-            queue.append(record.queue_offset, record.phy, record.size, tags)
+            _append(queue, record, tags)
         except CorruptIndex as error:
             raise CorruptRecord(
                 f"the log itself skips queue offsets: {error}; run `trmq store check`, restore from a replica or a backup"
@@ -395,3 +409,11 @@ class Recovery(Slices):
         store.last_store_ms = scan.last_store_ms or self.marks.last_store_ms
         report = RecoveryReport(how, start, end, scan.records, scan.reason, self.rebuilt, self.replaced)
         return Recovered(store, self.checkpoints, list(self.log_end.files.values()), list(self.folders | self.log_end.folders), report)
+
+
+def _append(queue: QueueIndex, record: Scanned, tags: int) -> None:
+    phy, size, _, _, queue_offset, sys_flag, _, properties, _ = record
+    if sys_flag & INNER_BATCH and (count := inner_count(sys_flag, queue_offset, properties)):
+        queue.extend(queue_offset, phy, phy + size, UNIT.pack(phy, size, INNER_TAGS) * count)
+    else:
+        queue.append(queue_offset, phy, size, tags)

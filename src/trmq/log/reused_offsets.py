@@ -9,6 +9,7 @@ Source: ref:store#7 (ref:store#S19).
 
 from __future__ import annotations
 
+from trmq.inner_batch import inner_count
 from trmq.log.commit_log import CommitLog
 from trmq.log.queue_index import QueueIndex
 from trmq.log.scan import parse_record
@@ -33,4 +34,6 @@ def is_message(log: CommitLog, phy: int, size: int, topic: str, queue_id: int, q
     if segment is None:
         return False
     record = parse_record(segment.file.read_at(phy - segment.base, size), 0, segment.end - phy, phy, check_body=False)
-    return not isinstance(record, str) and (record.topic, record.queue_id, record.queue_offset) == (topic, queue_id, queue_offset)
+    if isinstance(record, str) or (record.topic, record.queue_id) != (topic, queue_id):
+        return False
+    return 0 <= queue_offset - record.queue_offset < (inner_count(record.sys_flag, record.queue_offset, record.properties) or 1)

@@ -25,13 +25,14 @@ from typing import Protocol
 
 from trmq.errors import DiskFull, LogError, MessageIllegal
 from trmq.host import Buffer, Disk, Held
+from trmq.inner_batch import inner_count
 from trmq.log.batch import Batch
 from trmq.log.checksums import record_check
 from trmq.log.clock import stamp_ms
 from trmq.log.cold_reads import read_nowait
 from trmq.log.commit_log import CommitLog
 from trmq.log.config import StoreConfig
-from trmq.log.dispatch import UNCOMMON, UNINDEXED, UNQUEUED, unit_tags
+from trmq.log.dispatch import INNER_TAGS, UNCOMMON, UNINDEXED, UNQUEUED, unit_tags
 from trmq.log.entries import DISPATCHED_AT_ONCE, Entry, Queue, take_ready, without
 from trmq.log.index_files import UNIT
 from trmq.log.key_index import WAITING_MAX, Indexed, KeyIndex
@@ -40,6 +41,7 @@ from trmq.log.queue_table import QueueIndexSet
 from trmq.log.reader import StoreReader
 from trmq.log.results import Put, StoreStatistics
 from trmq.log.retention import ages
+from trmq.log.unpacking import Unpacker
 from trmq.message import HOST_V4_SIZE, HOST_V6_SIZE, RETRY_TOPIC_BYTES_MAX, TRANSACTION_MASK, decode_properties
 from trmq.record import CRC_MASK, FIXED_SIZE, HEAD_V4, MAGIC_V1, V1_TOPIC_BYTES_MAX, encode_record, record_size
 
@@ -70,6 +72,7 @@ class Store(StoreReader):
         self.disk = disk
         self.config = config
         self.log = log
+        self.unpacker = Unpacker(log)
         self.indexes = indexes
         self.index = index
         self.on_arrival: Callable[[str, int, int], None] | None = None
@@ -204,7 +207,7 @@ class Store(StoreReader):
         prepared_offset: int,
         store_ms: int,
     ) -> Put:
-        """The general path of `append`, for long topics, IPv6 hosts and records without a queue."""
+        """The general path of `append`, for long topics, IPv6 hosts, inner batches and records without a queue."""
         transaction = sys_flag & TRANSACTION_MASK
         queued = transaction not in UNQUEUED
         store_host = self.config.store_host
@@ -231,12 +234,13 @@ class Store(StoreReader):
         self.log.next_phy = phy + size
         self.log.checks.append(record_check(record))
         self._touched[queue] = None
+        inner = inner_count(sys_flag, queue_offset, properties)
         if queued:
-            queue.next_offset += 1
+            queue.next_offset += inner or 1
             if queue.timed:
                 tags_code = unit_tags(queue.topic, decode_properties(properties), store_ms, self.config.delay_levels_ms)
         indexed = ((queue.topic, keys, phy, store_ms),) if keys and transaction not in UNINDEXED else ()
-        units = _pack_unit(phy, size, tags_code) if queued else b""
+        units = _pack_unit(phy, size, INNER_TAGS if inner else tags_code) * (inner or 1) if queued else b""
         self._batch.append((phy + size, queue if queued else None, queue_offset, phy, units, indexed))
         return Put(phy, queue_offset, size)
 

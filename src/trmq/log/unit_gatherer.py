@@ -7,7 +7,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from trmq.errors import CorruptRecord, Unreadable
-from trmq.log.dispatch import TIMED_TOPICS, UNCOMMON, UNINDEXED, UNQUEUED, index_keys, tags_and_other_keys, unit_tags
+from trmq.inner_batch import inner_count
+from trmq.log.dispatch import INNER_TAGS, TIMED_TOPICS, UNCOMMON, UNINDEXED, UNQUEUED, index_keys, tags_and_other_keys, unit_tags
 from trmq.log.index_files import UNIT, CorruptIndex
 from trmq.log.key_index import Indexed
 from trmq.log.scan import HEAD_SIZE, INDEXED_HEAD, Scanned, parse_record
@@ -193,8 +194,9 @@ class UnitGatherer:
             if run is None or record.queue_offset != run.next:
                 run = self._begin_run(topic, record.queue_id, record.queue_offset, record.phy)
             tags = unit_tags(record.topic, properties, record.store_ms, self.store.config.delay_levels_ms)
-            run.units.append(UNIT.pack(record.phy, record.size, tags))
-            run.next = record.queue_offset + 1
+            inner = inner_count(record.sys_flag, record.queue_offset, record.properties)
+            run.units.append(UNIT.pack(record.phy, record.size, INNER_TAGS if inner else tags) * (inner or 1))
+            run.next = record.queue_offset + (inner or 1)
             run.end = record.phy + record.size
         keys = index_keys(properties)
         if keys and transaction not in UNINDEXED:

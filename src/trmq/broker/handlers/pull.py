@@ -208,7 +208,8 @@ def read(broker: BrokerState, header: PullMessage, subscription: Subscription, o
     most = min(max(header.max_msg_nums, 1), most)
     if header.max_msg_bytes is not None and 0 < header.max_msg_bytes < size:
         size = header.max_msg_bytes
-    pull = broker.store.pull(header.topic, header.queue_id, offset, most, size, subscription.filter)
+    unpacks = header.max_msg_bytes is not None  # this field came with inner batches, in Java's client 5.0
+    pull = broker.store.pull(header.topic, header.queue_id, offset, most, size, subscription.filter, unpacks)
     if pull.count and header.topic.startswith(RETRY_PREFIX) and broker.deleted.latest > 0:
         return without_deleted(pull, broker.deleted)
     return pull
@@ -394,7 +395,7 @@ def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes 
         if code == RETRY and hold.offset < pull.next_offset:
             hold.offset = pull.next_offset
             if pull.next_offset < pull.max_offset and not final:
-                if subscription.kind != TAG:  # the read has done the work of one step; the consumer asks again at once
+                if subscription.kind != TAG or pull.effort:  # the read has done the work of one step; the consumer asks again at once
                     return answer(broker, hold.conn, command, header, pull, code)
                 continue  # one read scans a limited number of units
         if code in (EMPTY, RETRY) and not final:

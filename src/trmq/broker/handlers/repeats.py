@@ -39,6 +39,8 @@ from trmq.message import (
     COMPRESSED,
     HALF_TOPIC,
     HOST_V6_SIZE,
+    INNER_BASE,
+    INNER_NUM,
     LITE_OFFSET,
     LITE_QUEUE,
     LITE_SINCE,
@@ -66,6 +68,7 @@ from trmq.wire.headers.send import SendMessage
 
 WAITING_TOPICS = SCHEDULE_TOPIC, TIMER_TOPIC, HALF_TOPIC
 NOT_COMPARED = frozenset({MSG_REGION, TRACE_ON, CLUSTER, POP_CK, REAL_QID, TIMER_OUT_MS, WAIT, LITE_QUEUE, LITE_OFFSET, LITE_SINCE})
+NOT_COMPARED |= {INNER_BASE}
 COMPARED_FLAGS = COMPRESSED | TRANSACTION_MASK
 PARTS_A_STEP, BYTES_A_STEP = 50, 64 << 10
 BESIDE_BODY_MAX = record_size(0, RETRY_TOPIC_BYTES_MAX, PROPERTIES_BYTES_MAX, HOST_V6_SIZE, HOST_V6_SIZE)
@@ -238,9 +241,16 @@ def _id(stored: StoredMessage) -> str:
     return message_id(encode_host(stored.store_host), stored.phy_offset)
 
 
+def answer_fields(broker: BrokerState, topic: str, properties: Mapping[str, str]) -> dict[str, str] | None:
+    """The rare fields in the answer to a stored message."""
+    if INNER_NUM in properties:
+        return {"batchUniqId": properties[UNIQ_KEY]}
+    return recall_field(broker.config.broker_name, topic, properties)
+
+
 def _answer(broker: BrokerState, command: Command, first: StoredMessage, ids: str, unique: str, *, waits: bool) -> SendAnswer:
     queue_id = int(first.properties.get(REAL_QID, 0)) if first.topic in WAITING_TOPICS else first.queue_id
-    more = recall_field(broker.config.broker_name, first.topic, first.properties)
+    more = answer_fields(broker, first.topic, first.properties)
     answer = None if command.is_oneway else broker.send_ok(command, 0, ids, queue_id, first.queue_offset, unique, more=more)
     end = broker.acks.repeats_end = broker.store.log.next_phy
     return SendAnswer(command, answer, end, waits, ids, queue_id, first.queue_offset, unique, broker.send_ok, more)

@@ -14,26 +14,31 @@ Source: ref:protocol#7, #8, #11.2, ref:client#6; `AbstractSendMessageProcessor#m
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
 import msgspec
 
+from trmq.broker.attributes import BATCH_QUEUES, QUEUE_TYPE
 from trmq.broker.detours import DETOUR_PROPERTIES, Draft, Encoded, take_detour
-from trmq.broker.handlers.repeats import first_key, repeated, repeated_batch
+from trmq.broker.handlers.repeats import answer_fields, first_key, repeated, repeated_batch
 from trmq.broker.handlers.shortcuts import Shortcut, shortcut_for
 from trmq.broker.pending_acks import SendAnswer
 from trmq.broker.recent_keys import has_window, key_hash
 from trmq.broker.state import BrokerState
-from trmq.broker.timers.admission import recall_field
 from trmq.errors import RemoteProtocolError
 from trmq.host import Held
+from trmq.inner_batch import COUNT_MAX, FLAGS
 from trmq.log.batch import Batch, BatchPart
 from trmq.log.dispatch import REMEMBERED_CHARS_MAX, index_keys
 from trmq.message import (
     CLUSTER,
+    COMPRESSED,
     DELAY,
     DLQ_PREFIX,
+    INNER_BASE,
+    INNER_BATCH,
+    INNER_NUM,
     KEY_SEPARATOR,
     KEYS,
     LITE_QUEUE,
@@ -48,6 +53,7 @@ from trmq.message import (
     SHARDING_KEY,
     TAGS,
     TRACE_ON,
+    TRANSACTION_MASK,
     UNIQ_KEY,
     UNIT,
     UNIT_SUBSCRIPTION,
@@ -67,7 +73,7 @@ from trmq.wire.command import Command
 from trmq.wire.headers.send import SendMessage, SendMessageV2
 from trmq.wire.names import NOT_SENDABLE_TOPICS, check_topic
 
-ALONE = DETOUR_PROPERTIES | {LITE_TOPIC, LITE_SINCE}
+ALONE = DETOUR_PROPERTIES | {LITE_TOPIC, LITE_SINCE, INNER_NUM}
 """Properties that no message of a batch may have."""
 RARE = ALONE | {LITE_QUEUE, POP_CK, PRIORITY, CLUSTER, MSG_REGION, TRACE_ON}
 """Properties that take a message off the fast path."""
@@ -188,7 +194,7 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
     unique, own = _own(text)
     if own.slow:
         wait_for_index(broker)
-    if topic[0] == "%" or own.rare or (own.shortcut and header.reconsume_times):
+    if topic[0] == "%" or own.rare or header.sys_flag & INNER_BATCH or (own.shortcut and header.reconsume_times):
         return _send_rare(broker, conn, command, header, config, queue_id, _pairs(text))
     if broker.replication.policy.gated and own.waits:
         broker.replication.check()
@@ -273,6 +279,8 @@ def _send_rare(
 ) -> Answer:
     """The slow path, for delayed, retried and forwarded messages, and others without a shortcut. It encodes the properties again."""
     topic = header.topic
+    if header.sys_flag & INNER_BATCH or INNER_NUM in properties:
+        raise _not_inner()
     properties = {name: value for name, value in properties.items() if name and value and name not in (POP_CK, LITE_SINCE)}
     if properties.get(WAIT) != "false":
         broker.replication.check()
@@ -286,6 +294,11 @@ def _send_rare(
     sys_flag = header.sys_flag | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
     born = header.born_timestamp, conn.state["born_host"]
     draft = Draft(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
+    return _store_draft(broker, command, draft)
+
+
+def _store_draft(broker: BrokerState, command: Command, draft: Draft) -> SendAnswer:
+    topic, queue_id, properties = draft.topic, draft.queue_id, draft.properties
     duplicates, hashed = broker.duplicates if has_window(topic) else None, key_hash((topic, properties[UNIQ_KEY]))
     if duplicates is not None and (again := repeated(broker, duplicates, command, draft, hashed)) is not None:
         return again
@@ -296,14 +309,19 @@ def _send_rare(
         duplicates.window.add(hashed, put.phy_offset)
     message_id = f"{broker.message_id_prefix}{put.phy_offset:016X}"
     unique, waits = properties[UNIQ_KEY], properties.get(WAIT) != "false"
-    more = recall_field(broker.config.broker_name, moved.topic, moved.properties)
+    more = answer_fields(broker, moved.topic, moved.properties)
     answer = None if command.is_oneway else broker.send_ok(command, 0, message_id, queue_id, put.queue_offset, unique, more=more)
     return SendAnswer(
         command, answer, put.phy_offset + put.size, waits, message_id, queue_id, put.queue_offset, unique, broker.send_ok, more
     )
 
 
-def _is_lite(broker: BrokerState, topic: str, properties: dict[str, str]) -> bool:
+def _not_inner() -> RemoteProtocolError:
+    complaint = f"only the broker sets {INNER_NUM} and the sysFlag 0x80: leave them out, and send a batch to a batch topic"
+    return RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
+
+
+def _is_lite(broker: BrokerState, topic: str, properties: Mapping[str, str]) -> bool:
     """A retried or dead message keeps its properties, but is in no lite topic."""
     if LITE_QUEUE in properties and LITE_TOPIC not in properties and broker.config.enable_lmq:
         complaint = f"light message queues ({LITE_QUEUE}) are not supported: use a lite topic ({LITE_TOPIC})"
@@ -347,13 +365,55 @@ def _dead_letter(
 
 def _send_batch(broker: BrokerState, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int) -> Answer:
     """Several messages for one queue: consecutive records, all or nothing. Very many are prepared in steps."""
-    steps = _batch_in_steps(broker, conn, command, header, config, queue_id)
+    if header.sys_flag & INNER_BATCH:
+        raise _not_inner()
+    inner = config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES and _can_be_inner(header)
+    steps = (_inner_in_steps if inner else _batch_in_steps)(broker, conn, command, header, config, queue_id)
     try:
         next(steps)
     except StopIteration as end:
         stored: Answer = end.value
         return stored
     return steps
+
+
+def _not_in_a_batch(properties: bytes) -> RemoteProtocolError:
+    complaint = "a batch cannot hold delayed or transactional messages, or those of a lite topic; send them one by one"
+    return _not_inner() if INNER_NUM in decode_properties(properties) else RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
+
+
+def _can_be_inner(header: SendMessage) -> bool:
+    """The batch needs an id of its own, and flags that mean the same for the record as for its messages."""
+    return header.topic[0] != "%" and not header.sys_flag & (COMPRESSED | TRANSACTION_MASK) and bool(_own(header.properties or "")[0])
+
+
+def _inner_in_steps(
+    broker: BrokerState, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int
+) -> Steps:
+    """Store a batch as one record (`trmq.inner_batch`). Only the batch's own keys are indexed."""
+    topic, text, count, read = header.topic, header.properties or "", 0, 0
+    for count, (_, _, own) in enumerate(batch_parts(command.body, COUNT_MAX), 1):
+        if _own(own.decode("utf-8", "replace"))[1].alone:
+            raise _not_in_a_batch(own)
+        read += len(own)
+        if not count % PARTS_A_STEP or read > PROPERTY_BYTES_A_STEP:
+            read = 0
+            yield
+    summary = _own(text)[1]
+    if summary.slow:
+        wait_for_index(broker)
+    if summary.waits:
+        broker.replication.check()
+    if topic not in broker.topics:
+        raise RemoteProtocolError(f"topic[{topic}] was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
+    properties = {name: value for name, value in decode_properties(text).items() if name not in RARE}
+    properties.update(broker.own_properties)
+    properties |= {INNER_NUM: str(count), INNER_BASE: str(broker.store.open_queue_nowait(topic, queue_id).next_offset)}
+    sys_flag = header.sys_flag | FLAGS | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
+    born = header.born_timestamp, conn.state["born_host"]
+    return _store_draft(
+        broker, command, Draft(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
+    )
 
 
 def _batch_in_steps(
@@ -374,8 +434,7 @@ def _batch_in_steps(
     for flag, body, properties in batch_parts(command.body, parts_max):
         unique, own = _own(properties.decode("utf-8", "replace"))
         if own.alone:
-            complaint = "a batch cannot hold delayed or transactional messages, or those of a lite topic; send them one by one"
-            raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
+            raise _not_in_a_batch(properties)
         stored = properties + common if not properties or properties[-1] == 2 else properties + b"\x02" + common
         if len(stored) > PROPERTIES_BYTES_MAX:
             raise too_long(stored)

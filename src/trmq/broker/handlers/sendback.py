@@ -26,11 +26,13 @@ from trmq.broker.pending_acks import Stored
 from trmq.broker.state import BrokerState
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
+from trmq.inner_batch import InnerBatch
 from trmq.log.cold_reads import read_nowait
 from trmq.log.dispatch import index_keys
 from trmq.message import (
     DELAY,
     FIRST_RETRY_LEVEL,
+    INNER_BATCH,
     ORIGIN_MESSAGE_ID,
     RETRY_PREFIX,
     RETRY_TOPIC,
@@ -89,9 +91,21 @@ def _take_back(broker: BrokerState, conn: Connection, command: Command, *, at_on
             wait_for_index(broker)
         if len(view) > AT_ONCE_BYTES_MAX:
             return False
+    if message.sys_flag & INNER_BATCH:
+        message = _one_of(InnerBatch(message), header.origin_msg_id)
     if not matches_origin(message, header.origin_msg_id, header.origin_topic):
         raise RemoteProtocolError(f"the message at log offset {header.offset} is not {header.origin_msg_id}", ResponseCode.SYSTEM_ERROR)
     return _store_copy(broker, command, header, group, message)
+
+
+def _one_of(batch: InnerBatch, unique: str | None) -> StoredMessage:
+    """The messages of an inner batch share their log offset, so only the id tells which one comes back."""
+    pair = f"{UNIQ_KEY}\x01{unique}".encode()
+    found = [number for number in range(len(batch)) if len(batch) == 1 or pair in batch.part(number)[2].split(b"\x02")]
+    if len(found) != 1:
+        remark = f"the batch at log offset {batch.stored.phy_offset} has {len(found)} messages with the id {unique}"
+        raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
+    return decode_record(batch.record(found[0]))
 
 
 def _allowed_group(broker: BrokerState, header: ConsumerSendMsgBack) -> SubscriptionGroupConfig:

@@ -121,6 +121,8 @@ def check_config(broker: BrokerState, config: TopicConfig) -> None:
         complaint = f"topicFilterType of topic {topic} is {config.topic_filter_type}, it must be one of {', '.join(FILTER_TYPES)}"
     if complaint is not None:
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
+    if (known := broker.topics.get(topic)) is not None:
+        attributes.check_fixed(known.attributes, config.attributes)
 
 
 def reserved(broker: BrokerState, topic: str) -> bool:
