@@ -9,8 +9,19 @@ Source: ref:store#2.2; `SendMessageProcessor#sendBatchMessage`, `MessageDecoder#
 from __future__ import annotations
 
 import struct
+from bisect import bisect_right
 
-from .message import INNER_BASE, INNER_BATCH, INNER_NUM, NEED_UNWRAP, StoredMessage, decode_properties, encode_host, encode_properties
+from .message import (
+    INNER_BASE,
+    INNER_BATCH,
+    INNER_NUM,
+    NEED_UNWRAP,
+    UNIQ_KEY,
+    StoredMessage,
+    decode_properties,
+    encode_host,
+    encode_properties,
+)
 from .record import encode_record
 
 COUNT_MAX = (1 << 15) - 1
@@ -57,12 +68,23 @@ class InnerBatch:
         body_end = at + _PART.size + body_size
         return flag, stored.body[at + _PART.size : body_end], stored.body[body_end + 2 : at + size]
 
+    def with_id(self, unique: str) -> list[int]:
+        """The numbers of the messages with this UNIQ_KEY."""
+        pair, body, starts = f"{UNIQ_KEY}\x01{unique}".encode(), self.stored.body, self._starts
+        found, following = [], 0
+        while following < len(starts) and (at := body.find(pair, starts[following])) >= 0:
+            following = bisect_right(starts, at)
+            if pair in self.part(following - 1)[2].split(b"\x02"):
+                found.append(following - 1)
+        return found
+
     def record(self, number: int) -> bytes:
         """One message as an ordinary record, which any client can read."""
         stored, (flag, body, properties), (born_host, store_host) = self.stored, self.part(number), self._hosts
         place = stored.topic.encode(), stored.queue_id, stored.queue_offset + number, stored.phy_offset
         origin = stored.born_ms, born_host, stored.store_ms, store_host, stored.reconsume_times
-        return encode_record(*place, body, properties, flag, stored.sys_flag & ~FLAGS, *origin)
+        content = body, properties, flag, stored.sys_flag & ~FLAGS
+        return encode_record(*place, *content, *origin)
 
 
 def _starts(body: bytes, count: int) -> list[int]:

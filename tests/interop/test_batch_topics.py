@@ -186,6 +186,7 @@ def test_a_store_goes_from_apache_to_trmq_and_back(tmp_path: Path, java_home: Pa
 
             with pytest.raises(RuntimeError, match="ended at start"):
                 apache.start_and_wait()
+            assert "should be SimpleCQ" in "".join(path.read_text() for path in apache.folder.rglob("*") if path.is_file())
             for folder in ("consumequeue", "batchconsumequeue"):
                 shutil.rmtree(store / folder)
             apache.start_and_wait()

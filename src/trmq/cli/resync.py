@@ -34,7 +34,7 @@ from .store_folder import must_be_store
 ROLE = "trmq/role.json"
 TAILS = "trmq/tail-*.log"
 STAY = (ROLE, updates.PATH, TAILS)
-PARTS = ("brokerIdentity", "trmq", "epochFileCheckpoint", "consumequeue", "index", "checkpoint", "abort")
+PARTS = ("brokerIdentity", "trmq", "epochFileCheckpoint", "consumequeue", "batchconsumequeue", "index", "checkpoint", "abort")
 """These move first, in this order. The commit log follows. Without its id and its vote, a broker is not elected before it has a log."""
 MOUNT_ERRORS = (errno.EBUSY, errno.EXDEV, errno.EACCES, errno.EROFS)
 """The errors of moving a mount point, moving files out of it, or creating a folder beside it."""

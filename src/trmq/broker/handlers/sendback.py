@@ -100,8 +100,7 @@ def _take_back(broker: BrokerState, conn: Connection, command: Command, *, at_on
 
 def _one_of(batch: InnerBatch, unique: str | None) -> StoredMessage:
     """The messages of an inner batch share their log offset, so only the id tells which one comes back."""
-    pair = f"{UNIQ_KEY}\x01{unique}".encode()
-    found = [number for number in range(len(batch)) if len(batch) == 1 or pair in batch.part(number)[2].split(b"\x02")]
+    found = [0] if len(batch) == 1 else batch.with_id(unique or "")
     if len(found) != 1:
         remark = f"the batch at log offset {batch.stored.phy_offset} has {len(found)} messages with the id {unique}"
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
