@@ -81,10 +81,9 @@ class InnerBatch:
     def record(self, number: int) -> bytes:
         """One message as an ordinary record, which any client can read."""
         stored, (flag, body, properties), (born_host, store_host) = self.stored, self.part(number), self._hosts
-        place = stored.topic.encode(), stored.queue_id, stored.queue_offset + number, stored.phy_offset
+        topic, offset, sys_flag = stored.topic.encode(), stored.queue_offset + number, stored.sys_flag & ~FLAGS
         origin = stored.born_ms, born_host, stored.store_ms, store_host, stored.reconsume_times
-        content = body, properties, flag, stored.sys_flag & ~FLAGS
-        return encode_record(*place, *content, *origin)
+        return encode_record(topic, stored.queue_id, offset, stored.phy_offset, body, properties, flag, sys_flag, *origin)
 
 
 def _starts(body: bytes, count: int) -> list[int]:
