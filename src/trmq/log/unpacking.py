@@ -59,7 +59,7 @@ class Unpacker:
                     break
                 if wanted is not None:
                     cost += (MESSAGE_COST + wanted.cost) * (1 + (len(record) >> 10))
-                if wanted is None or _selects(wanted, record):
+                if wanted is None or _selects(wanted, record, code):
                     found.append(record)
                     count, total = count + messages, total + len(record)
             offset, last_phy = offset + messages, phy
@@ -82,7 +82,7 @@ class Unpacker:
         head = bytes(self._bytes(phy, HEAD_V4.size))
         if whole and HEAD_V4.unpack_from(head)[5] == offset:
             record = self._bytes(phy, size)
-            count = inner_count(INNER_BATCH, offset, properties_of(record) or b"")
+            count = inner_count(INNER_BATCH, offset, properties_of([record])[0])
             if count and index.unit(offset + count - 1) == (phy, size, code):  # a damaged number must not skip other records
                 return record, count
         batch = self._kept.get(head) or self._decode(head, phy, size)
@@ -104,8 +104,9 @@ class Unpacker:
         return batch
 
 
-def _selects(wanted: Filter, record: memoryview) -> bool:
-    properties = properties_of(record)
-    if wanted.codes is not None and properties is not None and tags_code(decode_properties(properties).get(TAGS)) not in wanted.codes:
+def _selects(wanted: Filter, record: memoryview, code: int) -> bool:
+    if code == INNER_TAGS and wanted.codes is not None:
+        code = tags_code(decode_properties(properties_of([record])[0]).get(TAGS))
+    if wanted.codes is not None and code not in wanted.codes:
         return False
-    return wanted.accepts is None or wanted.accepts(record)
+    return wanted.accepts is None or all(wanted.accepts([record]))
