@@ -21,6 +21,7 @@ import msgspec
 
 from trmq.broker.attributes import BATCH_QUEUES, QUEUE_TYPE
 from trmq.broker.detours import DETOUR_PROPERTIES, Draft, Encoded, take_detour
+from trmq.broker.handlers.placing import by_priority, dead_letter
 from trmq.broker.handlers.repeats import answer_fields, first_key, repeated, repeated_batch
 from trmq.broker.handlers.shortcuts import Shortcut, shortcut_for
 from trmq.broker.pending_acks import SendAnswer
@@ -34,7 +35,6 @@ from trmq.log.dispatch import REMEMBERED_CHARS_MAX, index_keys
 from trmq.message import (
     CLUSTER,
     COMPRESSED,
-    DELAY,
     DLQ_PREFIX,
     INNER_BASE,
     INNER_BATCH,
@@ -50,7 +50,6 @@ from trmq.message import (
     PRIORITY,
     PROPERTIES_BYTES_MAX,
     RETRY_PREFIX,
-    SHARDING_KEY,
     TAGS,
     TRACE_ON,
     TRANSACTION_MASK,
@@ -68,7 +67,7 @@ from trmq.record import FIXED_SIZE
 from trmq.remoting import Answer, Connection, Steps
 from trmq.wire.batch import batch_parts
 from trmq.wire.bodies.route import TopicConfig
-from trmq.wire.codes import FLAG_ONEWAY, VERSION_MAX_RECONSUME_TIMES, RequestCode, ResponseCode
+from trmq.wire.codes import FLAG_ONEWAY, RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.send import SendMessage, SendMessageV2
 from trmq.wire.names import NOT_SENDABLE_TOPICS, check_topic
@@ -285,9 +284,9 @@ def _send_rare(
     if properties.get(WAIT) != "false":
         broker.replication.check()
     if PRIORITY in properties:
-        queue_id = _by_priority(properties, config, queue_id)
+        queue_id = by_priority(properties, config, queue_id)
     if topic.startswith(RETRY_PREFIX):
-        topic, queue_id = _dead_letter(broker, command, header, topic, queue_id, properties)
+        topic, queue_id = dead_letter(broker, command, header, topic, queue_id, properties)
     if not properties.get(UNIQ_KEY):
         properties[UNIQ_KEY] = broker.unique_key()
     properties.update(broker.own_properties)
@@ -327,40 +326,6 @@ def _is_lite(broker: BrokerState, topic: str, properties: Mapping[str, str]) -> 
         complaint = f"light message queues ({LITE_QUEUE}) are not supported: use a lite topic ({LITE_TOPIC})"
         raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
     return LITE_TOPIC in properties and not topic.startswith((RETRY_PREFIX, DLQ_PREFIX))
-
-
-def _by_priority(properties: dict[str, str], config: TopicConfig, queue_id: int) -> int:
-    """A message's priority is its queue id. A delayed, transactional or ordered message loses its priority."""
-    text = properties[PRIORITY]
-    if not text.isdecimal() or len(text) > 10:
-        return queue_id
-    if SHARDING_KEY in properties or not DETOUR_PROPERTIES.isdisjoint(properties):
-        del properties[PRIORITY]
-        return queue_id
-    return min(int(text), max(0, config.write_queue_nums - 1))
-
-
-def _dead_letter(
-    broker: BrokerState, command: Command, header: SendMessage, topic: str, queue_id: int, properties: dict[str, str]
-) -> tuple[str, int]:
-    """The queue for a message sent to a retry topic: unchanged, or the dead-letter queue after too many retries.
-
-    A group that holds queue locks consumes in order; its failed messages go straight to the dead-letter topic.
-    Source: `SendMessageProcessor#handleRetryAndDLQ`.
-    """
-    group = topic[len(RETRY_PREFIX) :]
-    config = broker.groups.find(group)
-    if config is None:
-        raise RemoteProtocolError(f"subscription group not exist, {group}", ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
-    times_max = config.retry_max_times
-    if command.version >= VERSION_MAX_RECONSUME_TIMES and header.max_reconsume_times is not None:
-        times_max = header.max_reconsume_times
-    if (header.reconsume_times or 0) <= times_max and not broker.locks.any_held(group, broker.clock_ms()):
-        return topic, queue_id
-    dead = DLQ_PREFIX + group
-    broker.topics.create(dead, 1)
-    properties.pop(DELAY, None)
-    return dead, 0
 
 
 def _send_batch(broker: BrokerState, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int) -> Answer:
