@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hmac
 import random
 import shutil
 import ssl
@@ -11,6 +12,8 @@ from contextlib import asynccontextmanager, suppress
 import attrs
 import pytest
 import trio
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from trio.testing import MemoryReceiveStream
 
 from tls.certificates import PAST
 from trmq import ConnectionLost, Tls
@@ -19,6 +22,7 @@ from trmq.remoting import RemotingClient
 from trmq.route.service import NameServer
 from trmq.sim.world import World
 from trmq.tls import accepting, client_host, contexts, server_host
+from trmq.tls.stream import RECORD_BYTES
 from trmq.wire.codes import RequestCode
 
 IP = "10.9.0.1"
@@ -189,6 +193,60 @@ async def test_an_altered_record_breaks_the_connection(autojump_clock, ca):
         stream = await client_host(port.world.host("client"), Tls(trust=ca.path)).connect(ADDRESS)
         await stream.below.send_all(b"\x17\x03\x03\x00\x20" + bytes(32))
         assert await is_closed(stream, 1)
+
+
+async def test_a_flood_of_requests_for_a_new_handshake_breaks_the_connection(autojump_clock, ca, tmp_path):
+    """The alerts that refuse them would fill the memory. Python cannot send such records, so the test encrypts them (RFC 5246, 5288)."""
+    context = ssl.create_default_context(cafile=ca.path)
+    context.maximum_version, context.keylog_filename = ssl.TLSVersion.TLSv1_2, str(tmp_path / "keys")
+    context.set_ciphers("ECDHE-ECDSA-AES128-GCM-SHA256")
+    incoming, outgoing, received = ssl.MemoryBIO(), ssl.MemoryBIO(), b""
+    tls = context.wrap_bio(incoming, outgoing, server_hostname=IP)
+    async with serving(**ca.server(IP)) as port:
+        stream = await port.raw(b"")
+        while True:
+            with suppress(ssl.SSLWantReadError):
+                tls.do_handshake()
+                break
+            await stream.send_all(outgoing.read())
+            incoming.write(data := await stream.receive_some())
+            received += data
+        client_random, secret = map(bytes.fromhex, (tmp_path / "keys").read_text().split()[-2:])
+        chain = label = b"key expansion" + received[11:43] + client_random
+        keys = b"".join([hmac.digest(secret, (chain := hmac.digest(secret, chain, "sha256")) + label, "sha256") for _ in range(2)])
+        for number, count in (1, 1), (2, 1000):
+            hellos, nonce, head = b"\x01\0\0\0" * count, number.to_bytes(8), b"\x16\x03\x03"
+            sealed = nonce + AESGCM(keys[:16]).encrypt(keys[32:36] + nonce, hellos, nonce + head + len(hellos).to_bytes(2))
+            await stream.send_all(head + len(sealed).to_bytes(2) + sealed)
+            assert await is_closed(stream, 1) == (count > 1)
+
+
+@pytest.mark.parametrize(("size", "take_turns"), [(1, True), (300, False)])
+async def test_connections_with_little_content_in_their_records_take_turns(autojump_clock, ca, size, take_turns):
+    world, peers, reads, streams = World(1), 40, 5, []
+    (listener,) = await server_host(world.host("names", IP), NamesrvConfig(**ca.server(IP))).listen(ADDRESS)
+    host = client_host(world.host("client"), Tls(trust=ca.path))
+
+    async def accept() -> None:
+        streams.append(await listener.accept())
+        await streams[-1].receive_some(1)
+
+    async def read(stream: trio.abc.Stream) -> None:
+        for _ in range(reads):
+            await stream.receive_some(RECORD_BYTES)
+
+    for _ in range(peers):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(accept)
+            await (client := await host.connect(ADDRESS)).send_all(b"x")
+        arrived = streams[-1].tls.below = MemoryReceiveStream()  # time stands still while the rounds are counted
+        arrived.put_data(b"".join([client._encrypt(bytes(size)) for _ in range(reads * RECORD_BYTES // (size + 22))]))
+    async with trio.open_nursery() as nursery:
+        for stream in streams:
+            nursery.start_soon(read, stream)
+        for _ in range(peers):
+            await trio.lowlevel.checkpoint()
+        assert bool(nursery.child_tasks) == take_turns
 
 
 async def test_all_bytes_arrive_in_order_when_the_transport_is_often_full(autojump_clock, ca, seed):

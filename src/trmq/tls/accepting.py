@@ -47,7 +47,7 @@ class Acceptor:
         self.refused = 0
         self._contexts, self._enforcing = contexts, enforcing
         self._begun: dict[trio.CancelScope, str] = {}  # with the peer's ip, the oldest first
-        self._newcomers, self._steps = trio.Lock(), trio.Lock()
+        self._newcomers, self._steps, self._wasteful = trio.Lock(), trio.Lock(), trio.Lock()
         self._logged_at: dict[str, float] = {}  # by reason; no reason has text from the peer
 
     async def open(self, below: trio.abc.Stream, first: bytes, plain_ips: Collection[str]) -> TlsStream | None:
@@ -75,7 +75,7 @@ class Acceptor:
         raise trio.BrokenResourceError(reason)
 
     async def _shake_hands(self, below: trio.abc.Stream, first: bytes, ip: str) -> TlsStream:
-        stream = TlsStream(self.host, below)
+        stream = TlsStream(self.host, below, self._wasteful)
         with trio.move_on_after(HANDSHAKE_S) as limit:
             async with self._newcomers:
                 await self._turn()

@@ -21,6 +21,10 @@ RECORD_BYTES = 16 * 1024
 CHUNK_BYTES = 64 * 1024
 """The size of one read or write. It limits the memory that no budget counts, and the time for a flood of tiny records."""
 HANDSHAKE_BYTES_MAX = 64 * 1024
+REPLY_BYTES_MAX = 1024
+"""OpenSSL answers each request for a new handshake or key. The answers stay in memory until the next write, which may never come."""
+WASTE_BYTES_MAX, FREE_BYTES = 2 * RECORD_BYTES, 256
+"""Received bytes without content are waste, except `FREE_BYTES` in each read. 64 KiB of key updates take 35 ms, and no reader sees them."""
 
 
 class HandshakeFailed(OSError):
@@ -28,14 +32,18 @@ class HandshakeFailed(OSError):
 
 
 class TlsStream(trio.abc.Stream):
-    """Call `begin` and `shake_hands` first. `aclose` sends no close_notify: a frame has a length, so a reader notices a cut."""
+    """Call `begin` and `shake_hands` first. `aclose` sends no close_notify: a frame has a length, so a reader notices a cut.
+
+    The streams that share `wasteful` take turns after much waste, one in each round of the event loop.
+    """
 
     _tls: ssl.SSLObject
     _names: Names
 
-    def __init__(self, host: Host, below: trio.abc.Stream) -> None:
+    def __init__(self, host: Host, below: trio.abc.Stream, wasteful: trio.Lock | None = None) -> None:
         self.below = below
         self._host = host
+        self._wasteful, self._waste = wasteful, 0
         self._received = b""  # decrypted, but not returned yet
         self._ended = False
         self._unsent: Buffer = b""  # encrypted, but not taken by the transport
@@ -88,9 +96,14 @@ class TlsStream(trio.abc.Stream):
             await trio.lowlevel.checkpoint()
             self._received += self._decrypt(b"")  # records may have come with the end of the handshake
         while not (self._received or self._ended):
+            if self._waste > WASTE_BYTES_MAX and self._wasteful is not None:
+                async with self._wasteful:
+                    await trio.lowlevel.checkpoint()
+                self._waste = 0
             data = await self.below.receive_some(min(max(size, RECORD_BYTES), CHUNK_BYTES))
             self._ended = not data
             self._received = self._decrypt(data)
+            self._waste = max(0, self._waste + len(data) - len(self._received) * 9 // 8 - FREE_BYTES)  # an eighth for the records' heads
         plain, self._received = self._received[:size], self._received[size:]
         return plain
 
@@ -111,6 +124,8 @@ class TlsStream(trio.abc.Stream):
             self._ended = True
         except ssl.SSLError as error:
             raise trio.BrokenResourceError(self._explain(error)) from None
+        if self._out.pending > REPLY_BYTES_MAX:
+            raise trio.BrokenResourceError("it asks for a new TLS handshake or key again and again")
         return b"".join(records)
 
     # --- sending
