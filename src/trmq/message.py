@@ -90,6 +90,7 @@ BENCHMARK_TOPIC = "BenchmarkTest"
 OFFSET_MOVED_TOPIC = "OFFSET_MOVED_EVENT"
 REVIVE_TOPIC_PREFIX = "rmq_sys_REVIVE_LOG_"
 MEMBER_TOPIC_PREFIX = "rmq_sys_SYNC_BROKER_MEMBER_"
+COMPACTED_TOPIC = "rmq_sys_trmq_compacted"
 REPLY_TOPIC_SUFFIX = "_REPLY_TOPIC"
 
 # --- agreements between brokers and clients

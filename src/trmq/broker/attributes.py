@@ -11,7 +11,9 @@ from collections.abc import Mapping
 from typing import TypeAlias
 
 from trmq.errors import RemoteProtocolError
+from trmq.message import DLQ_PREFIX, RETRY_PREFIX
 from trmq.wire import lite
+from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 
 QUEUE_TYPE, BATCH_QUEUES = "queue.type", "BatchCQ"
@@ -20,13 +22,13 @@ BOOLEAN = frozenset({"true", "false"})
 Values: TypeAlias = frozenset[str] | range | None
 TOPIC_VALUES: dict[str, Values] = {
     QUEUE_TYPE: frozenset({"SimpleCQ", BATCH_QUEUES}),
-    "cleanup.policy": frozenset({"DELETE"}),
+    "cleanup.policy": frozenset({"DELETE", "COMPACTION"}),
     "message.type": MESSAGE_TYPES,
     "reserve.time": frozenset({"-1"}),
     lite.EXPIRATION: range(-1, 30 * 24 * 60 + 1),
 }
 """The supported topic attributes and their allowed values (None: any)."""
-FIXED = {QUEUE_TYPE: "SimpleCQ"}
+FIXED = {QUEUE_TYPE: "SimpleCQ", "cleanup.policy": "DELETE"}
 """The topic attributes that cannot change, with their defaults."""
 GROUP_VALUES: dict[str, Values] = {
     "priority.factor": None,
@@ -81,6 +83,17 @@ def check_fixed(before: Mapping[str, str], after: Mapping[str, str]) -> None:
         if before.get(name, default) != after.get(name, default):
             remark = f"attempt to update an unchangeable attribute. key: {name}; create another topic"
             raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
+
+
+def is_compacted(config: TopicConfig | None) -> bool:
+    return config is not None and config.attributes.get("cleanup.policy") == "COMPACTION"
+
+
+def check_policy(config: TopicConfig) -> None:
+    """Raises `RemoteProtocolError` if the topic cannot have its cleanup.policy."""
+    special = config.attributes.get("message.type") == "LITE" or config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES
+    if is_compacted(config) and (special or config.topic_name.startswith((RETRY_PREFIX, DLQ_PREFIX))):
+        raise _refused("a retry, dead-letter, lite or batch topic cannot have cleanup.policy=COMPACTION: leave that attribute out")
 
 
 def _refused(sentence: str) -> RemoteProtocolError:

@@ -39,6 +39,8 @@ from .turns import finished
 logger = logging.getLogger("trmq.broker")
 POP_DATABASE = "kvStore"
 """With popConsumerKVServiceEnable, Apache's broker keeps its popped messages in this folder."""
+COMPACTION_LOGS = "compaction/compactionLog"
+"""Apache's broker keeps its copies of compaction topics in this folder."""
 
 
 async def load_tables(broker: BrokerState) -> None:
@@ -88,6 +90,7 @@ async def _fit_topics(broker: BrokerState, *, adopt: bool) -> None:
     await end_with_log(broker)
     if broker.deleted.table:
         await remove_deleted_queues(broker.store, broker.deleted.table)
+    await broker.compaction.read_seals()
     if not broker.is_slave:
         _adopt_queues(broker)
     if adopt or not broker.is_slave:
@@ -169,6 +172,13 @@ def _warn_of_unserved(broker: BrokerState) -> None:
             "Apache's broker again and run `mqadmin exportPopRecord`, or reset the offsets of the groups that pop",
             POP_DATABASE,
         )
+    if broker.store.min_phy and broker.host.disk.is_folder(COMPACTION_LOGS) and (names := broker.host.disk.names(COMPACTION_LOGS)):
+        logger.warning(
+            "trmq does not read %s/, so the compaction topics %s lack the messages that Apache's broker has removed from the log. Read "
+            "them from Apache's broker and send them again; then remove that folder",
+            COMPACTION_LOGS,
+            ", ".join(names[:10]),
+        )
 
 
 def _began_after(store: Store, topic: str, queue_id: int, phy: int) -> bool:
@@ -206,5 +216,7 @@ def _adopt_topics(broker: BrokerState) -> None:
     for topic, queue_id in broker.store.queues():
         if topic not in broker.topics:
             found[topic] = max(found.get(topic, 0), queue_id + 1)
+    compacted = broker.compaction.snapshots.topics()
     for topic, count in found.items():
-        broker.topics.adopt(topic, count)
+        if (config := broker.topics.adopt(topic, count)) is not None and topic in compacted:
+            broker.topics.update(msgspec.structs.replace(config, attributes={"cleanup.policy": "COMPACTION"}))

@@ -40,6 +40,7 @@ class MasterRole:
         self._look = Signal()
         self._began = trio.current_time()
         self.master = broker.replication.master = self._new_master(broker.config)
+        self.master.sessions.on_begin = broker.compaction.renew_below
         broker.handlers = handlers()
         broker.metadata.on_mark = broker.replication.table_changed
         broker.registration.on_replaced = self.give_way
@@ -67,6 +68,7 @@ class MasterRole:
         self.master.sessions.allow({} if config.namesrv_addresses else None)  # until the name servers have been asked
         for work in broker.master_work:
             nursery.start_soon(work.run)
+        broker.compaction.begin(nursery)
         _, broker.registration.ha_port = await nursery.start(self.master.run, (config.bind_address, config.ha_listen_port))
         nursery.start_soon(self._replication.tell_slaves)
 
@@ -76,6 +78,7 @@ class MasterRole:
 
     async def finish(self) -> None:
         self._broker.metadata.on_mark = None
+        self._broker.compaction.stop()
 
     def give_way(self, address: str) -> None:
         """Stop storing messages, because the group has a newer master and they would be lost. Disconnect the slaves, so that they find the
@@ -88,6 +91,7 @@ class MasterRole:
         broker.registration.withdraw()
         for work in broker.master_work:
             work.stop()
+        broker.compaction.stop()
         logger.error(
             "this master of %s was replaced by the one at %s while it could not be reached: it takes no messages any more. "
             "Run `trmq ha demote`, or start it as a slave (brokerRole=SLAVE, brokerId above 0); unreplicated messages then go to a file",
@@ -104,6 +108,7 @@ class MasterRole:
         if self._replication.newer or (not self._replication.replicas.connected and not self._replication.joined):
             return
         broker.handlers = handlers(while_leaving)
+        broker.compaction.stop()
         for work in broker.master_work:
             await work.stopped()
         if broker.changes is not None:

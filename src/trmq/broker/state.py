@@ -26,6 +26,7 @@ from trmq.log import Put, Store, StoreService, index_keys
 from trmq.log.config_file import load_json_text
 from trmq.message import (
     CLUSTER,
+    COMPACTED_TOPIC,
     HALF_TOPIC,
     MSG_REGION,
     PROPERTIES_BYTES_MAX,
@@ -52,6 +53,7 @@ from .access.guard import Guard
 from .ack_service import AckService
 from .clients import Clients
 from .commits import Commits
+from .compaction.service import Compaction
 from .deletion import DeletedTopics
 from .departures import Departures
 from .detours import Detour, Draft, Encoded, RealTopics, take_detour
@@ -195,6 +197,8 @@ class BrokerState:
         self._make_detours(service)
         self._make_transactions(service)
         self._make_pops()
+        self.compaction: Compaction = Compaction(service, self.topics, self.deleted, self.put, self.commit, self._unsure)
+        self.system_queues[COMPACTED_TOPIC], service.cleaner.kept_from = self.compaction.arrived, self.compaction.kept_from
 
     def use_store_host(self, store_host: bytes) -> None:
         """Put this encoded address into new records and message ids."""
@@ -264,6 +268,9 @@ class BrokerState:
         """Raises `RemoteProtocolError` while the queues and the key index may show records that a failover can remove."""
         if self.failover is not None and self.failover.unsure:
             raise RemoteProtocolError("this broker does not know yet whether its newest messages are committed", ResponseCode.SYSTEM_BUSY)
+
+    def _unsure(self) -> bool:
+        return self.failover is not None and self.failover.unsure
 
     def reconfigure(self, config: BrokerConfig) -> None:
         """Apply `config`. It may differ only in keys that can change at run time."""

@@ -13,6 +13,7 @@ from trmq.errors import DiskFull
 from trmq.log import Store
 from trmq.log.cold_reads import loaded
 from trmq.log.index_files import UNUSABLE
+from trmq.message import COMPACTED_TOPIC
 from trmq.wire.bodies import decode_table
 from trmq.wire.bodies.route import TopicsAndDeleted
 from trmq.wire.codes import RequestCode
@@ -131,7 +132,7 @@ class TopicCopy(DeletionCopy):
 
         It may have lost the entry of another topic, whose messages still wait in a system topic. That topic can have queues here: a
         truncation has emptied them, or their first message came after the master's answer."""
-        store, stored = self._broker.store, set[str]()
+        store, stored, topics = self._broker.store, set[str](), topics - {COMPACTED_TOPIC}  # that one is in no table
         for topic, ids in store.indexes.of_topics(topics).items() if topics else ():
             for queue_id in ids:
                 await trio.lowlevel.checkpoint()

@@ -18,6 +18,7 @@ from trmq.config import BrokerConfig
 from trmq.message import (
     AUTO_CREATE_TOPIC,
     BENCHMARK_TOPIC,
+    COMPACTED_TOPIC,
     DELAY_LEVELS_MS,
     DLQ_PREFIX,
     HALF_TOPIC,
@@ -140,8 +141,8 @@ class TopicTable:
 
     def adopt(self, topic: str, queue_count: int) -> TopicConfig | None:
         """Add an entry, with at least `queue_count` queues, for a topic that has messages. Otherwise this broker and its slaves would lose
-        the topic. Returns None for an invalid name."""
-        if topic not in self.table and check_topic(topic) is not None:
+        the topic. Returns None for an invalid name, and for the topic of snapshots, which no client may read."""
+        if topic not in self.table and (check_topic(topic) is not None or topic == COMPACTED_TOPIC):
             return None
         derived = topic.startswith((RETRY_PREFIX, DLQ_PREFIX))
         return self.create(topic, queue_count if derived else max(queue_count, self._config.default_topic_queue_nums))

@@ -12,7 +12,7 @@ Source: `CleanCommitLogService`, `CleanConsumeQueueService`; ref:store#8. Uphold
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -46,6 +46,8 @@ class Cleaner:
     def __init__(self, host: Host, durability: Durability) -> None:
         self.needs: list[Callable[[], int]] = []
         """Each returns the lowest log offset that is still needed, by a slave or by delayed messages."""
+        self.kept_from: Callable[[int], Awaitable[int]] | None = None
+        """Gets the log offset below which a round wants to remove segments. Returns the lowest one that must stay even on a full disk."""
         self.on_pressure: Callable[[], None] = lambda: None
         """Called in each round while the disk is so full that files go at any hour."""
         self.needed_by_new_slaves: Callable[[], int] | None = None
@@ -126,6 +128,10 @@ class Cleaner:
         ages = await self._segment_ages(now_ms)
         expired = deletable(self._store.config, ages, Pressure.EXPIRED)
         count = deletable(self._store.config, ages, Pressure.FORCE) if forced else min(expired, await self._unneeded())
+        if count and self.kept_from is not None:  # a full disk may need only one segment
+            size, wanted = self._store.log.segment_size, count if at_once else min(count, max(expired, 1))
+            kept = await self.kept_from(self._store.min_phy + wanted * size)
+            count = max(0, min(count, (kept - self._store.min_phy) // size))
         if count and self._store.min_phy + count * self._store.log.segment_size > self._durability.durable_flushed:
             await self._durability.marks.save()  # else recovery would conclude that the log's first file was lost
         gone = 0

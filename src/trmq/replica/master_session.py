@@ -150,6 +150,8 @@ class MasterSessions:
     """Called after `on_ack`, and also when a slave left or may have fallen out of sync."""
     on_members: Callable[[], None] = lambda: None
     """Called when a slave came or left."""
+    on_begin: Callable[[int], None] = attrs.field(init=False, default=lambda offset: None)
+    """Called with the offset at which a slave's log begins."""
     batch_bytes: int = BATCH_BYTES
     """The largest frame for an identified slave."""
     new_end: Callable[[int], MasterEnd] = MasterEnd
@@ -199,6 +201,7 @@ class MasterSessions:
 
     def slave_begins_at(self, offset: int) -> None:
         self.copied_from = max(self.copied_from, min(offset, self.log.max_phy))
+        self.on_begin(min(offset, self.log.max_phy))
 
     def close(self, session: MasterSession) -> None:
         """The connection has ended: its reports no longer count."""

@@ -58,7 +58,7 @@ QUEUES_A_STEP = 200
 def _ends(broker: BrokerState, topic: str, queue_id: int) -> tuple[int, int]:
     """(min, max) offset of a queue; (0, 0) if it never held a message."""
     queue = broker.store.queue(topic, queue_id)
-    return (0, 0) if queue is None else (queue.min_offset, queue.max_offset)
+    return (0, 0) if queue is None else (broker.compaction.min_offset(topic, queue_id), queue.max_offset)
 
 
 def _known_topic(broker: BrokerState, topic: str) -> TopicConfig:
@@ -144,7 +144,7 @@ def broker_consume_stats(broker: BrokerState, conn: Connection, command: Command
 
 
 def _place(broker: BrokerState, topic: str, queue_id: int, timestamp: int) -> int:
-    return _ends(broker, topic, queue_id)[1] if timestamp < 0 else broker.store.offset_by_time(topic, queue_id, timestamp)
+    return _ends(broker, topic, queue_id)[1] if timestamp < 0 else broker.compaction.offset_by_time(topic, queue_id, timestamp)
 
 
 def reset_offset(broker: BrokerState, conn: Connection, command: Command) -> Steps:

@@ -77,8 +77,9 @@ def _beginning(broker: BrokerState, group: str, topic: str, queue_id: int) -> in
     if known is None or queue is None or since_ms is None:
         return None
     broker.check_committed()
-    place = broker.store.offset_by_time(topic, queue_id, since_ms)
-    return None if {known.consume_type, known.consume_from_where} & NOT_AT_END and place > queue.min_offset else place
+    place = broker.compaction.offset_by_time(topic, queue_id, since_ms)
+    chooses = {known.consume_type, known.consume_from_where} & NOT_AT_END
+    return None if chooses and place > broker.compaction.min_offset(topic, queue_id) else place
 
 
 def _young(broker: BrokerState, topic: str, queue_id: int) -> bool:
@@ -320,8 +321,7 @@ def get_max_offset(broker: BrokerState, conn: Connection, command: Command) -> A
 @waits_for_the_disk
 def get_min_offset(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     header = command.header(GetMinOffset)
-    queue = broker.store.queue(header.topic, header.queue_id)
-    return _offset(command, 0 if queue is None else queue.min_offset)
+    return _offset(command, broker.compaction.min_offset(header.topic, header.queue_id))
 
 
 @waits_for_the_disk
@@ -330,7 +330,7 @@ def search_offset(broker: BrokerState, conn: Connection, command: Command) -> An
     if command.ext.get("liteTopic"):
         raise RemoteProtocolError("a liteTopic cannot be searched: subscribe with the option TIMESTAMP", ResponseCode.INVALID_PARAMETER)
     broker.check_committed()
-    found = broker.store.offset_by_time(header.topic, header.queue_id, header.timestamp, header.boundary)
+    found = broker.compaction.offset_by_time(header.topic, header.queue_id, header.timestamp, header.boundary)
     return _told(broker, conn, command, header.topic, header.queue_id, found)
 
 

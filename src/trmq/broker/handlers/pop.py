@@ -14,6 +14,7 @@ from itertools import islice
 import attrs
 import trio
 
+from trmq.broker.attributes import is_compacted
 from trmq.broker.cold import waits_for_the_disk
 from trmq.broker.holds import ANY_QUEUE, Hold
 from trmq.broker.pop.progress import Place
@@ -140,6 +141,8 @@ class Poll:
             raise _invalid(f"attemptId may have {ATTEMPT_CHARS_MAX} characters")
         place = header.consumer_group, header.topic, max(header.queue_id, 0)
         pull.check(broker, PullMessage(*place, 0, 1, PULL_SUBSCRIPTION, 0, 0, sub_version=0))
+        if is_compacted(broker.topics.get(header.topic)):
+            raise _invalid(f"topic {header.topic} has cleanup.policy=COMPACTION and cannot be popped: use a consumer that pulls")
         # As in Apache, enablePropertyFilter does not apply to a pop.
         wanted = parse(header.topic, header.exp, header.exp_type).filter if header.exp else None
         size = broker.config.max_transfer_bytes_on_message_in_memory

@@ -209,7 +209,8 @@ def read(broker: BrokerState, header: PullMessage, subscription: Subscription, o
     if header.max_msg_bytes is not None and 0 < header.max_msg_bytes < size:
         size = header.max_msg_bytes
     unpacks = header.max_msg_bytes is not None  # this field came with inner batches, in Java's client 5.0
-    pull = broker.store.pull(header.topic, header.queue_id, offset, most, size, subscription.filter, unpacks)
+    source = broker.compaction if broker.compaction.used else broker.store
+    pull = source.pull(header.topic, header.queue_id, offset, most, size, subscription.filter, unpacks)
     if pull.count and header.topic.startswith(RETRY_PREFIX) and broker.deleted.latest > 0:
         return without_deleted(pull, broker.deleted)
     return pull

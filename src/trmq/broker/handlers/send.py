@@ -19,7 +19,7 @@ from functools import lru_cache
 
 import msgspec
 
-from trmq.broker.attributes import BATCH_QUEUES, QUEUE_TYPE
+from trmq.broker.attributes import BATCH_QUEUES, QUEUE_TYPE, is_compacted
 from trmq.broker.detours import DETOUR_PROPERTIES, Draft, Encoded, take_detour
 from trmq.broker.handlers.placing import by_priority, dead_letter
 from trmq.broker.handlers.repeats import answer_fields, first_key, repeated, repeated_batch
@@ -122,6 +122,7 @@ class PropertySummary(msgspec.Struct, frozen=True, gc=False):
     unique: str
     tags_code: int
     keys: tuple[str, ...]  # the index keys, without the unique key
+    keyless: bool  # KEYS is missing or blank
     slow: bool  # slow to index
     waits: bool  # the answer waits for flush and slaves
 
@@ -153,6 +154,7 @@ def _read(text: str) -> PropertySummary:
         unique=unique,
         tags_code=tags_code(tags) if tags else 0,
         keys=keys,
+        keyless=not pairs.get(KEYS, "").strip(),
         slow=slow_to_index(keys, unique),
         waits=pairs.get(WAIT) != "false",
     )
@@ -191,6 +193,8 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
 
     text = header.properties or ""
     unique, own = _own(text)
+    if config.attributes and own.keyless:
+        _check_keyless(config)
     if own.slow:
         wait_for_index(broker)
     if topic[0] == "%" or own.rare or header.sys_flag & INNER_BATCH or (own.shortcut and header.reconsume_times):
@@ -258,6 +262,12 @@ def admit(broker: BrokerState, header: SendMessage) -> TopicConfig:
     if not config.perm & WRITE:
         raise RemoteProtocolError(f"the topic[{topic}] sending message is forbidden", ResponseCode.NO_PERMISSION)
     return config
+
+
+def _check_keyless(config: TopicConfig) -> None:
+    if is_compacted(config):
+        complaint = f"Required message key is missing: topic {config.topic_name} has cleanup.policy=COMPACTION, so set KEYS"
+        raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
 
 
 def too_long(stored: bytes) -> RemoteProtocolError:
@@ -398,6 +408,8 @@ def _batch_in_steps(
     keys = read = 0
     for flag, body, properties in batch_parts(command.body, parts_max):
         unique, own = _own(properties.decode("utf-8", "replace"))
+        if config.attributes and own.keyless:
+            _check_keyless(config)
         if own.alone:
             raise _not_in_a_batch(properties)
         stored = properties + common if not properties or properties[-1] == 2 else properties + b"\x02" + common

@@ -123,6 +123,7 @@ def check_config(broker: BrokerState, config: TopicConfig) -> None:
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
     if (known := broker.topics.get(topic)) is not None:
         attributes.check_fixed(known.attributes, config.attributes)
+    attributes.check_policy(config)
 
 
 def reserved(broker: BrokerState, topic: str) -> bool:
@@ -190,7 +191,7 @@ def _ends(broker: BrokerState, topic: str, queue_id: int) -> TopicOffset:
     if queue is None:
         return TopicOffset()
     last = broker.store.store_time(topic, queue_id, queue.max_offset - 1) if queue.max_offset > 0 else None
-    return TopicOffset(queue.min_offset, queue.max_offset, last or 0)
+    return TopicOffset(broker.compaction.min_offset(topic, queue_id), queue.max_offset, last or 0)
 
 
 def topic_stats(broker: BrokerState, conn: Connection, command: Command) -> Steps:

@@ -1,0 +1,58 @@
+"""Pulls and searches in a snapshot. Both find their chunk by binary search, so they need no index."""
+
+from __future__ import annotations
+
+from trmq.log import Pull, PullStatus
+from trmq.log.index_files import first_true
+from trmq.log.queue_index import QueueIndex
+from trmq.log.reader import FILTER_COST_MAX
+from trmq.message import TAGS, decode_properties, tags_code
+from trmq.message_filter import Filter
+from trmq.record import properties_of
+
+from .snapshots import Seal, Snapshots, offset_of, time_of
+
+
+def pull(
+    snapshots: Snapshots, seal: Seal, index: QueueIndex, offset: int, max_messages: int, max_bytes: int, wanted: Filter | None
+) -> Pull | None:
+    """The snapshot's messages from `offset` on, out of one chunk. None if it has none between `offset` and the queue's first unit."""
+    chunk = first_true(seal.first_chunk, seal.end_chunk, lambda chunk: snapshots.last(chunk).offset >= offset)
+    found: list[memoryview] = []
+    start, total, cost = offset, 0, 0
+    for record in snapshots.records(chunk) if chunk < seal.end_chunk else ():
+        if (own := offset_of(record)) < offset:
+            continue
+        if (
+            own >= index.min_offset
+            or cost >= FILTER_COST_MAX
+            or (found and (len(found) >= max_messages or total + len(record) > max_bytes))
+        ):
+            break
+        offset = own + 1
+        if wanted is not None:
+            cost += wanted.cost * (1 + (len(record) >> 10))
+        if wanted is None or _passes(record, wanted):
+            found.append(record)
+            total += len(record)
+    if offset == start:
+        return None
+    status = PullStatus.FOUND if found else PullStatus.NO_MATCHED_MESSAGE
+    return Pull(status, offset, 0, index.max_offset, found, total, len(found), seal.phy, cost / FILTER_COST_MAX)
+
+
+def _passes(record: memoryview, wanted: Filter) -> bool:
+    if wanted.codes is not None and tags_code(decode_properties(properties_of([record])[0]).get(TAGS)) not in wanted.codes:
+        return False
+    return wanted.accepts is None or all(wanted.accepts([record]))
+
+
+def first_since(snapshots: Snapshots, seal: Seal, ms: int) -> int:
+    """The offset after the last message of the snapshot that was stored before `ms`. 0 if there is none."""
+    chunk = first_true(seal.first_chunk, seal.end_chunk, lambda chunk: snapshots.last(chunk).store_ms >= ms)
+    offset = snapshots.last(chunk - 1).offset + 1 if chunk > seal.first_chunk else 0
+    for record in snapshots.records(chunk) if chunk < seal.end_chunk else ():
+        if time_of(record) >= ms:
+            break
+        offset = offset_of(record) + 1
+    return offset

@@ -1,0 +1,228 @@
+"""`Compaction`: holds retention back for compaction topics, has snapshots written, and serves reads.
+
+**A queue needs the log from its snapshot on, and from its first later message on.** Retention removes nothing of that, not even on a full
+disk. A snapshot counts when it is durable here and dispatched, which under elections means committed. A slave follows the same rule, so it
+waits for its master's snapshot.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+from math import inf
+
+import msgspec
+import trio
+
+from trmq.broker.attributes import is_compacted
+from trmq.broker.deletion import DeletedTopics
+from trmq.broker.detours import Draft
+from trmq.broker.queue_cursor import unit_at
+from trmq.broker.topics import TopicTable
+from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, OffsetOutOfRange
+from trmq.log import Pull, Put, StoreService
+from trmq.log.cold_reads import loaded
+from trmq.log.index_files import UNUSABLE
+from trmq.log.queue_index import QueueIndex
+from trmq.log.time_search import Boundary
+from trmq.message import COMPACTED_TOPIC
+from trmq.message_filter import Filter
+from trmq.signals import Signal
+
+from . import reading
+from .snapshots import SEALS, Seal, Snapshots
+from .writer import SnapshotWriter
+
+logger = logging.getLogger("trmq.broker")
+
+A_STEP = 32
+"""The number of seals or queues that one step reads."""
+COMPLAIN_S = 600.0
+FAILURES = (CorruptRecord, DiskFull, MessageIllegal, msgspec.DecodeError, *UNUSABLE)
+
+
+class Compaction:
+    """`unsure` says whether the queues may show records that a failover can remove."""
+
+    def __init__(
+        self,
+        service: StoreService,
+        topics: TopicTable,
+        deleted: DeletedTopics,
+        put: Callable[[Draft], Put],
+        commit: Callable[[], Awaitable[None]],
+        unsure: Callable[[], bool],
+    ) -> None:
+        store, self._flush = service.store, service.flush
+        self.snapshots = Snapshots(store, deleted)
+        self.used = False
+        """Whether the log may have a snapshot. If not, all topics are read in the ordinary way."""
+        self._store, self._topics, self._put, self._commit, self._unsure = store, topics, put, commit, unsure
+        self._dispatched = Signal()
+        self._nursery: trio.Nursery | None = None
+        self._writing: trio.CancelScope | None = None
+        self._wanted = 0
+        self._held_since: tuple[int, float] | None = None  # a needed log offset, and since when (Trio time) retention waits for it
+        self._quiet_until = -inf
+
+    def arrived(self, queue_id: int, max_offset: int) -> None:
+        self.used = True
+        self._dispatched.set()
+
+    async def read_seals(self) -> bool:
+        """Bring `snapshots` up to date. A new master does so before it accepts messages. Returns False if a seal cannot be read."""
+        try:
+            self.used |= await loaded(self._store.disk, partial(self._store.find_queue, COMPACTED_TOPIC, SEALS)) is not None
+            while self.used and await loaded(self._store.disk, self._read_some_seals):
+                await trio.lowlevel.checkpoint()
+        except FAILURES as error:
+            self.used = True
+            self._complain(f"the snapshots of compaction topics cannot be read, so no log file expires: {error}")
+            return False
+        return True
+
+    def _read_some_seals(self) -> bool:
+        return all(self.snapshots.read_seal() for _ in range(A_STEP))
+
+    # --- reading
+
+    def pull(self, topic: str, queue_id: int, offset: int, max_messages: int, max_bytes: int, wanted: Filter | None, unpacks: bool) -> Pull:
+        """`Store.pull`, with the messages that only a snapshot has."""
+        if (found := self._snapshot_of(topic, queue_id)) is not None and offset < found[1].min_offset:
+            seal, index = found
+            if (kept := reading.pull(self.snapshots, seal, index, max(offset, 0), max_messages, max_bytes, wanted)) is not None:
+                return kept
+            if seal.end >= index.min_offset:  # else this slave lacks messages, and the store's answer sends the consumer to the master
+                offset = index.min_offset
+        return self._store.pull(topic, queue_id, offset, max_messages, max_bytes, wanted, unpacks)
+
+    def min_offset(self, topic: str, queue_id: int) -> int:
+        """A compaction queue begins at 0 for ever. So no consumer starts too late, even if it asks a slave that lacks the snapshot."""
+        index = self._store.queue(topic, queue_id)
+        return 0 if index is None or is_compacted(self._topics.get(topic)) else index.min_offset
+
+    def offset_by_time(self, topic: str, queue_id: int, ms: int, boundary: Boundary = "LOWER") -> int:
+        """`Store.offset_by_time`, with the messages that only a snapshot has."""
+        found, since = self._snapshot_of(topic, queue_id), ms + (boundary == "UPPER")
+        if found is None or self._store.offset_by_time(topic, queue_id, since) > found[1].min_offset:
+            return self._store.offset_by_time(topic, queue_id, ms, boundary)
+        offset = min(reading.first_since(self.snapshots, found[0], since), found[1].min_offset)
+        return max(0, offset - (boundary == "UPPER"))
+
+    def _snapshot_of(self, topic: str, queue_id: int) -> tuple[Seal, QueueIndex] | None:
+        if not self.used or not is_compacted(self._topics.get(topic)):
+            return None
+        self._read_some_seals()
+        index = self._index(topic, queue_id)
+        snapshot = self.snapshots.get(topic, queue_id)
+        return None if snapshot is None or index is None else (snapshot.seal, index)
+
+    def _index(self, topic: str, queue_id: int) -> QueueIndex | None:
+        """Retention raises the minimums of the queues some time after it has removed a segment. A pull would skip the units in between."""
+        index = self._store.queue(topic, queue_id)
+        if index is not None:
+            index.correct_min(self._store.min_phy)
+        return index
+
+    # --- retention
+
+    async def kept_from(self, wanted: int) -> int:
+        """The lowest log offset that must stay. Retention wants to remove the log below `wanted`: a master makes that possible soon."""
+        needed = min([self._store.max_phy, *(await self._needs()).values()]) if await self.read_seals() else 0
+        if needed < wanted:
+            self.renew_below(wanted)
+            self._note_held(needed)
+        return 0 if self.used and self._unsure() else needed
+
+    async def _needs(self) -> dict[tuple[str, int], int]:
+        names = self.snapshots.topics() | {
+            name for name, config in self._topics.table.items() if config.attributes and is_compacted(config)
+        }
+        needs: dict[tuple[str, int], int] = {}
+        for topic, ids in self._store.indexes.of_topics(names).items() if names else ():
+            for queue_id in ids:
+                if not len(needs) % A_STEP:
+                    await trio.lowlevel.checkpoint()
+                try:
+                    needs[topic, queue_id] = await loaded(self._store.disk, partial(self._needed_from, topic, queue_id))
+                except FAILURES:
+                    needs[topic, queue_id] = 0
+        return needs
+
+    def _needed_from(self, topic: str, queue_id: int) -> int:
+        index, snapshot = self._index(topic, queue_id), self.snapshots.get(topic, queue_id)
+        if snapshot is not None and snapshot.end_phy > self._store.flushed:
+            return 0
+        needed, offset = (self._store.max_phy, 0) if snapshot is None else (snapshot.seal.phy, snapshot.seal.end)
+        if index is not None and (offset := max(offset, index.min_offset)) < index.max_offset:
+            needed = min(needed, unit_at(index, offset).phy)
+        return needed
+
+    def _note_held(self, needed: int) -> None:
+        now = trio.current_time()
+        if self._held_since is None or self._held_since[0] != needed:
+            self._held_since = needed, now
+        elif now - self._held_since[1] > COMPLAIN_S and self._nursery is None:
+            self._held_since = needed, now
+            logger.warning(
+                "expired log files stay until the master has compacted them: it must be a trmq broker with the same retention and disk size"
+            )
+
+    # --- writing, on a master
+
+    def begin(self, nursery: trio.Nursery) -> None:
+        """This broker is the master until `stop`, or until the nursery ends."""
+        self._nursery = nursery
+
+    def stop(self) -> None:
+        self._nursery = None
+        if self._writing is not None:
+            self._writing.cancel()
+
+    def renew_below(self, phy: int) -> None:
+        """Write new snapshots of the queues that need the log below `phy`: retention wants to remove it, or a slave lacks it."""
+        if self._nursery is None or self._nursery.cancel_scope.cancel_called or phy <= self._store.min_phy:
+            return
+        self._wanted = max(self._wanted, phy)
+        if self._writing is None:
+            self._writing = trio.CancelScope()
+            self._nursery.start_soon(self._write_all, self._writing)
+
+    async def _write_all(self, scope: trio.CancelScope) -> None:
+        try:
+            with scope:
+                while self._wanted and await self._seals_count():
+                    wanted, self._wanted = self._wanted, 0
+                    for key, needed in (await self._needs()).items():
+                        if needed < wanted:
+                            await self._write(*key)
+        finally:
+            self._writing, self._wanted = None, 0
+
+    async def _seals_count(self) -> bool:
+        """Wait until the appended seals are dispatched and durable. Otherwise their queues would be copied again."""
+        while (readable := await self.read_seals()) and self.snapshots.seal_waits:
+            await self._dispatched.wait()
+        if self.used:
+            await self._flush()
+        return readable
+
+    async def _write(self, topic: str, queue_id: int) -> None:
+        disk = self._store.disk
+        try:
+            await loaded(disk, partial(self._index, topic, queue_id))
+            former = await loaded(disk, partial(self.snapshots.get, topic, queue_id))
+            if (queue := self._store.find_queue(topic, queue_id)) is not None:
+                writer = SnapshotWriter(self.snapshots, queue, self._put, self._commit, self._dispatched)
+                await writer.write(None if former is None else former.seal)
+        except OffsetOutOfRange:
+            pass
+        except FAILURES as error:
+            self._complain(f"queue {queue_id} of topic {topic} cannot be compacted, so no log file expires: {error}")
+
+    def _complain(self, sentence: str) -> None:
+        """Each round of retention may fail in the same way, for many queues."""
+        if trio.current_time() >= self._quiet_until:
+            self._quiet_until = trio.current_time() + COMPLAIN_S
+            logger.error("%s", sentence)

@@ -1,0 +1,147 @@
+"""The records of a snapshot, and `Snapshots`: the newest snapshot of each queue.
+
+Both kinds of record are messages of `COMPACTED_TOPIC`, which is in no table and so is closed to clients.
+
+    queue 0, a chunk   body: whole records of one queue, by ascending offset   property LAST: offset and store time of the last one
+    queue 1, a seal    body: `Seal` as JSON
+
+A seal follows its chunks. So a log that has the seal has the whole snapshot, unless it begins later. Chunks without a seal are never read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from trmq.broker.deletion import DeletedTopics
+from trmq.broker.queue_cursor import unit_at
+from trmq.errors import CorruptRecord
+from trmq.log import Queue, Store
+from trmq.message import COMPACTED_TOPIC
+from trmq.record import FIXED_SIZE, STORE_TIME_END, decode_record, store_time
+
+CHUNKS, SEALS = 0, 1
+DIGITS = 19
+OFFSET_AT = 20
+"""Where a record has its queue offset."""
+
+
+class Seal(msgspec.Struct, frozen=True, rename="camel"):
+    """The snapshot has the newest message of each key below queue offset `end`. Its chunks are the units [first_chunk, end_chunk) of queue
+    `CHUNKS`, and begin at log offset `phy`."""
+
+    topic: str
+    queue_id: int
+    end: int
+    phy: int
+    first_chunk: int
+    end_chunk: int
+    size: int
+    """The bytes of its messages."""
+
+
+class Snapshot(NamedTuple):
+    seal: Seal
+    end_phy: int
+    """The log offset after the seal."""
+
+
+class Last(NamedTuple):
+    """The last record of a chunk. The numbers have a fixed width, so that a search reads only the chunk's last bytes."""
+
+    offset: int
+    store_ms: int
+
+    def properties(self) -> dict[str, str]:
+        return {"LAST": f"{self.offset:0{DIGITS}}{self.store_ms:0{DIGITS}}"}
+
+
+def offset_of(record: memoryview) -> int:
+    return int.from_bytes(record[OFFSET_AT : OFFSET_AT + 8])
+
+
+def time_of(record: memoryview) -> int:
+    return store_time(record[:STORE_TIME_END]) or 0
+
+
+def _split(body: memoryview) -> Iterator[memoryview]:
+    at = 0
+    while at < len(body):
+        size = max(FIXED_SIZE, int.from_bytes(body[at : at + 4]))
+        yield body[at : at + size]
+        at += size
+
+
+class Snapshots:
+    """Derived from the seals, in either role. Reads may raise `NotInMemory`, `CorruptRecord`, or one of `UNUSABLE`."""
+
+    def __init__(self, store: Store, deleted: DeletedTopics) -> None:
+        self.store = store
+        self._deleted = deleted
+        self._newest: dict[tuple[str, int], Snapshot] = {}
+        self._seals: Queue | None = None
+        self._next = 0
+
+    def read_seal(self) -> bool:
+        """Take in the next seal. Returns False if there is none."""
+        seals = self.store.find_queue(COMPACTED_TOPIC, SEALS)
+        if seals is not self._seals:  # a truncation has replaced the queue
+            self._seals, self._next, self._newest = seals, 0, {}
+        if seals is None or (offset := max(self._next, seals.index.min_offset)) >= seals.index.max_offset:
+            return False
+        unit = unit_at(seals.index, offset)
+        if unit.phy >= self.store.min_phy:
+            seal = msgspec.json.decode(decode_record(self.record(unit.phy, unit.size)).body, type=Seal)
+            if not self._deleted.covers(seal.topic, unit.phy):
+                self._continue_queue(seal)
+                self._newest[seal.topic, seal.queue_id] = Snapshot(seal, unit.phy + unit.size)
+        self._next = offset + 1
+        return True
+
+    def _continue_queue(self, seal: Seal) -> None:
+        """A new slave has no record of a queue that got no message lately. As a master, it must not use the snapshot's offsets again."""
+        queue = self.store.open_queue(seal.topic, seal.queue_id)
+        if queue.index.min_offset == queue.next_offset < seal.end:
+            queue.index.begin_at(seal.end)
+            queue.next_offset = queue.committed_next = seal.end
+
+    @property
+    def seal_waits(self) -> bool:
+        """Whether a seal was appended that is not read yet."""
+        return self._seals is not None and max(self._next, self._seals.index.min_offset) < self._seals.next_offset
+
+    def topics(self) -> set[str]:
+        """The topics that have a snapshot. Forgets the snapshots that are gone."""
+        self._newest = {key: snapshot for key, snapshot in self._newest.items() if self._exists(snapshot.seal)}
+        return {topic for topic, _ in self._newest}
+
+    def _exists(self, seal: Seal) -> bool:
+        return seal.phy >= self.store.min_phy and not self._deleted.covers(seal.topic, seal.phy)
+
+    def get(self, topic: str, queue_id: int) -> Snapshot | None:
+        snapshot = self._newest.get((topic, queue_id))
+        if snapshot is None or not self._exists(snapshot.seal):
+            return None
+        index = self.store.queue(topic, queue_id)  # a slave may have missed a deletion: then the queue is younger than the snapshot
+        return snapshot if index is not None and index.holds_below(snapshot.seal.end, snapshot.seal.phy) else None
+
+    def record(self, phy: int, size: int) -> memoryview:
+        found = self.store.log.read(phy, size)
+        if found is None:
+            raise CorruptRecord(f"a queue points to log offset {phy}, which is outside the log; run `trmq store check`")
+        return found
+
+    def _place(self, chunk: int) -> tuple[int, int]:
+        unit = unit_at(self.store.open_queue(COMPACTED_TOPIC, CHUNKS).index, chunk)
+        return unit.phy, unit.size
+
+    def last(self, chunk: int) -> Last:
+        text = bytes(self.record(sum(self._place(chunk)) - 2 * DIGITS - 1, 2 * DIGITS))
+        if not text.isdigit():
+            raise CorruptRecord(f"the record at log offset {self._place(chunk)[0]} is damaged; run `trmq store check`")
+        return Last(int(text[:DIGITS]), int(text[DIGITS:]))
+
+    def records(self, chunk: int) -> Iterator[memoryview]:
+        return _split(memoryview(decode_record(self.record(*self._place(chunk))).body))
