@@ -65,6 +65,7 @@ nav:
       - how-to/filters.md
       - how-to/pop.md
       - how-to/lite-topics.md
+      - how-to/compaction.md
       - how-to/pause-and-seek.md
       - how-to/namespaces.md
       - how-to/tracing.md

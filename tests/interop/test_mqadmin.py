@@ -88,7 +88,7 @@ def test_topics(mqadmin: Mqadmin, broker: str) -> None:
 def test_a_reserved_or_illegal_topic_is_refused(mqadmin: Mqadmin, broker: str) -> None:
     refusal = mqadmin("updateTopic", "-b", broker, "-t", "SCHEDULE_TOPIC_XXXX", fails=True)
     assert "conflict with system topic" in refusal
-    assert "not supported" in mqadmin("updateTopic", "-b", broker, "-t", "fine", "-a", "+cleanup.policy=COMPACTION", fails=True)
+    assert "not supported" in mqadmin("updateTopic", "-b", broker, "-t", "fine", "-a", "+cleanup.policy=NEVER", fails=True)
 
 
 def test_sending_and_finding(mqadmin: Mqadmin, topic: str, broker: str) -> None:

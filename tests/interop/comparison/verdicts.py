@@ -48,7 +48,7 @@ NOT_APPLICABLE = {
     "rocksDBConfigToJson": ROCKSDB,
     "exportPopRecord": ROCKSDB,
     "exportMetadataInRocksDB": "it asks no server; it reads the files of a RocksDB store",
-    "dumpCompactionLog": "it asks no server; it reads the files of a compaction topic",
+    "dumpCompactionLog": "it asks no server; it reads Apache's own files of a compaction topic",
     "startMonitoring": "it has no output and no end; it writes to its own log",
     "getColdDataFlowCtrInfo": COLD_DATA,
     "updateColdDataFlowCtrGroupConfig": COLD_DATA,
