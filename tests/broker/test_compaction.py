@@ -14,6 +14,7 @@ from broker.pair import pair
 from client.lab import take
 from trmq.broker.compaction import writer
 from trmq.broker.service import Broker
+from trmq.log.check import check_store
 from trmq.message import COMPACTED_TOPIC, KEYS, TAGS
 from trmq.record import decode_records
 from trmq.sim.world import World
@@ -38,11 +39,15 @@ async def send(client: Client, keys: Iterable[str]) -> None:
         assert (await client.send("S", key.encode(), {KEYS: key, TAGS: key.upper()})).code == ResponseCode.SUCCESS
 
 
+async def fill(client: Client) -> None:
+    for _ in range(5):
+        await client.send("Other", bytes(1000))
+
+
 async def expire(client: Client, *brokers: Broker) -> None:
     """Fill the segment with other messages, and let retention remove all that was stored before."""
     end = brokers[0].store.max_phy
-    for _ in range(5):
-        await client.send("Other", bytes(1000))
+    await fill(client)
     for broker in brokers:
         for _ in range(20):
             if broker.store.min_phy < end:
@@ -178,12 +183,74 @@ async def test_a_slave_that_begins_at_the_last_file_gets_a_snapshot(autojump_clo
         client = await made.client()
         await create(client)
         await send(client, "aab")
-        for _ in range(5):
-            await client.send("Other", bytes(1000))
+        await fill(client)
         slave = await made.slave(sync_from_last_file=True, slave_read_enable=True, **SMALL)
         await trio.sleep(60)
         assert slave.store.min_phy
         assert await read(await made.client("a1")) == "1a 2b"
+        slave.stop()
+        await trio.sleep(30)
+        report = check_store(made.lab.world.host("broker-a1").disk)
+        assert report.findings == []
+
+
+async def test_a_new_slave_keeps_chunks_whose_seal_has_not_come_yet(autojump_clock, monkeypatch):
+    seal, go_on = writer.SnapshotWriter._seal, trio.Event()
+
+    async def late(self: writer.SnapshotWriter, end: int) -> None:
+        await self._end_chunk()
+        await go_on.wait()
+        await seal(self, end)
+
+    monkeypatch.setattr(writer.SnapshotWriter, "_seal", late)
+    async with pair(slaves=0, broker_role="ASYNC_MASTER", **SMALL) as made:
+        client = await made.client()
+        await create(client)
+        await send(client, "aab")
+        await fill(client)
+        slave = await made.slave(sync_from_last_file=True, slave_read_enable=True, **SMALL)
+        await trio.sleep(60)
+        await fill(client)
+        await trio.sleep(10)
+        await slave.store_service.clean_expired(slave.now_ms(), at_once=True)
+        go_on.set()
+        await trio.sleep(10)
+        assert await read(await made.client("a1")) == "1a 2b"
+
+
+async def test_a_store_without_queue_files_and_topic_table_finds_its_snapshots(autojump_clock):
+    world = World(7)
+    async with running(world, **SMALL) as lab:
+        client = await lab.client()
+        await create(client)
+        await send(client, "aab")
+        await expire(client, lab.broker)
+    disk = world.host("broker").disk
+    for path in disk.paths():
+        if path.startswith(("consumequeue/", "config/topics.json")):
+            disk.remove(path)
+    for folder in "consumequeue/S/0", "consumequeue/S", *(f"consumequeue/{COMPACTED_TOPIC}/{n}" for n in "01"):
+        disk.remove(folder)
+    async with running(world, **SMALL) as lab:
+        client = await lab.client()
+        await send(client, "c")
+        assert await read(client) == "1a 2b 3c"
+
+
+async def test_timers_and_transactions_count_when_they_become_visible(autojump_clock):
+    async def checker(message: object) -> bool:
+        return True
+
+    async with pair(slaves=0, broker_role="ASYNC_MASTER", **SMALL) as made, made.lab.connect("app") as mq:
+        client = await made.client()
+        await create(client)
+        async with mq.producer(group="shop", checker=checker) as producer:
+            await producer.send("S", b"timer", keys=["a"], delay=5)
+            async with producer.transaction("S", b"committed", keys=["b"]):
+                await send(client, "ab")
+        await trio.sleep(120)
+        await expire(client, made.lab.brokers["a"])
+        assert await read(client) == "2committed 3timer"
 
 
 async def test_a_consumer_steps_over_holes_and_retries_a_kept_message(autojump_clock):

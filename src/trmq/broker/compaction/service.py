@@ -129,7 +129,10 @@ class Compaction:
 
     async def kept_from(self, wanted: int) -> int:
         """The lowest log offset that must stay. Retention wants to remove the log below `wanted`: a master makes that possible soon."""
-        needed = min([self._store.max_phy, *(await self._needs()).values()]) if await self.read_seals() else 0
+        needed = self._store.max_phy if await self.read_seals() else 0
+        if self.used and self._nursery is None:  # first, because a pull may read the seal meanwhile
+            needed = min(needed, await self._need(self.snapshots.unsealed_from))
+        needed = min([needed, *(await self._needs()).values()])
         if needed < wanted:
             self.renew_below(wanted)
             self._note_held(needed)
@@ -144,11 +147,15 @@ class Compaction:
             for queue_id in ids:
                 if not len(needs) % A_STEP:
                     await trio.lowlevel.checkpoint()
-                try:
-                    needs[topic, queue_id] = await loaded(self._store.disk, partial(self._needed_from, topic, queue_id))
-                except FAILURES:
-                    needs[topic, queue_id] = 0
+                needs[topic, queue_id] = await self._need(partial(self._needed_from, topic, queue_id))
         return needs
+
+    async def _need(self, read: Callable[[], int]) -> int:
+        try:
+            return await loaded(self._store.disk, read)
+        except FAILURES as error:
+            self._complain(f"a compaction queue cannot be read, so no log file expires: {error}")
+            return 0
 
     def _needed_from(self, topic: str, queue_id: int) -> int:
         index, snapshot = self._index(topic, queue_id), self.snapshots.get(topic, queue_id)

@@ -82,13 +82,13 @@ class Snapshots:
         self._deleted = deleted
         self._newest: dict[tuple[str, int], Snapshot] = {}
         self._seals: Queue | None = None
-        self._next = 0
+        self._next = self._read_to = 0  # queue offset and log offset after the last seal that was read
 
     def read_seal(self) -> bool:
         """Take in the next seal. Returns False if there is none."""
         seals = self.store.find_queue(COMPACTED_TOPIC, SEALS)
         if seals is not self._seals:  # a truncation has replaced the queue
-            self._seals, self._next, self._newest = seals, 0, {}
+            self._seals, self._next, self._read_to, self._newest = seals, 0, 0, {}
         if seals is None or (offset := max(self._next, seals.index.min_offset)) >= seals.index.max_offset:
             return False
         unit = unit_at(seals.index, offset)
@@ -97,7 +97,7 @@ class Snapshots:
             if not self._deleted.covers(seal.topic, unit.phy):
                 self._continue_queue(seal)
                 self._newest[seal.topic, seal.queue_id] = Snapshot(seal, unit.phy + unit.size)
-        self._next = offset + 1
+        self._next, self._read_to = offset + 1, unit.phy + unit.size
         return True
 
     def _continue_queue(self, seal: Seal) -> None:
@@ -126,6 +126,14 @@ class Snapshots:
             return None
         index = self.store.queue(topic, queue_id)  # a slave may have missed a deletion: then the queue is younger than the snapshot
         return snapshot if index is not None and index.holds_below(snapshot.seal.end, snapshot.seal.phy) else None
+
+    def unsealed_from(self) -> int:
+        """A new slave may have chunks and no seal yet: then the log offset of its first chunk, else the log's end."""
+        chunks, end = self.store.queue(COMPACTED_TOPIC, CHUNKS), self.store.max_phy
+        if self.topics() or chunks is None or chunks.end_phy <= max(self._read_to, self.store.min_phy):
+            return end
+        topic = decode_record(next(self.records(chunks.max_offset - 1)), check_crc=False).topic
+        return end if self._deleted.covers(topic, chunks.end_phy - 1) else self._place(chunks.find(self._read_to))[0]
 
     def record(self, phy: int, size: int) -> memoryview:
         found = self.store.log.read(phy, size)
