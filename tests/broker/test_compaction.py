@@ -176,6 +176,7 @@ async def test_refusals(autojump_clock):
         assert (await create(client, "")).code == ResponseCode.SUCCESS
         assert (await create(client, topic="%DLQ%g")).code == ResponseCode.INVALID_PARAMETER
         assert (await create(client, "+cleanup.policy=COMPACTION,+message.type=LITE", "L")).code == ResponseCode.INVALID_PARAMETER
+        assert (await create(client, "+cleanup.policy=COMPACTION,+queue.type=BatchCQ", "B")).code == ResponseCode.INVALID_PARAMETER
 
 
 async def test_a_slave_that_begins_at_the_last_file_gets_a_snapshot(autojump_clock):
