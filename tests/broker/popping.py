@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from broker.harness import Client
+import pytest
+
+from broker.harness import BrokerRig, Client
+from trmq.log.index_files import UNIT_SIZE
+from trmq.log.queue_index import QueueIndex
 from trmq.message import StoredMessage
 from trmq.record import decode_records
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -56,3 +60,14 @@ async def fill(client: Client, count: int, first: int = 0, **header: Any) -> Non
 def seen(popped: list[Popped]) -> list[tuple[int, int]]:
     """The number in each body, and its retry count."""
     return [(int(one.message.body), one.message.reconsume_times) for one in popped]
+
+
+def misdirect(lab: BrokerRig, patch: pytest.MonkeyPatch, topic: str, queue_id: int) -> None:
+    """Flip a bit in each unit of a queue, so that it points behind the log's end."""
+    damaged, sound = lab.broker.store.queue(topic, queue_id), QueueIndex.units
+
+    def units(index: QueueIndex, offset: int, count: int) -> bytes:
+        data = bytes(sound(index, offset, count))
+        return bytes(byte ^ (index is damaged and at % UNIT_SIZE == 1) for at, byte in enumerate(data))
+
+    patch.setattr(QueueIndex, "units", units)

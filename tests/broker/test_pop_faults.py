@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from broker.harness import BrokerRig, Client, running
-from broker.popping import STALE, ack, ask, change, fill, pop, seen
+from broker.popping import STALE, ack, ask, change, fill, misdirect, pop, seen
 from broker.test_step_cost import Reader
 from trmq.broker.pop.journal import QUEUE_ID, READER
 from trmq.errors import Unreadable
@@ -202,6 +202,18 @@ async def test_a_missing_unit_does_not_finish_a_popped_message(autojump_clock: M
         await ask(client)
         monkeypatch.undo()
         assert seen(await pop(client)) == [(0, 1)]
+
+
+async def test_a_unit_that_points_behind_the_log_hides_no_other_queue(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 1)
+        await fill(client, 2, 1, queue_id=1)
+        misdirect(lab, monkeypatch, "T", 0)
+        assert seen(await pop(client)) == [(1, 0), (2, 0)]
+        assert (await ask(client)).code == 1
+        monkeypatch.undo()
+        assert seen(await pop(client)) == [(0, 0)]
 
 
 async def test_an_ack_that_the_slave_has_not_confirmed_is_no_success(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -75,7 +75,7 @@ _decode = msgspec.json.Decoder(list[Span]).decode
 
 
 def record_at(store: Store, topic: str, queue_id: int, offset: int) -> bytes | None:
-    """None if the message has expired. Raises `NotInMemory`, or one of `UNUSABLE`."""
+    """None if the message has expired. Raises `NotInMemory`, `CorruptRecord`, or one of `UNUSABLE`."""
     pull = store.pull(topic, queue_id, offset, 1, 1)
     if pull.next_offset <= offset:
         raise Unreadable(f"queue {queue_id} of {topic} lacks unit {offset}: run `trmq store check`")

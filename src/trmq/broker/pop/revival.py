@@ -168,6 +168,6 @@ async def _patiently(attempt: Callable[[], Awaitable[T]]) -> T:
             await held.over()
         except DiskFull:
             await trio.sleep(PAUSE_S)
-        except UNUSABLE as error:
+        except (CorruptRecord, *UNUSABLE) as error:
             logger.error("messages that were popped from Apache's broker wait: %s", error)
             await trio.sleep(UNUSABLE_PAUSE_S)

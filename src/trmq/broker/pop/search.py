@@ -14,7 +14,7 @@ from operator import lt
 import msgspec
 import trio
 
-from trmq.errors import DiskFull, RemoteProtocolError, Unreadable
+from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, Unreadable
 from trmq.host import Buffer, Held, NotInMemory
 from trmq.log import Queue
 from trmq.log.index_files import UNUSABLE
@@ -86,7 +86,7 @@ class Search:
             try:
                 if (queue := self._store.find_queue(place.topic, place.queue_id)) is not None:
                     self._read(place, queue)
-            except UNUSABLE as error:
+            except (CorruptRecord, *UNUSABLE) as error:
                 failure = error
             except (NotInMemory, Held, DiskFull, RemoteProtocolError):
                 if not self.count:
