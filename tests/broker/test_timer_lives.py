@@ -6,9 +6,12 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from broker.harness import running
+from broker.harness import BrokerRig, running
 from broker.pair import pair
 from broker.timed import after, later, recall
+from trmq.broker.timers.queue import TimerQueue
+from trmq.broker.timers.worker import BATCH_BYTES
+from trmq.sim.disk import SimFile
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode
 
@@ -93,3 +96,39 @@ async def test_a_recall_outlasts_the_time_in_which_its_timer_is_unreadable(autoj
         assert await after(lab.broker, 30) == [b"next"]
         lab.disk._platter.names[LOG].unreadable.clear()
         assert await after(lab.broker, 11) == [b"next"]
+
+
+@pytest.mark.parametrize("restart", [False, True])
+async def test_a_recalled_message_that_is_sent_again_is_no_duplicate(autojump_clock: MockClock, restart: bool) -> None:
+    async def again(lab: BrokerRig) -> None:
+        await trio.sleep(2)
+        client = await lab.client("again")
+        assert await later(client, 20, UNIQ_KEY="K") == await later(client, 20, UNIQ_KEY="K")
+        assert await after(lab.broker, 30) == [b"x"]
+
+    async with running(world := World(7), duplicate_window_keys=100) as lab:
+        client = await lab.client()
+        assert (await recall(client, await later(client, 20, UNIQ_KEY="K"))).code == 0
+        if not restart:
+            await again(lab)
+    if restart:
+        async with running(world, duplicate_window_keys=100) as lab:
+            await again(lab)
+
+
+async def test_a_damaged_size_in_a_unit_causes_no_large_read(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running() as lab:
+        client, store, sizes = await lab.client(), lab.broker.store, list[int]()
+        await later(client, 20)
+        await client.send("Other", bytes(600_000))
+        queue, read = TimerQueue(store), SimFile.read_at
+
+        def counted(file: SimFile, at: int, size: int) -> memoryview:
+            sizes.append(size)
+            return read(file, at, size)
+
+        ((phy, size, code),) = queue.units(0, 1)
+        monkeypatch.setattr(queue, "units", lambda *_: [(phy, size | 1 << 19, code)])
+        monkeypatch.setattr(SimFile, "read_at", counted)
+        assert queue.messages(range(1), BATCH_BYTES) == []
+        assert sum(sizes) <= BATCH_BYTES

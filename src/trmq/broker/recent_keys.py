@@ -32,7 +32,6 @@ from trmq.message import (
     HOSTS_V6,
     REAL_TOPIC,
     SCHEDULE_TOPIC,
-    TIMER_DEL_UNIQKEY,
     TIMER_OUT_MS,
     TIMER_ROLL_TIMES,
     TIMER_TOPIC,
@@ -50,8 +49,6 @@ from .turns import finished
 
 PIECE_BYTES = 128 << 10
 RECORDS_A_STEP = 500
-NOT_SENT = (TIMER_ROLL_TIMES, TIMER_DEL_UNIQKEY)
-"""The properties of records in the timer topic that no send has stored."""
 MAGIC_AT, MAGIC_START = 4, MAGIC_V1.to_bytes(4)[:3]
 """Both versions of a record have these three bytes."""
 REAL_MARK = REAL_TOPIC.encode()
@@ -208,7 +205,10 @@ def _plain_keys(data: bytes, text: str, base: int, at: int, piece: Piece) -> int
 
 
 def _key_of(record: Scanned, view: memoryview, base: int) -> tuple[str, str]:
-    """The topic that the producer named, and the UNIQ_KEY. The delivered copy of a delayed message has none: its original counts."""
+    """The topic that the producer named, and the UNIQ_KEY. The delivered copy of a delayed message has none: its original counts.
+
+    A recall has those of its timer, and so takes its place: the message may be sent again.
+    """
     text = record.properties.decode("utf-8", "replace")
     if TRANSACTION_ID in text:  # the half message counts, not its copies or its committed message
         properties = decode_properties(text)
@@ -219,7 +219,7 @@ def _key_of(record: Scanned, view: memoryview, base: int) -> tuple[str, str]:
     if REAL_MARK not in record.properties:
         return record.topic, split_unique(text)[0] or decode_properties(text).get(UNIQ_KEY, "")
     properties = decode_properties(text)
-    if TIMER_OUT_MS in properties and (record.topic != TIMER_TOPIC or not properties.keys().isdisjoint(NOT_SENT)):
+    if TIMER_OUT_MS in properties and (record.topic != TIMER_TOPIC or TIMER_ROLL_TIMES in properties):
         return record.topic, ""
     if record.topic in (SCHEDULE_TOPIC, TIMER_TOPIC):
         return properties.get(REAL_TOPIC, ""), properties.get(UNIQ_KEY, "")

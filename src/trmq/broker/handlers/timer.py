@@ -9,6 +9,7 @@ import msgspec
 
 from trmq.broker.detours import Draft
 from trmq.broker.pending_acks import Stored
+from trmq.broker.recent_keys import key_hash
 from trmq.broker.state import BrokerState
 from trmq.broker.timers.admission import QUEUE
 from trmq.errors import RemoteProtocolError
@@ -47,6 +48,8 @@ def recall(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     draft = Draft(handle.topic, 0, b"0", {}, born_host=conn.state["born_host"]).via(TIMER_TOPIC, QUEUE, properties)
     broker.timers.admit(draft, 0, RECALL_SHARE)
     put = broker.put(draft)
+    if broker.duplicates is not None:  # else a new send of the message would get the answer of the cancelled timer
+        broker.duplicates.window.remove(key_hash((handle.topic, handle.unique_key)))
     fields = {"msgId": handle.unique_key, MSG_REGION: broker.config.region_id}
     answer = None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS, fields)
     return RecallAnswer(command, answer, put.phy_offset + put.size, waits=True)

@@ -65,14 +65,14 @@ class TimerQueue:
         return None
 
     def messages(self, offsets: range, room: int) -> list[StoredMessage]:
-        """The first of these timers, until they fill `room` bytes. Empty if one has a fault: `message` tells which, and what it is."""
+        """The first of these timers, as far as they fit into `room` bytes. Empty if none fits or one has a fault: then use `message`."""
         log, starts, sizes = self._store.log, list[int](), list[int]()
         with suppress(CorruptRecord):
             for phy, size, _ in self.units(offsets.start, offsets.stop):
+                if (room := room - size) < 0:
+                    break
                 starts.append(phy)
                 sizes.append(size)
-                if (room := room - size) <= 0:
-                    break
             if starts and min(sizes) > 0:
                 found = [one for part in log.blocks.records(starts, sizes, sum(sizes), log.max_phy) for one in decode_records(part)]
                 timers = [one for one in found if one.topic == TIMER_TOPIC and one.properties.get(TIMER_OUT_MS, "").isdecimal()]
