@@ -13,7 +13,9 @@ from trmq.errors import Unreadable
 from trmq.inner_batch import FLAGS
 from trmq.log import StoreService
 from trmq.log.check import check_store
-from trmq.log.index_files import UNIT_SIZE
+from trmq.log.dispatch import INNER_TAGS
+from trmq.log.index_files import UNIT
+from trmq.log.queue_index import QueueIndex
 from trmq.log.results import Put
 from trmq.message import encode_properties
 from trmq.record import decode_records
@@ -107,8 +109,17 @@ async def test_a_damaged_batch_is_not_unpacked(autojump_clock: MockClock) -> Non
     async with serving(machine) as service:
         put_batch(service, [b"a", b"b"])
         damaged = put_batch(service, [b"c", b"d"])
-    machine.disk.open(f"commitlog/{0:020}").write_at(damaged.phy_offset + 88 + UNIT_SIZE, b"?")
+    machine.disk.open(f"commitlog/{0:020}").write_at(damaged.phy_offset + 108, b"?")  # the first message's body
     async with serving(machine) as service:
         assert service.store.pull("B", 0, 0, 32, 1 << 20).next_offset == 2
         with pytest.raises(Unreadable, match="batch with message 2"):
             service.store.pull("B", 0, 2, 32, 1 << 20)
+
+
+def test_a_batch_may_begin_a_queue_anywhere_and_be_dispatched_twice() -> None:
+    """A new slave begins in the middle of a queue, and a topic that is created again begins at 0."""
+    queue = QueueIndex(Machine().disk, "consumequeue/B/0", 10)
+    for offset, phy in (47, 1000), (47, 1000), (0, 2000):
+        units = UNIT.pack(phy, 500, INNER_TAGS) * 5
+        queue.extend(offset, phy, phy + 500, units)
+        assert (queue.min_offset, queue.max_offset, queue.units(offset, 9)) == (offset, offset + 5, units)
