@@ -49,5 +49,7 @@ async def _load_and_run(handler: Handler, broker: BrokerState, conn: Connection,
     disk = broker.host.disk
     await disk.load(missing)
     answer = await loaded(disk, partial(handler, broker, conn, command))
+    if isinstance(answer, Job):  # a static topic was remapped meanwhile
+        return await answer.run()
     assert answer is None or isinstance(answer, bytes)
     return answer

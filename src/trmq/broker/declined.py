@@ -11,7 +11,6 @@ NO_ROCKSDB = "trmq has no RocksDB store"
 COLD_DATA = "trmq reads old messages in threads, and has no flow control for them"
 CONTAINER = "trmq has no broker container; start one process for each broker"
 REASONS: dict[int, str] = {
-    Code.UPDATE_AND_CREATE_STATIC_TOPIC: "trmq has no static topics; use updateTopic",
     Code.ADD_BROKER: CONTAINER,
     Code.REMOVE_BROKER: CONTAINER,
     Code.UPDATE_COLD_DATA_FLOW_CTR_CONFIG: COLD_DATA,

@@ -27,7 +27,7 @@ from trmq.log.config_file import load_json_text
 from trmq.log.deleted_topics import read_deleted_topics
 from trmq.log.index_files import UNUSABLE
 
-from . import delay, groups, offsets, topics
+from . import delay, groups, mappings, offsets, topics
 from .access import users
 from .deletion import remove_deleted_queues
 from .epoch_file import open_epoch
@@ -69,6 +69,7 @@ def _read_files(broker: BrokerState) -> None:
     disk = broker.host.disk
     tables: dict[str, Callable[[bytes | None], None]] = {
         topics.PATH: broker.topics.load,
+        mappings.PATH: broker.topics.load_mappings,
         groups.PATH: broker.groups.load,
         offsets.PATH: broker.offsets.load,
         delay.PATH: broker.delay.load,

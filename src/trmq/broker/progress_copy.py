@@ -140,6 +140,7 @@ class ProgressCopy:
             "queueId": str(queue_id),
             "commitOffset": str(offset),
             "onlyForward": "true",
+            "lo": "false",  # a physical queue, also in a static topic
             **broker.deleted.known(topic, group, broker.store.min_phy),
         }
         answer = await self._source.request(RequestCode.UPDATE_CONSUMER_OFFSET, fields, ASK_S)

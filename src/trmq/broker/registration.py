@@ -136,13 +136,16 @@ class Link:
         wrapper = owner.topics.registration(names[:TOPICS_A_PART])
         for first in range(TOPICS_A_PART, len(names), TOPICS_A_PART):  # a topic that changes meanwhile is sent again, with a newer version
             await trio.lowlevel.checkpoint()
-            wrapper.topic_config_table |= owner.topics.registration(names[first : first + TOPICS_A_PART]).topic_config_table
+            more = owner.topics.registration(names[first : first + TOPICS_A_PART])
+            wrapper.topic_config_table |= more.topic_config_table
+            wrapper.topic_queue_mapping_info_map |= more.topic_queue_mapping_info_map
         return wrapper
 
     async def _send(self, wrapper: TopicConfigSerializeWrapper) -> None:
         owner = self.owner
         for part in parts(wrapper, known=self.registered and self._version == wrapper.data_version):
-            header, body = owner.request(await in_turns(body_pieces(RegisterBrokerBody(topic_config_serialize_wrapper=part))))
+            pieces = body_pieces(RegisterBrokerBody(topic_config_serialize_wrapper=part), quoted_keys=True)
+            header, body = owner.request(await in_turns(pieces))
             answer = await owner.client.request(self.address, RequestCode.REGISTER_BROKER, header, body, timeout=owner.timeout_s)
             if answer.code != ResponseCode.SUCCESS:
                 raise RemoteProtocolError(f"registration refused: {answer.remark} (code {answer.code})")

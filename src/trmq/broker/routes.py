@@ -1,4 +1,5 @@
-"""A cache of topic routes from the name servers. The broker needs them to assign queues to consumers.
+"""A cache of topic routes from the name servers. The broker needs them to assign queues to consumers, and to find the parts of a
+static topic.
 
 The members of a group ask one after the other. The cache gives them all the same route.
 Source: `TopicRouteInfoManager` of Apache's broker.
@@ -33,6 +34,7 @@ class Queues:
         self._brokers = sorted(counts)
         self._firsts = [0, *accumulate(counts[name] for name in self._brokers)]
         self.count = self._firsts[-1]
+        self.masters = {group.broker_name: group.broker_addrs.get(0) for group in route.broker_datas}
 
     def any_of_each_broker(self) -> list[MessageQueue]:
         """Queue id -1 lets a pop take messages from any queue."""
@@ -53,6 +55,12 @@ class Routes:
 
     def __init__(self) -> None:
         self._kept: dict[str, _Kept] = {}
+
+    async def master(self, client: RemotingClient, name_servers: tuple[str, ...], topic: str, broker_name: str) -> str | None:
+        """The master of one of the topic's broker groups. Without a name server, the last known one."""
+        await self.queues(client, name_servers, topic)
+        kept = self._kept.get(topic)
+        return None if kept is None else kept.queues.masters.get(broker_name)
 
     async def queues(self, client: RemotingClient, name_servers: tuple[str, ...], topic: str) -> Queues | None:
         """The queues of `topic` that can be read, in order; None if no name server knows it."""

@@ -47,7 +47,7 @@ from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response, send_ok_for
 from trmq.wire.unique_key import UniqueKeys
 
-from . import delay, deletion, groups, offsets, topics
+from . import delay, deletion, groups, mappings, offsets, topics
 from .access import users
 from .access.guard import Guard
 from .ack_service import AckService
@@ -372,6 +372,9 @@ class BrokerState:
             self.system_queues[topic](queue_id, max_offset)
 
     def _topics_changed(self, names: Iterable[str]) -> None:
+        if self.topics.had_mappings:  # before the topics: without its mapping, a new static topic would be an ordinary one
+            self.metadata.register(mappings.PATH, self.topics.encode_mappings)
+            self.metadata.mark(mappings.PATH)
         self.metadata.mark(topics.PATH)
         self.registration.topics_changed(names)
 

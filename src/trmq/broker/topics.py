@@ -37,9 +37,11 @@ from trmq.message import (
     WRITE,
 )
 from trmq.wire.bodies import Body, body_pieces, decode_body
+from trmq.wire.bodies.mapping import QueueMapping
 from trmq.wire.bodies.route import DataVersion, TopicConfig, TopicConfigSerializeWrapper
 from trmq.wire.names import check_topic
 
+from .mappings import MappingFile
 from .version import newer_state, next_version
 
 PATH = "config/topics.json"
@@ -94,6 +96,10 @@ class TopicTable:
         """Called with each topic that was created, changed or deleted."""
         self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
         self.table: dict[str, TopicConfig] = {}
+        self.mappings: dict[str, QueueMapping] = {}
+        """Those of the static topics. A mapping is copied and deleted with its topic's entry, and shares the table's version."""
+        self.had_mappings = False
+        """Only then is their file written."""
         self.system: frozenset[str] = frozenset()
         self._add_system_topics()
 
@@ -147,12 +153,15 @@ class TopicTable:
         derived = topic.startswith((RETRY_PREFIX, DLQ_PREFIX))
         return self.create(topic, queue_count if derived else max(queue_count, self._config.default_topic_queue_nums))
 
-    def update(self, config: TopicConfig) -> None:
-        """Create or replace a topic."""
+    def update(self, config: TopicConfig, mapping: QueueMapping | None = None) -> None:
+        """Create or replace a topic. Without `mapping`, a static topic keeps its own."""
+        if mapping is not None:
+            self.mappings[config.topic_name], self.had_mappings = mapping, True
         self.table[config.topic_name] = config
         self._entries_changed((config.topic_name,))
 
     def delete(self, topic: str) -> bool:
+        self.mappings.pop(topic, None)
         if self.table.pop(topic, None) is None:
             if self.on_entry is not None:  # no committed record may have an earlier deletion
                 self.on_entry(topic)
@@ -185,7 +194,8 @@ class TopicTable:
         for name in names:
             config = self.table[name]
             table[name] = config if config.perm & mask == config.perm else msgspec.structs.replace(config, perm=config.perm & mask)
-        return TopicConfigSerializeWrapper(topic_config_table=table, data_version=self.version)
+        static = {name: mapping.info() for name, mapping in self.mappings.items() if name in table}
+        return TopicConfigSerializeWrapper(topic_config_table=table, data_version=self.version, topic_queue_mapping_info_map=static)
 
     def load(self, data: bytes | None) -> None:
         """Load the file's text (None if there is no file). Raises `RemoteProtocolError` if it is invalid."""
@@ -196,19 +206,31 @@ class TopicTable:
             if not self._config.auto_create_topic_enable:
                 self.table.pop(AUTO_CREATE_TOPIC, None)
 
+    def load_mappings(self, data: bytes | None) -> None:
+        """Load their file after `load`. A crash may have come between the two writes, so each topic gets the queues of its mapping."""
+        self.mappings = {} if data is None else decode_body(data, MappingFile).topic_queue_mapping_info_map
+        self.had_mappings = bool(self.mappings)
+        for name, mapping in self.mappings.items():
+            count = 1 + max((part.queue_id for _, part in mapping.own()), default=-1)
+            config = self.table.setdefault(name, queues(name, count))
+            if config.read_queue_nums < count:
+                self.table[name] = msgspec.structs.replace(config, read_queue_nums=count, write_queue_nums=count)
+
     def replace(self, found: TopicConfigSerializeWrapper) -> Iterator[None]:
         """Replace a slave's table with its master's. It is compared in steps and swapped in one, so readers never see a partial table
         (P-META-2)."""
         own = {topic.topic_name: topic for topic in system_topics(self._config)}
         table: dict[str, TopicConfig] = {}
         changed: dict[str, None] = {}
+        mappings = found.topic_queue_mapping_detail_map
         for number, name in enumerate([*own, *found.topic_config_table], 1):
             table[name] = config = found.topic_config_table.get(name) or own[name]
-            if self.table.get(name) != config:
+            if self.table.get(name) != config or self.mappings.get(name) != mappings.get(name):
                 changed[name] = None
             if not number % LOOKS_A_STEP:
                 yield
-        self.table = table
+        self.table, self.mappings = table, {name: mapping for name, mapping in mappings.items() if name in table}
+        self.had_mappings |= bool(mappings)
         self.version = found.data_version
         self._changed(list(changed))
 
@@ -221,6 +243,9 @@ class TopicTable:
     def encode(self) -> Iterator[bytes]:
         """The file's text in pieces, in Apache's shape."""
         return body_pieces(_File(self.version, self.table))
+
+    def encode_mappings(self) -> Iterator[bytes]:
+        return body_pieces(MappingFile(self.version, dict(self.mappings)), quoted_keys=True)
 
     def _add_system_topics(self) -> None:
         topics = system_topics(self._config)

@@ -22,6 +22,7 @@ from .namespace import full_name
 from .offset_reset import OffsetReset
 from .offsets import BrokerOffsets
 from .options import whole_ms
+from .routes import TopicRoute
 
 DELAY_S_MAX = 365 * 86_400
 NEW_GROUP = {
@@ -183,7 +184,7 @@ class GroupAdmin(TopicAdmin):
         Raises `ConnectionLost`, and moves nothing, while a master of the topic is down.
         """
         ms = whole_ms("to_ms", to_ms)
-        route = await self.route(topic)
+        route = _ordinary(await self.route(topic))
         masters = self._groups.every_master(route.brokers, self._groups.gone(route))
         return await OffsetReset(self._instance, group, route, ms, force).run(masters)
 
@@ -204,7 +205,7 @@ class GroupAdmin(TopicAdmin):
         >>> trio.run(main)
         1
         """
-        route = await self.route(topic)
+        route = _ordinary(await self.route(topic))
         self._groups.every_master(route.brokers, self._groups.gone(route))
         stored, offsets = BrokerOffsets(self._instance, source_group), {}
         for stats in await self.topic_stats(topic):
@@ -214,6 +215,12 @@ class GroupAdmin(TopicAdmin):
             raise ConfigError(f"group {source_group} has no offsets in topic {topic}: check both names")
         await OffsetReset(self._instance, target_group, route, -1, True).move(offsets)
         return offsets
+
+
+def _ordinary(route: TopicRoute) -> TopicRoute:
+    if route.leaders:
+        raise ConfigError(f"{route.topic} is a static topic, and brokers reset only physical queues: let the group's consumers seek")
+    return route
 
 
 def _progress(queue: MessageQueue, stats: Mapping[str, Any]) -> QueueProgress:

@@ -189,7 +189,7 @@ class Assignment:
     def _connection(self, queue: MessageQueue) -> Connection | None:
         """The connection to the broker that keeps the queue's offset now."""
         instance = self._instance
-        choices = instance.health.order(instance.known_route(queue.topic), queue.broker_name)
+        choices = instance.health.order(instance.known_route(queue.topic), instance.home(queue))
         return instance.remoting.connected(choices[0].address) if choices else None
 
     def is_ours(self, cache: ProcessQueue[Delivery]) -> bool:
@@ -242,7 +242,9 @@ class Assignment:
     async def _commit(self, caches: Sequence[ProcessQueue[Delivery]], *, confirmed: bool) -> None:
         changed = [cache for cache in caches if not cache.dropped and cache.commit_offset != cache.committed]
         if not confirmed:  # skip silent brokers: they would delay the others, and the next commit comes soon
-            changed = [cache for cache in changed if self.is_ours(cache) or self.can_ask(cache.queue.topic, cache.queue.broker_name)]
+            changed = [
+                cache for cache in changed if self.is_ours(cache) or self.can_ask(cache.queue.topic, self._instance.home(cache.queue))
+            ]
         try:
             await ask_together([cache for cache in changed if not self.is_ours(cache)], self.check_stored_offset)
         except TrmqError as error:

@@ -28,7 +28,7 @@ class BatchFetch:
         self._scope = trio.CancelScope()
         self._queues: dict[str, list[MessageQueue]] = {}
         for queue in queues:
-            self._queues.setdefault(queue.broker_name, []).append(queue)
+            self._queues.setdefault(puller.positions.home(queue), []).append(queue)
         self._looking = {name for name in self._queues if puller.positions.answers(name)}
         """Brokers that have not answered the first pulls yet. A lost broker is asked too, but the fetch does not wait for it."""
         self._silent: dict[str, TrmqError] = {}
@@ -78,13 +78,13 @@ class BatchFetch:
             with trio.move_on_at(self._deadline):
                 async with trio.open_nursery() as nursery:
                     for queue in queues:
-                        nursery.start_soon(self._hold, queue)
+                        nursery.start_soon(self._hold, broker_name, queue)
 
-    async def _hold(self, queue: MessageQueue) -> None:
+    async def _hold(self, broker_name: str, queue: MessageQueue) -> None:
         try:
             while not self._batch.messages:
                 if await self._puller.pull(self._batch, queue, HOLD_MS_MAX):
-                    self._silent.pop(queue.broker_name, None)
+                    self._silent.pop(broker_name, None)
                 if self._puller.positions.is_gone(queue):
                     return
                 if self._all and self._puller.positions.added():

@@ -37,7 +37,9 @@ async def send_together(sender: Sender, parts: Sequence[Message], queue: Message
     if len(ids) != len(parts):
         raise SendFailed(f"the broker answered a batch of {len(parts)} messages with {len(ids)} ids", first.unique_key, unknown=True)
     offsets: Sequence[int] = range(stored.offset, stored.offset + len(parts))
-    if tries.unknown or tries.avoid:
+    if stored.offset < 0:  # a static topic's queue is being remapped
+        offsets = [UNKNOWN_OFFSET] * len(parts)
+    elif tries.unknown or tries.avoid:
         offsets = await _checked(sender.instance, stored.queue, ids, offsets)
     return [SendResult(stored.status, part.unique_key, ids[at], stored.queue, offsets[at]) for at, part in enumerate(parts)]
 

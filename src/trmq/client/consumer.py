@@ -382,7 +382,7 @@ class Consumer(Controls, Generic[V]):
             self.assignment.check_for_pause(self.options.commit_interval)
             await trio.sleep(self.options.commit_interval)
             self.stall_warnings.look(self.assignment.caches.values())
-            for name, caches in caches_by_broker(self.assignment.caches.values()).items():
+            for name, caches in caches_by_broker(self.assignment.caches.values(), self.instance.home).items():
                 if self.options.orderly:
                     self._tasks.start(name, partial(self.assignment.commit, caches, confirmed=True))  # `close` waits for its answer
                 else:

@@ -166,7 +166,7 @@ class Controls:
 
     async def _move_alone(self, targets: Mapping[MessageQueue, int]) -> None:
         old = [self._cache(queue) for queue in targets]
-        masters = {queue.broker_name: self.instance.master(queue.topic, queue.broker_name) for queue in targets}
+        masters = {(name := self.instance.home(queue)): self.instance.master(queue.topic, name) for queue in targets}
         if missing := sorted(name for name, at in masters.items() if at is None or self.instance.health.is_lost(at)):
             raise ConnectionLost(f"{without_master(missing)}: no queue was moved; seek again when the master is back", definite=True)
         if self.handled is not None:

@@ -159,11 +159,11 @@ class DeadLetters:
         """Fill the page, and return the next offset."""
         fields = plain_pull(queue, offset, page_end - offset)
         try:
-            answer = await self._instance.ask_group(queue.topic, queue.broker_name, RequestCode.PULL_MESSAGE, fields)
+            answer = await self._instance.ask_queue(queue, RequestCode.PULL_MESSAGE, fields)
         except RemoteRefused as error:
             if error.code != ResponseCode.PULL_OFFSET_MOVED:
                 raise
-            first = await self._instance.ask_group_offset(queue.topic, queue.broker_name, RequestCode.GET_MIN_OFFSET, fields)
+            first = await self._instance.ask_queue_offset(queue, RequestCode.GET_MIN_OFFSET, fields)
             return first if first > offset else end  # retention, or the topic's deletion
         letters, _ = decode_pulled(answer.body, queue, DeadLetter, offset, page_end)
         if not letters and page_end > offset + 1:  # the damage may be in the next record

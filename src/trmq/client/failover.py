@@ -69,6 +69,11 @@ class SendTries:
         self._used -= 1
         self.left += 1
 
+    def queue_moved(self) -> None:
+        """The last try does not count: it went to the former leader of a static topic's queue."""
+        self._used -= 1
+        self.left = max(1, self._limit - self._used)
+
     def queue_removed(self) -> None:
         """The refused queue no longer exists, so the send goes on. A sharding key gets a second try, because it has a new queue."""
         self._limit = max(self._limit, 2)

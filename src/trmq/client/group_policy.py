@@ -45,7 +45,7 @@ class GroupPolicy:
         return trio.current_time() >= self._asked_at + FRESH_S
 
     async def _refresh(self, queue: MessageQueue) -> None:
-        address = self._instance.master(queue.topic, queue.broker_name)
+        address = self._instance.master(queue.topic, self._instance.home(queue))
         if self._is_old() and address is not None and not self._instance.health.is_lost(address):
             with suppress(TrmqError):
                 answer = await self._instance.ask(address, RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, {"group": self._group}, timeout=SOON)

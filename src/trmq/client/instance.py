@@ -12,8 +12,9 @@ from typing import TypeVar, cast
 
 import trio
 
-from trmq.errors import ConfigError, ConnectionLost, RequestTimeout, TrmqError
+from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, RequestTimeout, TrmqError
 from trmq.host import Address, Buffer, Host
+from trmq.message import MessageQueue
 from trmq.remoting import Answer, Connection, RemotingClient
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
@@ -103,15 +104,31 @@ class Instance:
                 problem = error
         raise problem or ConnectionLost(f"no address of broker {broker_name!r} is known", definite=True)
 
-    async def ask_group_offset(
-        self, topic: str, broker_name: str, code: int, fields: Mapping[str, str], *, timeout: float = API_TIMEOUT
-    ) -> int:
-        """The offset that the answer of `ask_group` carries. Raises like it, and `RemoteProtocolError` if there is none."""
-        return offset_of(await self.ask_group(topic, broker_name, code, fields, timeout=timeout), code)
+    async def ask_queue(self, queue: MessageQueue, code: int, fields: Mapping[str, str], *, timeout: float = API_TIMEOUT) -> Command:
+        """`ask_group` at the queue's group. If a static topic's queue has moved, its new leader is asked."""
+        home = self.home(queue)
+        try:
+            return await self.ask_group(queue.topic, home, code, fields, timeout=timeout)
+        except RemoteRefused as error:
+            if error.code != ResponseCode.NOT_LEADER_FOR_QUEUE or (await self.refresh(queue.topic)).home(queue) == home:
+                raise
+        return await self.ask_group(queue.topic, self.home(queue), code, fields, timeout=timeout)
+
+    async def ask_queue_offset(self, queue: MessageQueue, code: int, fields: Mapping[str, str], *, timeout: float = API_TIMEOUT) -> int:
+        """The offset that the answer of `ask_queue` carries. Raises like it, and `RemoteProtocolError` if there is none."""
+        return offset_of(await self.ask_queue(queue, code, fields, timeout=timeout), code)
 
     # --- routes
 
+    def home(self, queue: MessageQueue) -> str:
+        """The broker group that serves the queue. Only in a static topic does it differ from the queue's broker name."""
+        route = self._routes.get(queue.topic)
+        return queue.broker_name if route is None else route.home(queue)
+
     def _route_changed(self, old: TopicRoute | None, new: TopicRoute) -> None:
+        if old is not None and old.leaders != new.leaders:  # the new leader needs the locks, and the commits that the old one refused
+            for consumer in self.consumers.values():
+                consumer.brokers_changed()
         if old is None or old.brokers != new.brokers:
             self.heartbeats.send_soon()
             self._new_masters.first_route.set()

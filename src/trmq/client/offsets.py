@@ -21,6 +21,7 @@ from trmq.wire.trail import Trail
 from .calls import SOON
 from .instance import Instance
 from .parallel import NO_ANSWER, ask_each, ask_first, ask_together, log_level
+from .process_queue import by_broker
 
 logger = logging.getLogger("trmq.client")
 
@@ -96,10 +97,10 @@ class BrokerOffsets:
         master = await self._returned(queue) or self._unlisted(queue)
         try:
             if master is not None:
-                await self._instance.health.check_name(master, queue.broker_name)
+                await self._instance.health.check_name(master, self._instance.home(queue))
                 offset = await self._instance.ask_offset(master, code, fields, timeout=5.0)
             else:
-                offset = await self._instance.ask_group_offset(queue.topic, queue.broker_name, code, fields, timeout=5.0)
+                offset = await self._instance.ask_queue_offset(queue, code, fields, timeout=5.0)
         except RemoteRefused as error:
             if error.code == ResponseCode.QUERY_NOT_FOUND:
                 return None
@@ -131,19 +132,19 @@ class BrokerOffsets:
         code, fields = RequestCode.UPDATE_CONSUMER_OFFSET, {**self._fields(queue), "commitOffset": str(offset), **why}
         master = await self._returned(queue) or self._unlisted(queue)
         if master is not None:
-            await self._instance.health.check_name(master, queue.broker_name)
+            await self._instance.health.check_name(master, self._instance.home(queue))
             await self._instance.ask(master, code, fields)
         else:
-            await self._instance.ask_group(queue.topic, queue.broker_name, code, fields)
+            await self._instance.ask_queue(queue, code, fields)
 
     def _unlisted(self, queue: MessageQueue) -> str | None:
         """The master's last known address, if the queue's broker group is missing from the route."""
-        route = self._instance.known_route(queue.topic)
-        if route is not None and queue.broker_name in route.brokers:
-            if (master := route.address(queue.broker_name)) is not None:
-                self._masters[queue.broker_name] = master
+        route, name = self._instance.known_route(queue.topic), self._instance.home(queue)
+        if route is not None and name in route.brokers:
+            if (master := route.address(name)) is not None:
+                self._masters[name] = master
             return None
-        return self._masters.get(queue.broker_name)
+        return self._masters.get(name)
 
     async def _returned(self, queue: MessageQueue) -> str | None:
         """The address of a lost master that has returned unnoticed. None if the master was not lost, or is still down.
@@ -151,7 +152,7 @@ class BrokerOffsets:
         A queue must change owners at the master. The master may miss offsets that a slave gets, and a slave's own offsets are older. So a
         master whose process had ended is checked once more. A silent master is not waited for again. Upholds P-DUP-5.
         """
-        instance, name = self._instance, queue.broker_name
+        instance, name = self._instance, self._instance.home(queue)
         health, master = instance.health, instance.master(queue.topic, name)
         if trio.current_time() < self._absent.get(name, 0.0) or (master is not None and not health.may_be_back(master)):
             return None
@@ -170,7 +171,7 @@ class BrokerOffsets:
         """Commit one-way to a broker that is not lost. Raises `ConnectionLost`; the next commit then repeats the offset."""
         fields = {**self._fields(queue), "commitOffset": str(offset)}
         health, remoting = self._instance.health, self._instance.remoting
-        for choice in health.order(self._instance.known_route(queue.topic), queue.broker_name):
+        for choice in health.order(self._instance.known_route(queue.topic), self._instance.home(queue)):
             if health.is_lost(choice.address):
                 continue
             shown = {} if trail is None else trail.fields(remoting.connected(choice.address))
@@ -186,16 +187,16 @@ class BrokerOffsets:
         self, offsets: Mapping[MessageQueue, int], *, confirmed: bool, trails: Mapping[MessageQueue, Trail] = NO_TRAILS
     ) -> set[MessageQueue]:
         stored: set[MessageQueue] = set()
-        names = dict.fromkeys(queue.broker_name for queue in offsets)
+        some = by_broker(offsets, self._instance.home)
 
         async def commit_one(queue: MessageQueue) -> None:
             if await self._commit_one(queue, offsets[queue], trails.get(queue), confirmed):
                 stored.add(queue)
 
         async def commit_at(name: str) -> None:
-            await ask_together([queue for queue in offsets if queue.broker_name == name], commit_one)
+            await ask_together(some[name], commit_one)
 
-        _, failures = await ask_each(names, commit_at)
+        _, failures = await ask_each(some, commit_at)
         for name, error in failures.items():
             logger.log(log_level(error), "offsets of group %s not committed at broker %s: %s", self._group, name, error)
         return stored

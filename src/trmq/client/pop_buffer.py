@@ -70,7 +70,7 @@ class PopBuffer:
         known, self._sources = self._sources, {}
         for asked, tags in self._asked:
             route = self._instance.known_route(asked.topic)
-            for broker in dict.fromkeys(queue.broker_name for queue in route.subscribe) if route else ():
+            for broker in dict.fromkeys(map(route.home, route.subscribe)) if route else ():
                 self._sources[asked.topic, broker] = known.get((asked.topic, broker)) or _Source(asked, tags, broker)
         self._changed.notify_all()
 

@@ -24,6 +24,7 @@ class Positions:
         self.trails: defaultdict[MessageQueue, Trail] = defaultdict(Trail)
         """The messages that were returned before each position. With them, a broker checks that the position belongs to its log."""
         self._instance = instance
+        self.home = instance.home
         self._route: TopicRoute | None = None
         self._new: list[MessageQueue] = []
         self._gone: set[MessageQueue] = set()
@@ -42,7 +43,7 @@ class Positions:
     def added(self) -> list[MessageQueue]:
         """The new queues whose broker answers."""
         self._compare()
-        return [queue for queue in self._new if self.answers(queue.broker_name)]
+        return [queue for queue in self._new if self.answers(self.home(queue))]
 
     def is_gone(self, queue: MessageQueue) -> bool:
         """Whether the topic has shrunk and lost this queue."""

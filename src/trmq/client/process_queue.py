@@ -199,16 +199,18 @@ class ProcessQueue(Generic[D]):
         return limits.span_max is not None and bool(self._unfinished) and self.pull_offset - self.commit_offset > limits.span_max
 
 
-def by_broker(queues: Iterable[MessageQueue]) -> dict[str, list[MessageQueue]]:
-    """Broker name -> its queues."""
+def by_broker(queues: Iterable[MessageQueue], home: Callable[[MessageQueue], str]) -> dict[str, list[MessageQueue]]:
+    """Broker group -> its queues. `home` gives the group of a queue."""
     found: dict[str, list[MessageQueue]] = {}
     for queue in queues:
-        found.setdefault(queue.broker_name, []).append(queue)
+        found.setdefault(home(queue), []).append(queue)
     return found
 
 
-def caches_by_broker(caches: Iterable[ProcessQueue[D]]) -> dict[str, list[ProcessQueue[D]]]:
+def caches_by_broker(
+    caches: Iterable[ProcessQueue[D]], home: Callable[[MessageQueue], str] = attrgetter("broker_name")
+) -> dict[str, list[ProcessQueue[D]]]:
     found: dict[str, list[ProcessQueue[D]]] = {}
     for cache in caches:
-        found.setdefault(cache.queue.broker_name, []).append(cache)
+        found.setdefault(home(cache.queue), []).append(cache)
     return found

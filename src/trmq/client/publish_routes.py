@@ -115,7 +115,7 @@ class PublishRoutes:
         route, health = self._instance.known_route(topic), self._instance.health
         if route is None:
             return False
-        if not health.down.send_waits(route.brokers if wanted is None else (wanted.broker_name,), route.address, definite=definite):
+        if not health.down.send_waits(route.brokers if wanted is None else (route.home(wanted),), route.address, definite=definite):
             return False
         with trio.move_on_at(deadline):
             await health.wait_for_change()
@@ -136,6 +136,13 @@ class PublishRoutes:
         with suppress(TrmqError), trio.move_on_after(LOOK_S):
             return (await self._instance.refresh(queue.topic)).address(queue.broker_name) != address
         return False
+
+    async def follow_leader(self, queue: MessageQueue) -> None:
+        """A static topic's queue has left the group that `queue` names. Fetch the route, and pause if it does not show that yet."""
+        with suppress(TrmqError), trio.move_on_after(LOOK_S):
+            if (await self._instance.refresh(queue.topic)).home(queue) != queue.broker_name:
+                return
+        await trio.sleep(AGAIN)
 
     async def create_elsewhere(self, made: MessageQueue) -> None:
         """A broker has created the topic for its first message. Create it in the other broker groups too.

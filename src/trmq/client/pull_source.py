@@ -15,18 +15,18 @@ from collections.abc import Mapping
 
 import trio
 
-from trmq.errors import ConnectionLost, RequestTimeout
+from trmq.errors import ConnectionLost, CorruptRecord, RequestTimeout
 from trmq.message import MessageQueue
 from trmq.message_filter import TAG
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.headers.pull import LAST_READ, OFFSET_CHOSEN, OWN_PLACE, PULL_SUBSCRIPTION
+from trmq.wire.headers.pull import LAST_READ, OFFSET_CHOSEN, OWN_PLACE, PULL_SUBSCRIPTION, PullMessageResponse
 from trmq.wire.names import TOOLS_GROUP
 from trmq.wire.trail import Trail
 
 from .broker_health import BrokerChoice
 from .instance import Instance
-from .messages import Received, decode_pulled
+from .messages import R, Received, decode_pulled
 from .routes import MASTER
 
 READER_GROUP = TOOLS_GROUP
@@ -60,7 +60,7 @@ class PullSource:
     def order(self) -> list[BrokerChoice]:
         """All brokers of the group: first those that answer, then those that refused recently, then the lost ones."""
         health = self.instance.health
-        found = health.order(self.instance.known_route(self.queue.topic), self.queue.broker_name, self.wanted)
+        found = health.order(self.instance.known_route(self.queue.topic), self.instance.home(self.queue), self.wanted)
         if not self._refused:
             return found
         now = trio.current_time()
@@ -155,9 +155,21 @@ def plain_pull(queue: MessageQueue, offset: int, count: int) -> dict[str, str]:
     }
 
 
+def decode_logical(
+    data: bytes, queue: MessageQueue, kind: type[R], first: int, end: int, delta: int | None
+) -> tuple[list[R], CorruptRecord | None]:
+    """`decode_pulled` for an answer that may have an `offsetDelta`. A static topic's records have physical offsets and queue ids."""
+    if delta is None:
+        return decode_pulled(data, queue, kind, first, end)
+    messages, problem = decode_pulled(data, queue, kind, first - delta, end - delta)
+    for message in messages:
+        message.queue, message.offset = queue, message.offset + delta
+    return messages, problem
+
+
 async def start_trail(instance: Instance, queue: MessageQueue, offset: int, trail: Trail) -> None:
     """Add the message before `offset` to the trail. It identifies the log of an offset that no read led to. Raises `TrmqError`."""
     fields = plain_pull(queue, offset - 1, 1)
-    answer = await instance.ask_group(queue.topic, queue.broker_name, RequestCode.PULL_MESSAGE, fields)
-    for message in decode_pulled(answer.body, queue, Received, offset - 1, offset)[0]:
+    answer = await instance.ask_queue(queue, RequestCode.PULL_MESSAGE, fields)
+    for message in decode_logical(answer.body, queue, Received, offset - 1, offset, answer.header(PullMessageResponse).offset_delta)[0]:
         trail.add(message.offset, message.phy_offset, message.store_ms)

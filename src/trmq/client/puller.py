@@ -18,6 +18,7 @@ from typing import Protocol
 import trio
 
 from trmq.errors import ConnectionLost, CorruptRecord, RemoteProtocolError, RemoteRefused, RequestTimeout, TrmqError
+from trmq.wire.bodies.mapping import LOGICAL
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.pull import OFFSET_RESET, PULL_COMMIT_OFFSET, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessageResponse
@@ -27,10 +28,10 @@ from .broker_health import BrokerChoice
 from .delivery import OPEN, Delivery, DeliveryOwner
 from .filters import Subscription
 from .instance import Instance
-from .messages import decode_pulled, set_namespace
+from .messages import set_namespace
 from .options import ConsumerOptions
 from .process_queue import ProcessQueue
-from .pull_source import ERROR_DELAY, PullSource, start_trail
+from .pull_source import ERROR_DELAY, PullSource, decode_logical, start_trail
 from .ready_queues import ReadyQueues
 from .routes import MASTER
 from .stall_warnings import StallWarnings
@@ -80,7 +81,10 @@ class Puller:
         """The offset of the last pull that failed. Only its first failure is a warning."""
         self._last_code = 0
         """The code of the previous answer."""
+        self._delta: int | None = None
         queue = cache.queue
+        self._commits = consumer.commits_with_pull and not queue.broker_name.startswith(LOGICAL)
+        """Not in a static topic, where Apache's broker would store the logical offset as a physical one."""
         self._fixed = {
             "consumerGroup": consumer.group,
             "topic": queue.topic,
@@ -122,7 +126,7 @@ class Puller:
         at_master = choice.broker_id == MASTER
         if at_master and not (self._consumer.assignment.is_ours(cache) or await self._consumer.assignment.check_stored_offset(cache)):
             return
-        commit = cache.commit_offset if self._consumer.commits_with_pull and at_master else 0  # only masters take offsets with a pull
+        commit = cache.commit_offset if self._commits and at_master else 0  # only masters take offsets with a pull
         fields = {
             **self._fixed,
             "queueOffset": str(cache.pull_offset),
@@ -181,7 +185,8 @@ class Puller:
         next_offset = self._take_hints(answer)
         if next_offset < cache.pull_offset:
             raise RemoteProtocolError(f"asked for messages from offset {cache.pull_offset} on, the answer ends at {next_offset}")
-        messages, problem = decode_pulled(answer.body, cache.queue, self._consumer.options.delivery_class, cache.pull_offset, next_offset)
+        kind = self._consumer.options.delivery_class
+        messages, problem = decode_logical(answer.body, cache.queue, kind, cache.pull_offset, next_offset, self._delta)
         if problem is not None:
             next_offset = self._to_damage(messages[-1].offset + 1) if messages else self._past_damage(problem, choice, next_offset)
         if messages:
@@ -227,5 +232,5 @@ class Puller:
         """Record the suggested broker and the queue's end, and return the next pull offset. Raises `RemoteProtocolError`."""
         header = answer.header(PullMessageResponse)
         self._source.wanted = header.suggest_which_broker_id
-        self._cache.max_offset = header.max_offset
+        self._cache.max_offset, self._delta = header.max_offset, header.offset_delta
         return header.next_begin_offset

@@ -49,6 +49,7 @@ class QueueLocks:
 
     def __init__(self, instance: Instance, group: str) -> None:
         self._instance = instance
+        self.home = instance.home
         self._group = group
         self._asked: dict[MessageQueue, None] = {}
         self.renewal_wanted = Signal()
@@ -101,7 +102,7 @@ class QueueLocks:
         """Group the queues by master address. The result has one entry, unless a topic's route is out of date."""
         found: dict[str, list[MessageQueue]] = {}
         for queue in queues:
-            address = self._instance.master(queue.topic, queue.broker_name)
+            address = self._instance.master(queue.topic, self._instance.home(queue))
             if address is None:
                 raise ConnectionLost(f"broker {queue.broker_name!r} has no master now", definite=True)
             found.setdefault(address, []).append(queue)
@@ -144,7 +145,7 @@ class LockKeeper:
 
     async def _renew(self, caches: Sequence[ProcessQueue[Delivery]], nursery: trio.Nursery) -> list[ProcessQueue[Delivery]]:
         """Renew the locks. Returns the queues to try again: their broker did not answer, and their lease has not ended."""
-        some = caches_by_broker(caches)
+        some = caches_by_broker(caches, self._locks.home)
 
         async def renew(name: str) -> None:
             lease = self._locks.lease()

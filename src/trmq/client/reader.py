@@ -75,7 +75,7 @@ class Reader:
 
     async def _add_queues(self, queues: Iterable[MessageQueue]) -> None:
         """Add the queues in one step. A queue whose broker does not answer starts at 0, and the first pull corrects that."""
-        new = by_broker(queues)
+        new = by_broker(queues, self._instance.home)
         if not new:
             return
         begins = {queue: 0 for some in new.values() for queue in some}
@@ -203,7 +203,7 @@ class Reader:
             self._own_offsets(),
             {queue: self._positions.offsets[queue] for queue in self.queues()} if offsets is None else dict(offsets),
         )
-        some = by_broker(told)
+        some = by_broker(told, self._instance.home)
 
         async def store(queue: MessageQueue) -> None:
             chosen = offsets is not None or self._positions.chosen.get(queue) == told[queue]
@@ -222,7 +222,7 @@ class Reader:
     async def _offset(self, code: int, queue: MessageQueue, more: Mapping[str, str] | None = None) -> int:
         self._check_open()
         fields = {"topic": queue.topic, "queueId": str(queue.queue_id), "bname": queue.broker_name, **(more or {})}
-        return await self._instance.ask_group_offset(queue.topic, queue.broker_name, code, fields)
+        return await self._instance.ask_queue_offset(queue, code, fields)
 
     # --- reading
 

@@ -18,9 +18,9 @@ from .batch import Batch
 from .broker_health import BrokerChoice
 from .filters import Subscription
 from .instance import Instance
-from .messages import Received, decode_pulled, set_namespace
+from .messages import Received, set_namespace
 from .positions import Positions
-from .pull_source import READER_GROUP, PullSource, start_trail
+from .pull_source import READER_GROUP, PullSource, decode_logical, start_trail
 from .routes import MASTER
 
 LATE = 1.0
@@ -64,12 +64,14 @@ class ReaderPuller:
                     continue
                 if await self._lost(queue):
                     return True
+                if code == ResponseCode.NOT_LEADER_FOR_QUEUE and choice.address not in {one.address for one in source.order()}:
+                    continue  # the queue of a static topic has moved
                 raise RemoteRefused(code, answer.remark)
             header = answer.header(PullMessageResponse)
             source.wanted = header.suggest_which_broker_id
             told = header.next_begin_offset
             if code == ResponseCode.SUCCESS:
-                messages, problem = decode_pulled(answer.body, queue, Received, position, told)
+                messages, problem = decode_logical(answer.body, queue, Received, position, told, header.offset_delta)
                 if problem is not None and messages:
                     told = messages[-1].offset + 1
                 elif problem is not None and damaged:

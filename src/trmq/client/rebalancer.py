@@ -156,12 +156,13 @@ class Rebalancer:
     def _unlock_unused(self, topic: str, mine: Iterable[MessageQueue], nursery: trio.Nursery) -> None:
         """Unlock the queues that went to another member before this one started them."""
         used = {*mine, *self._assignment.caches, *self._assignment.leaving}
-        for some in by_broker(queue for queue in self._assignment.locks.asked if queue.topic == topic and queue not in used).values():
+        unused = [queue for queue in self._assignment.locks.asked if queue.topic == topic and queue not in used]
+        for some in by_broker(unused, self._instance.home).values():
             nursery.start_soon(self._assignment.locks.give_back, some)
 
     async def _take(self, topic: str, queues: Sequence[MessageQueue]) -> bool:
         """Take the queues, and say whether all are ours now. A broker's queues start as soon as that broker has answered."""
-        free = by_broker(queue for queue in queues if queue not in self._assignment.leaving)
+        free = by_broker((queue for queue in queues if queue not in self._assignment.leaving), self._instance.home)
         there = [name for name in free if self._assignment.can_ask(topic, name)]
         taken, failures = await ask_each(there, lambda name: self._take_of_one(topic, free[name]))
         for name, error in failures.items():

@@ -11,7 +11,7 @@ import attrs
 import msgspec
 
 from trmq.message import MessageQueue
-from trmq.route.selection import publish_info, subscribe_queues
+from trmq.route.selection import logical_queues, publish_info, subscribe_queues
 from trmq.wire.bodies.route import TopicRouteData
 
 MASTER = 0
@@ -31,6 +31,24 @@ class TopicRoute:
     subscribe: tuple[MessageQueue, ...]
     brokers: Mapping[str, Mapping[int, str]]
     """broker name -> broker id -> "ip:port"."""
+    leaders: Mapping[int, str] = attrs.field(factory=dict, repr=False)
+    """Only for a static topic: queue id -> the broker group that leads the queue now, or the queue's own broker name if none does."""
+    targets: tuple[MessageQueue, ...] = attrs.field(init=False, repr=False, eq=False)
+    """The queues for a message that may go to any, under the names of their broker groups."""
+
+    @targets.default
+    def _targets(self) -> tuple[MessageQueue, ...]:
+        if not self.leaders:
+            return self.publish
+        located = tuple(map(self.located, self.publish))
+        return tuple(queue for queue in located if self.address(queue.broker_name)) or located
+
+    def home(self, queue: MessageQueue) -> str:
+        """The broker group that serves the queue."""
+        return self.leaders.get(queue.queue_id, queue.broker_name)
+
+    def located(self, queue: MessageQueue) -> MessageQueue:
+        return MessageQueue(queue.topic, self.home(queue), queue.queue_id)
 
     def address(self, broker_name: str, broker_id: int = MASTER) -> str | None:
         return self.brokers.get(broker_name, {}).get(broker_id)
@@ -55,6 +73,9 @@ class TopicRoute:
 def read_route(topic: str, data: TopicRouteData) -> TopicRoute:
     """A name server's answer as a route."""
     brokers = {broker.broker_name: dict(broker.broker_addrs) for broker in data.broker_datas}
+    if data.topic_queue_mapping_by_broker:
+        queues, leaders = logical_queues(topic, data)
+        return TopicRoute(topic, queues, queues, brokers, leaders)
     return TopicRoute(topic, publish_info(topic, data).queues, subscribe_queues(topic, data), brokers)
 
 
@@ -81,6 +102,9 @@ def keep_groups(old: TopicRoute, new: TopicRoute, names: Collection[str]) -> Top
         return tuple(sorted([*now, *missing])) if missing else now  # orderTopicConf lists all queues: keep its order
 
     brokers = {**new.brokers, **{name: old.brokers[name] for name in names}}
+    if new.leaders:
+        kept = {number: name for number, name in old.leaders.items() if name in names and new.leaders.get(number) not in new.brokers}
+        return attrs.evolve(new, brokers=brokers, leaders={**new.leaders, **kept})
     return TopicRoute(new.topic, both(old.publish, new.publish), both(old.subscribe, new.subscribe), brokers)
 
 

@@ -213,12 +213,12 @@ class Sender:
         if send.fixed_queue or route is None:
             return await windows.enter((target.broker_name,), size), target, address
         bad = self._bad_brokers(route).union(send.tries.avoid)
-        names = dict.fromkeys(queue.broker_name for queue in route.publish)
+        names = dict.fromkeys(queue.broker_name for queue in route.targets)
         window = await windows.enter(
             tuple(name for name in names if name in route.brokers and name not in bad) or (target.broker_name,), size
         )
         route = self.instance.known_route(target.topic) or route
-        found, queue = route.address(window.name), self.chooser.choose_at(window.name, route.publish)
+        found, queue = route.address(window.name), self.chooser.choose_at(window.name, route.targets)
         if found is None or queue is None or (not send.waited and window.name in self._bad_brokers(route)):
             window.leave(size)
             return None
@@ -251,7 +251,9 @@ class Sender:
             if self.avoid_slow:
                 now_ms = trio.current_time() * 1000
                 self.chooser.report_latency(target.broker_name, now_ms - began * 1000, now_ms)
-            send.stored = _result(answer, target, send.message.unique_key)
+            route = self.instance.table.routes.get(target.topic)
+            named = route.publish[0] if route is not None and route.leaders else target  # the answer has the queue id
+            send.stored = _result(answer, named, send.message.unique_key)
             if self.on_stored is not None:
                 self.on_stored(send, address, answer, began)
             if target.topic in self.instance.table.borrowed:  # the broker has just created the topic
@@ -261,6 +263,9 @@ class Sender:
         if verdict is Verdict.TRY_ANOTHER:
             if await self.routes.was_replaced(answer.code, target, address):
                 send.tries.master_changed()
+        elif answer.code == ResponseCode.NOT_LEADER_FOR_QUEUE:
+            await self.routes.follow_leader(target)
+            send.tries.queue_moved()
         elif send.queue is None and answer.code == ResponseCode.INVALID_PARAMETER and await self.routes.queue_is_gone(target, self.timeout):
             send.tries.queue_removed()
 
@@ -306,10 +311,12 @@ class Sender:
             else:
                 normal = not avoid and not self.instance.health.down.addresses and not self.instance.windows.waiting
                 if normal and self.chooser.faults is None:
-                    queue = self.chooser.turns.choose(route.publish)
+                    queue = self.chooser.turns.choose(route.targets)
                 else:
-                    queue = self.chooser.choose(route.publish, avoid, self.routes.lost_or_full(route), trio.current_time() * 1000)
+                    queue = self.chooser.choose(route.targets, avoid, self.routes.lost_or_full(route), trio.current_time() * 1000)
                 assert queue is not None
+        if route.leaders:
+            queue = route.located(queue)
         address = route.address(queue.broker_name)
         if address is None:
             self.instance.refresh_soon(message.topic)

@@ -115,4 +115,4 @@ class StartOffsets:
     async def ask(self, queue: MessageQueue, code: int, **more: str) -> int:
         """An offset of the queue, from its master or a slave."""
         fields = {"topic": queue.topic, "queueId": str(queue.queue_id), "bname": queue.broker_name, **more}
-        return await self._instance.ask_group_offset(queue.topic, queue.broker_name, code, fields)
+        return await self._instance.ask_queue_offset(queue, code, fields)

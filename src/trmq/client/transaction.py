@@ -96,7 +96,7 @@ class Transaction:
 
     async def _tell(self, outcome: int) -> None:
         sender, result, key = self._sender, self._result, self.message_id
-        topic, broker_name = result.queue.topic, result.queue.broker_name
+        topic, broker_name = result.queue.topic, sender.instance.home(result.queue)
         if (address := sender.instance.master(topic, broker_name)) is None:
             raise ConnectionLost(f"broker {broker_name!r} has no master now", definite=True)
         _, phy = decode_message_id(result.offset_message_id)

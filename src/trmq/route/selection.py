@@ -17,9 +17,11 @@ from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 import attrs
+import msgspec
 
 from trmq.errors import RemoteProtocolError
 from trmq.message import READ, WRITE, MessageQueue
+from trmq.wire.bodies.mapping import MappingInfo, logical_broker
 from trmq.wire.bodies.route import TopicRouteData
 from trmq.wire.codes import ResponseCode
 
@@ -70,6 +72,22 @@ def subscribe_queues(topic: str, route: TopicRouteData) -> tuple[MessageQueue, .
     """The readable queues, sorted: the first `read_queue_nums` of each broker group with READ permission, also without a master."""
     found = _queues(topic, [(data.broker_name, data.read_queue_nums) for data in route.queue_datas if data.perm & READ])
     return tuple(sorted(found))
+
+
+def logical_queues(topic: str, route: TopicRouteData) -> tuple[tuple[MessageQueue, ...], dict[int, str]]:
+    """The queues of a static topic, and the leader of each. During a remapping two groups claim a queue, and the higher epoch wins.
+
+    Source: `ClientMetadata#topicRouteData2EndpointsForStaticTopic`.
+    """
+    try:
+        infos = msgspec.convert(route.topic_queue_mapping_by_broker, dict[str, MappingInfo], strict=False)
+    except ValueError as error:
+        raise RemoteProtocolError(f"the route of the static topic {topic} cannot be read: {error}", ResponseCode.SYSTEM_ERROR) from None
+    names = sorted(infos, key=lambda name: (infos[name].epoch, name))
+    logical = logical_broker(infos[names[-1]].scope)
+    queues = _queues(topic, [(logical, max(info.total_queues for info in infos.values()))])
+    claims = {number: name for name in names for number in infos[name].curr_id_map}
+    return queues, {number: claims.get(number, logical) for number in range(len(queues))}
 
 
 @attrs.define

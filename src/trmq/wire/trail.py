@@ -60,6 +60,11 @@ def newest_ms(text: str) -> int:
     return next((mark.store_ms for mark in read_trail(text.partition(",")[0])), 0)
 
 
+def trail_from(text: str, first: int) -> str:
+    """The trail within a part of a static topic's queue that begins at the logical offset `first`, in physical offsets."""
+    return ",".join(f"{mark.offset - first}:{mark.phy}:{mark.store_ms}" for mark in reversed(read_trail(text)) if mark.offset >= first)
+
+
 def read_trail(text: str) -> list[Mark]:
     """Parse a trail's text, up to its first invalid mark. Returns the oldest mark first."""
     found: list[Mark] = []

@@ -26,6 +26,7 @@ from trmq.host import Buffer
 from trmq.message import MEMBER_TOPIC_PREFIX
 from trmq.wire.bodies.client import SetMessageRequestModeRequestBody
 from trmq.wire.bodies.group import SubscriptionGroupConfig
+from trmq.wire.bodies.mapping import QueueMapping
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.names import BROKER_GROUPS
 
@@ -60,16 +61,18 @@ class Entry(msgspec.Struct, array_like=True, tag=str.lower, frozen=True):
 
 class Topic(Entry, frozen=True):
     config: TopicConfig | None
+    mapping: QueueMapping | None = None
 
     @classmethod
     def read(cls, tables: Tables, name: str, part: None) -> Topic:
-        return cls(name, tables.topics.get(name))
+        return cls(name, tables.topics.get(name), tables.topics.mappings.get(name))
 
     def apply(self, tables: Tables) -> None:
         if self.config is None:
             tables.topics.delete(self.name)
-        elif self.config != tables.topics.get(self.name):
-            tables.topics.update(self.config)
+        elif self != self.read(tables, self.name, None):
+            tables.topics.mappings.pop(self.name, None)
+            tables.topics.update(self.config, self.mapping)
 
 
 class Group(Entry, frozen=True):

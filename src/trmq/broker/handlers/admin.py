@@ -20,6 +20,8 @@ from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.admin import GetBrokerConfigResponse, ViewBrokerStatsData
 
+from .static_topic import drop_expired_parts
+
 UPDATABLE = frozenset(
     {
         "brokerPermission",
@@ -117,10 +119,12 @@ def stats_data(broker: BrokerState, conn: Connection, command: Command) -> Answe
 
 
 def clean_consume_queues(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    """Raise the queues' minimums to the log's beginning and remove the files below."""
+    """Raise the queues' minimums to the log's beginning and remove the files below. Static topics forget their expired parts."""
 
     async def clean() -> bytes:
         await broker.store_service.cleaner.follow_min()
+        if not broker.is_slave:
+            await drop_expired_parts(broker)
         return encode_response(command, ResponseCode.SUCCESS)
 
     return Job(clean)

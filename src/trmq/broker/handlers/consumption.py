@@ -156,6 +156,9 @@ def reset_offset(broker: BrokerState, conn: Connection, command: Command) -> Ste
         raise RemoteProtocolError(f"Topic {topic} does not exist", ResponseCode.TOPIC_NOT_EXIST)
     if broker.groups.get(group) is None:
         raise RemoteProtocolError(f"Group {group} does not exist", ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
+    if (mapping := broker.topics.mappings.get(topic)) and any(parts[-1].gen for parts in mapping.hosted_queues.values()):
+        remark = f"the static topic {topic} was remapped, and a reset would move each part alone: let the group's consumers seek"
+        raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
     deleted_ms = broker.deleted.seen.get(topic)
     moved = yield from _reset_targets(broker, header, config.read_queue_nums)
     if not moved:

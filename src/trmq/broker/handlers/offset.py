@@ -36,6 +36,8 @@ from trmq.wire.headers.pull import (
 )
 from trmq.wire.trail import Mark, read_trail
 
+from .static_offsets import earliest_time, group_offset, max_offset, min_offset, or_logical, or_logical_commit, search
+
 NO_END = 1 << 63
 NOT_AT_END = frozenset({"CONSUME_FROM_FIRST_OFFSET", "CONSUME_FROM_TIMESTAMP", "CONSUME_ACTIVELY"})
 """The settings with which a group may not start at the queue's end. Java's pull consumers always claim to start there."""
@@ -44,6 +46,7 @@ YOUNG_BYTES = 4 << 30
 fixed number behaves the same everywhere."""
 
 
+@or_logical(group_offset)
 @waits_for_the_disk
 def query_consumer_offset(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     """The committed offset of a group. Without one, the group starts at 0 in a young queue, and otherwise at the first message stored since
@@ -269,6 +272,7 @@ def _has_queue(broker: BrokerState, header: UpdateConsumerOffset) -> bool:
     )
 
 
+@or_logical_commit
 @waits_in_order
 def update_consumer_offset(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     header = command.header(UpdateConsumerOffset)
@@ -308,6 +312,7 @@ def _confirmed(broker: BrokerState, command: Command, header: UpdateConsumerOffs
     return broker.changes.answer_commit(command, answer, f"{header.topic}@{header.consumer_group}", header.queue_id)
 
 
+@or_logical(max_offset)
 @waits_for_the_disk
 def get_max_offset(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     if "Topic" in command.ext and "topic" not in command.ext:  # an old Go client uses these field names
@@ -318,12 +323,14 @@ def get_max_offset(broker: BrokerState, conn: Connection, command: Command) -> A
     return _told(broker, conn, command, header.topic, header.queue_id, None)
 
 
+@or_logical(min_offset)
 @waits_for_the_disk
 def get_min_offset(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     header = command.header(GetMinOffset)
     return _offset(command, broker.compaction.min_offset(header.topic, header.queue_id))
 
 
+@or_logical(search)
 @waits_for_the_disk
 def search_offset(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     header = command.header(SearchOffset)
@@ -334,6 +341,7 @@ def search_offset(broker: BrokerState, conn: Connection, command: Command) -> An
     return _told(broker, conn, command, header.topic, header.queue_id, found)
 
 
+@or_logical(earliest_time)
 @waits_for_the_disk
 def get_earliest_store_time(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     header = command.header(GetEarliestMsgStoretime)

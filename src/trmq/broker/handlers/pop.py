@@ -134,6 +134,8 @@ class Poll:
     def terms(self) -> Terms:
         """Raises the refusal of the first rule that fails. Permissions are those of a pull."""
         broker, header = self.broker, self.header
+        if header.topic in broker.topics.mappings:
+            raise _invalid(f"{header.topic} is a static topic, and a pop knows no logical queues: use a push or pull consumer")
         if not 0 < header.max_msg_nums <= MESSAGES_MAX:
             raise _invalid(f"maxMsgNums is {header.max_msg_nums}: a pop may ask for 1 to {MESSAGES_MAX} messages")
         check_invisible_time(header.invisible_time)

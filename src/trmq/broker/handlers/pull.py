@@ -20,6 +20,8 @@ from msgspec.structs import replace
 from trmq.broker.cold import waits_for_the_disk
 from trmq.broker.deletion import without_deleted
 from trmq.broker.holds import Hold
+from trmq.broker.mappings import led_parts, place_of, readable_parts
+from trmq.broker.parts import is_physical
 from trmq.broker.sql_filter import switched_off
 from trmq.broker.state import BrokerState
 from trmq.broker.subscription import Subscription, parse
@@ -35,6 +37,7 @@ from trmq.wire.headers.pull import OFFSET_CHOSEN, OFFSET_RESET, PULL_COMMIT_OFFS
 from trmq.wire.names import TOOLS_GROUP
 
 from .offset import checked_commit, committed_here, in_doubt, mark_served, store_commit, valid_offset, was_served
+from .static_pull import PartPull, pull_older
 
 OTHER_HISTORY = "OFFSET_OF_ANOTHER_HISTORY"
 """The remark that sends a consumer back to where this log diverges from the log that it has read."""
@@ -77,6 +80,11 @@ def try_pull(broker: BrokerState, conn: Connection, command: Command, has_turn: 
         raise RemoteProtocolError("a pull cannot read one liteTopic: subscribe to it and pop", ResponseCode.INVALID_PARAMETER)
     if header.subscription and len(header.subscription) > CHARS_A_HOLD and not has_turn:
         return _pull_with_long_filter(broker, conn, command)
+    if header.topic in broker.topics.mappings and not is_physical(command):
+        found = _logical(broker, command, header)
+        if isinstance(found, Job):
+            return found
+        header = found
     try:
         return _pull(broker, conn, command, header)
     except NotInMemory:
@@ -86,6 +94,17 @@ def try_pull(broker: BrokerState, conn: Connection, command: Command, has_turn: 
 
 
 pull_message = waits_for_the_disk(try_pull)
+
+
+def _logical(broker: BrokerState, command: Command, header: PullMessage) -> PartPull | Job:
+    """A pull from a static topic: its physical form if it reads the last part, else the job that forwards it."""
+    mapping = broker.topics.mappings[header.topic]
+    last, parts = led_parts(mapping, header.queue_id)[-1], readable_parts(mapping, header.queue_id)
+    place = place_of(parts, header.queue_offset)
+    if parts[place] is last:
+        return PartPull.of(header, last)
+    subscription = check(broker, replace(header, queue_id=last.queue_id))
+    return Job(partial(pull_older, broker, command, header, subscription, parts[place:]))
 
 
 def _pull_with_long_filter(broker: BrokerState, conn: Connection, command: Command) -> Steps:
@@ -284,7 +303,7 @@ def answer(broker: BrokerState, conn: Connection, command: Command, header: Pull
         broker.stats.pulled(header.consumer_group, header.topic, pull.count, pull.size)
     else:
         broker.stats.missed += 1
-    return pull_answer(
+    return (header.answer if type(header) is PartPull else pull_answer)(
         command,
         code,
         pull.status,
@@ -316,7 +335,7 @@ def _told_of_reset(broker: BrokerState, command: Command, header: PullMessage, o
 def _moved_answer(broker: BrokerState, command: Command, header: PullMessage, offset: int, remark: str, code: int = MOVED) -> bytes:
     queue = broker.store.queue(header.topic, header.queue_id)
     low, high = (0, 0) if queue is None else (queue.min_offset, queue.max_offset)
-    return pull_answer(command, code, remark, 0, offset, low, high, (), 0)
+    return (header.answer if type(header) is PartPull else pull_answer)(command, code, remark, 0, offset, low, high, (), 0)
 
 
 # ------------------------------------------------------------------------------------------------------------------- holding
@@ -388,6 +407,8 @@ def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes 
         if header.topic not in broker.topics and not final:
             return None  # the topic may be created again
         held.deleted_ms = last_ms
+    if type(header) is PartPull and header.topic in broker.topics.mappings:
+        led_parts(broker.topics.mappings[header.topic], header.logical_id)  # the queue may have moved
     subscription = check(broker, header)
     if broker.offsets.resets and (reset := _told_of_reset(broker, command, header, hold.offset, held=True)) is not None:
         return reset

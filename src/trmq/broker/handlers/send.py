@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 
 import msgspec
 
@@ -24,6 +24,7 @@ from trmq.broker.detours import DETOUR_PROPERTIES, Draft, Encoded, take_detour
 from trmq.broker.handlers.placing import by_priority, dead_letter
 from trmq.broker.handlers.repeats import answer_fields, first_key, repeated, repeated_batch
 from trmq.broker.handlers.shortcuts import Shortcut, shortcut_for
+from trmq.broker.handlers.static_send import send_logical
 from trmq.broker.pending_acks import SendAnswer
 from trmq.broker.recent_keys import has_window, key_hash
 from trmq.broker.state import BrokerState
@@ -172,8 +173,10 @@ def _own(text: str) -> tuple[str, PropertySummary]:
     return unique, _remembered(rest) if len(rest) <= REMEMBERED_CHARS_MAX else _read(rest)
 
 
-def _send(broker: BrokerState, conn: Connection, command: Command, header: SendMessage) -> Answer:
+def _send(broker: BrokerState, conn: Connection, command: Command, header: SendMessage, physical: bool = False) -> Answer:
     topic = header.topic
+    if topic in broker.topics.mappings and not physical:
+        return send_logical(broker, header, partial(_send, broker, conn, command, physical=True))
     config = broker.topics.table.get(topic)
     if config is None or not config.perm & WRITE or not broker.writable or topic in NOT_SENDABLE_TOPICS or topic == broker.pops.topic:
         config = admit(broker, header)

@@ -174,7 +174,10 @@ def all_topics(broker: BrokerState, conn: Connection, command: Command) -> Steps
     body = TopicConfigSerializeWrapper(data_version=version, topic_config_table=found)
     if WITH_DELETED in command.ext:
         body = TopicsAndDeleted(data_version=version, topic_config_table=found, deleted_topics=broker.deleted.table)
-    return encode_response(command, ResponseCode.SUCCESS, GetAllTopicConfigResponse(len(table)), body=(yield from encode_in_steps(body)))
+    if static := {name: mapping for name, mapping in broker.topics.mappings.items() if name in found}:
+        body.topic_queue_mapping_detail_map, body.mapping_data_version = static, version
+    text = yield from encode_in_steps(body, quoted_keys=True)
+    return encode_response(command, ResponseCode.SUCCESS, GetAllTopicConfigResponse(len(table)), body=text)
 
 
 def topic_config(broker: BrokerState, conn: Connection, command: Command) -> Answer:
@@ -183,7 +186,9 @@ def topic_config(broker: BrokerState, conn: Connection, command: Command) -> Ans
     if config is None:
         raise RemoteProtocolError(f"No topic in this broker. topic: {topic}", ResponseCode.TOPIC_NOT_EXIST)
     body = TopicConfigAndQueueMapping(**msgspec.structs.asdict(config))
-    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(body))
+    if command.ext.get("lo") == "true":
+        body.mapping_detail = broker.topics.mappings.get(topic)
+    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(body, quoted_keys=True))
 
 
 def _ends(broker: BrokerState, topic: str, queue_id: int) -> TopicOffset:

@@ -46,7 +46,7 @@ def _reply_properties(request: Received) -> dict[str, str]:
 async def _queue(sender: Sender, request: Received, topic: str) -> MessageQueue | None:
     """The reply queue at the request's broker, or None to let the sender try the other brokers."""
     route = sender.instance.known_route(topic) or await sender.routes.search(topic, sender.timeout)
-    queue = MessageQueue(topic, request.queue.broker_name, 0)
+    queue = MessageQueue(topic, sender.instance.home(request.queue), 0)
     if queue not in route.publish:  # the broker may be newer than the route
         sender.instance.refresh_soon(topic)
         return None

@@ -14,6 +14,7 @@ from trmq.message import READ, WRITE
 from trmq.wire.headers.base import Int32
 
 from .base import Body
+from .mapping import QueueMapping
 
 
 class DataVersion(msgspec.Struct, frozen=True, rename="camel"):
@@ -100,7 +101,7 @@ class TopicConfigSerializeWrapper(Body):
     data_version: DataVersion = DataVersion()
     mapping_data_version: DataVersion = DataVersion()
     topic_config_table: dict[str, TopicConfig] = field(default_factory=dict)
-    topic_queue_mapping_detail_map: dict[str, Any] = field(default_factory=dict)
+    topic_queue_mapping_detail_map: dict[str, QueueMapping] = field(default_factory=dict)
     topic_queue_mapping_info_map: dict[str, Any] = field(default_factory=dict)
 
 
@@ -113,7 +114,7 @@ class TopicsAndDeleted(TopicConfigSerializeWrapper):
 class TopicConfigAndQueueMapping(TopicConfig):
     """Body of 351."""
 
-    topic_queue_mapping_detail: dict[str, Any] | None = None
+    mapping_detail: QueueMapping | None = None
 
 
 class RegisterBrokerBody(Body):

@@ -1,0 +1,89 @@
+"""Pulls from a static topic. The leader serves its own last part like any queue, and forwards a pull of an older part.
+
+Records keep their physical offsets. The client adds the answer's `offsetDelta`.
+
+Source: `PullMessageProcessor#rewriteRequestForStaticTopic`, `#rewriteResponseForStaticTopic`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import trio
+from msgspec.structs import asdict, replace
+
+from trmq.broker.parts import forward
+from trmq.broker.state import BrokerState
+from trmq.broker.subscription import Subscription
+from trmq.errors import RemoteRefused
+from trmq.host import Buffer
+from trmq.wire.bodies.mapping import Part
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command, encode_response, fields_of
+from trmq.wire.headers.pull import OFFSET_CHOSEN, OFFSET_RESET, PULL_COMMIT_OFFSET, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
+from trmq.wire.headers.pull import PullMessageResponse as Response
+from trmq.wire.trail import trail_from
+
+NOTHING = frozenset({ResponseCode.PULL_NOT_FOUND, ResponseCode.PULL_RETRY_IMMEDIATELY, ResponseCode.PULL_OFFSET_MOVED})
+UNDECIDED_S = 0.5
+"""How long a long poll waits at the end of a part while the next part has no logical offsets."""
+
+
+class PartPull(PullMessage):
+    """A pull of the last part of the queue `logical_id`, in physical numbers. `delta` makes an offset logical."""
+
+    logical_id: int = 0
+    delta: int = 0
+
+    @classmethod
+    def of(cls, header: PullMessage, part: Part) -> PartPull:
+        """A commit for an older part is left out. Consumers also commit with a request of its own."""
+        commits = header.commit_offset > part.logic_offset or not part.logic_offset
+        physical = replace(
+            header,
+            queue_id=part.queue_id,
+            queue_offset=part.physical(header.queue_offset),
+            commit_offset=part.physical(header.commit_offset),
+            sys_flag=header.sys_flag if commits else header.sys_flag & ~PULL_COMMIT_OFFSET,
+            last_read=header.last_read and trail_from(header.last_read, part.logic_offset),
+        )
+        return cls(**asdict(physical), logical_id=header.queue_id, delta=part.logic_offset)
+
+    def answer(
+        self, request: Command, code: int, remark: str | None, suggest: int, to: int, low: int, high: int, slices: Sequence[Buffer], _: int
+    ) -> bytes:
+        """`pull_answer` with logical offsets."""
+        delta = self.delta
+        fields = Response(suggest, to + delta, low + delta, high + delta, delta)
+        return encode_response(request, code, fields, remark=remark, body=b"".join(slices))
+
+
+async def pull_older(
+    broker: BrokerState, command: Command, header: PullMessage, subscription: Subscription, parts: Sequence[Part]
+) -> bytes:
+    """Pull from `parts[0]`. At its end, the answer sends the consumer on to `parts[1]`, if there is one."""
+    part, offset = parts[0], parts[0].physical(header.queue_offset)
+    asked = replace(
+        header,
+        queue_offset=offset,
+        sys_flag=PULL_SUBSCRIPTION,
+        subscription=subscription.data.sub_string,
+        expression_type=subscription.kind,
+        last_read=None,
+    )
+    fields = fields_of(asked) | {OFFSET_CHOSEN: "true"}  # the part gets no more messages, so no other history can have this offset
+    answer = await forward(broker, header.topic, part, RequestCode.PULL_MESSAGE, fields)
+    code, delta = answer.code, part.logic_offset
+    if code != ResponseCode.SUCCESS and code not in NOTHING:
+        raise RemoteRefused(code, f"{part.bname}: {answer.remark}")
+    told = answer.header(Response)
+    to = told.next_begin_offset + delta
+    if code in NOTHING and offset >= told.max_offset and answer.remark != OFFSET_RESET:
+        if len(parts) > 1:
+            code, to = ResponseCode.PULL_RETRY_IMMEDIATELY, parts[1].logic_offset
+        else:
+            code, to = ResponseCode.PULL_NOT_FOUND, header.queue_offset
+            if header.sys_flag & PULL_SUSPEND:
+                await trio.sleep(UNDECIDED_S)
+    logical = Response(0, to, told.min_offset + delta, max(told.max_offset + delta, parts[-1].logic_offset), delta)
+    return encode_response(command, code, logical, remark=answer.remark, body=answer.body)

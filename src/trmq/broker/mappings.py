@@ -1,0 +1,93 @@
+"""The rules for the mappings of static topics. `TopicTable` keeps them, and they are persisted as Apache's config/topicQueueMapping.json.
+
+Source: `TopicQueueMappingManager`, `TopicQueueMappingUtils`.
+"""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+import msgspec
+from msgspec.structs import replace
+
+from trmq.errors import RemoteProtocolError
+from trmq.wire.bodies import Body
+from trmq.wire.bodies.mapping import Part, QueueMapping
+from trmq.wire.bodies.route import DataVersion
+from trmq.wire.codes import ResponseCode
+
+PATH = "config/topicQueueMapping.json"
+TOPICS_MAX, BYTES_MAX = 128, 256 << 10
+"""The static topics of a broker, and the size of one mapping (about 2,000 parts). Together they fit into one registration."""
+QUEUES_MAX, SCOPE_CHARS_MAX, OFFSET_MAX = 65_535, 127, 1 << 62
+
+
+class MappingFile(Body):
+    data_version: DataVersion = DataVersion()
+    topic_queue_mapping_info_map: dict[str, QueueMapping] = msgspec.field(default_factory=dict)
+
+
+def led_parts(mapping: QueueMapping, queue_id: int) -> list[Part]:
+    """The parts of a logical queue. Raises code 501 unless this broker group leads it."""
+    parts = mapping.hosted_queues.get(queue_id)
+    if not parts or parts[-1].bname != mapping.bname:
+        remark = f"{mapping.bname} does not lead queue {queue_id} of the static topic {mapping.topic}: fetch the route again"
+        raise RemoteProtocolError(remark, ResponseCode.NOT_LEADER_FOR_QUEUE)
+    return parts
+
+
+def readable_parts(mapping: QueueMapping, queue_id: int) -> list[Part]:
+    """`led_parts` without a last part that has no logical offsets yet."""
+    parts = led_parts(mapping, queue_id)
+    return parts if parts[-1].logic_offset >= 0 else parts[:-1]
+
+
+def place_of(parts: list[Part], offset: int) -> int:
+    """The index of the part that has this logical offset. A gap belongs to the part before it."""
+    return next((index for index in range(len(parts) - 1, 0, -1) if parts[index].logic_offset <= offset), 0)
+
+
+def merged(old: QueueMapping | None, new: QueueMapping, *, force: bool) -> QueueMapping:
+    """The mapping after an update. A queue that `new` leaves out stays. Raises `RemoteProtocolError` if `new` is invalid, or, without
+    `force`, if it is older or would give a message another logical offset."""
+    if not 0 < new.total_queues <= QUEUES_MAX or len(new.scope) > SCOPE_CHARS_MAX:
+        raise refused(new, f"totalQueues must lie between 1 and {QUEUES_MAX}, and scope may have {SCOPE_CHARS_MAX} characters")
+    if old is not None and not force and (new.epoch < old.epoch or new.scope != old.scope):
+        raise refused(new, f"this broker has epoch {old.epoch} in scope {old.scope}; run the command again")
+    hosted = {} if old is None else dict(old.hosted_queues)
+    for number, parts in new.hosted_queues.items():
+        if not 0 <= number < new.total_queues or not _in_order(parts):
+            raise refused(new, f"queue {number} needs an id below totalQueues, and parts with startOffset 0 and rising gen and logicOffset")
+        if old is not None and not force and number in hosted:
+            parts = _continued(new, number, hosted[number], same_epoch=new.epoch == old.epoch)
+        hosted[number] = parts
+    return replace(new, curr_id_map={}, hosted_queues=dict(sorted(hosted.items())))
+
+
+def _in_order(parts: list[Part]) -> bool:
+    decided = parts[:-1] if parts and parts[-1].logic_offset == -1 else parts
+    return (
+        bool(decided)
+        and all(0 <= part.logic_offset < OFFSET_MAX for part in decided)
+        and all(part.queue_id >= 0 and not part.start_offset for part in parts)
+        and all(one.gen < other.gen for one, other in pairwise(parts))
+        and all(one.logic_offset < other.logic_offset for one, other in pairwise(decided))
+    )
+
+
+def _continued(new: QueueMapping, number: int, before: list[Part], *, same_epoch: bool) -> list[Part]:
+    """The new parts of a queue. A repeated remapping sends -1 again for a logical offset that is decided, and that offset stays."""
+    known, parts = {part.gen: part for part in before}, []
+    for part in new.hosted_queues[number]:
+        old = known.get(part.gen, part)
+        moved = old.logic_offset != part.logic_offset and -1 not in (old.logic_offset, part.logic_offset)
+        if moved or (old.bname, old.queue_id) != (part.bname, part.queue_id):
+            raise refused(new, f"it changes the part with gen {part.gen} of queue {number}; add a part instead")
+        parts.append(replace(part, logic_offset=max(old.logic_offset, part.logic_offset)))
+    if before and (parts[-1].gen < before[-1].gen or (same_epoch and parts[-1].gen != before[-1].gen)):
+        raise refused(new, f"another leader of queue {number} needs a higher gen and a higher epoch")
+    return parts
+
+
+def refused(mapping: QueueMapping, why: str) -> RemoteProtocolError:
+    return RemoteProtocolError(f"the mapping of {mapping.topic[:127]} is refused: {why}", ResponseCode.SYSTEM_ERROR)
