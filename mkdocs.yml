@@ -66,6 +66,7 @@ nav:
       - how-to/pop.md
       - how-to/lite-topics.md
       - how-to/compaction.md
+      - how-to/static-topics.md
       - how-to/pause-and-seek.md
       - how-to/namespaces.md
       - how-to/tracing.md

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+from unittest.mock import Mock
 
+import msgspec
 import pytest
 import trio
 from msgspec.structs import replace
@@ -12,6 +14,10 @@ from trio.testing import MockClock
 import trmq
 from client.lab import ClusterRig, pair, running, take
 from trmq.broker import mappings
+from trmq.broker.failover.changes import Topic, decode_changes
+from trmq.broker.topics import TopicTable, queues
+from trmq.client.pull_source import plain_pull
+from trmq.config import BrokerConfig
 from trmq.durable_file import read_file
 from trmq.errors import ConfigError, RemoteRefused, SendFailed
 from trmq.remoting import RemotingClient
@@ -32,7 +38,7 @@ class Operator:
         self.remoting = RemotingClient(lab.world.host("operator"), lab.nursery)
         self.parts = {0: [Part("a", 0, 1)], 1: [Part("a", 0, 0)]}
 
-    async def ask(self, at: str, code: int, body: bytes = b"", **fields: object) -> Command:
+    async def ask(self, at: str, code: int, body: bytes = b"", /, **fields: object) -> Command:
         named = {"topic": "S", "queueId": "0", "consumerGroup": "g"} | {name: str(value) for name, value in fields.items()}
         return await self.remoting.request(self.lab.address(at), code, named, body, timeout=30)
 
@@ -177,6 +183,16 @@ async def test_a_consumer_waits_for_the_broker_of_an_older_part_and_mappings_sur
         assert (await operator.ask("a", Code.GET_MAX_OFFSET)).code == 501
 
 
+async def test_a_consumer_stays_in_a_part_until_its_last_message_is_confirmed(autojump_clock: MockClock) -> None:
+    async with running("a", "b") as lab, lab.connect() as mq, mq.producer() as producer:
+        operator, store = await created(lab), lab.brokers["a"].store
+        await send(producer, 1)
+        store.confirm_limit = store.max_phy  # as with a slow slave
+        await send(producer, 1)
+        await operator.move("b")
+        assert "not confirmed yet" in ((await operator.ask("b", Code.PULL_MESSAGE, **plain_pull(QUEUE, 1, 32))).remark or "")
+
+
 async def test_a_slave_has_the_mapping_in_apaches_file_until_the_topic_is_deleted(autojump_clock: MockClock) -> None:
     def saved() -> dict[str, dict[str, dict[str, list[dict[str, int]]]]]:
         return dict(json.loads(read_file(lab.world.host("broker-a1").disk, mappings.PATH) or b"")["topicQueueMappingInfoMap"])
@@ -240,3 +256,20 @@ def test_a_mapping_that_would_change_the_offset_of_a_message_is_refused(epoch: i
     with pytest.raises(trmq.errors.RemoteProtocolError, match=why):
         mappings.merged(old, replace(old, epoch=epoch, hosted_queues={0: parts}), force=False)
     assert mappings.merged(old, replace(old, hosted_queues={0: [FIRST, replace(SECOND, logic_offset=-1)]}), force=False) == old
+
+
+def test_the_change_record_of_a_topic_carries_its_mapping() -> None:
+    master, slave = (Mock(topics=TopicTable(BrokerConfig(), lambda: 0, lambda names: None)) for _ in range(2))
+    for parts in [FIRST], [FIRST, SECOND]:  # only the mapping changes
+        master.topics.update(queues("S", 1), QueueMapping("S", "a", total_queues=1, hosted_queues={0: parts}))
+        (change,) = decode_changes(msgspec.json.encode([Topic.read(master, "S", None)]))
+        assert isinstance(change, Topic)
+        change.apply(slave)
+        assert slave.topics.mappings == master.topics.mappings
+
+
+def test_a_topic_gets_the_queues_of_a_mapping_that_was_saved_before_it() -> None:
+    saved, loaded = (TopicTable(BrokerConfig(), lambda: 0, lambda names: None) for _ in range(2))
+    saved.update(queues("S", 4), QueueMapping("S", "a", total_queues=1, hosted_queues={0: [Part("a", 0, 3)]}))
+    loaded.load_mappings(b"".join(saved.encode_mappings()))
+    assert (loaded.get("S"), loaded.mappings) == (saved.get("S"), saved.mappings)

@@ -20,6 +20,7 @@ MASKS = [
     Mask("Times in ms since 1970", r"(?<![\w.])(\d{13})(?![\w.])"),
     Mask("The port of a client", r"127\.0\.0\.1:(\d+)"),
     Mask("The file to which mqadmin writes a body", r"Message Body Path: (\S+)/"),
+    Mask("The file to which mqadmin writes a mapping", r"written to file (\S+)", "updateStaticTopic remappingStaticTopic"),
     Mask("The rate of a topic or a group", r"(?:Put|Consume) TPS: ([\d.]+)"),
     Mask("The rates `#InTPS` and `#OutTPS`", r"^orders billing \d+ ([\d.]+) ([\d.]+)", "statsAll"),
     Mask("The rate `#TPS`", r"(?:CLUSTERING|OFFLINE) (\d+) \d+$", "consumerProgress"),

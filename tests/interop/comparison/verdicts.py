@@ -37,11 +37,9 @@ DIFFERS = {
     "resetMasterFlushOffset": Differs("trmq's slave refuses it, because it does not act as the master; a master ignores it", fails=True),
     "copyUser": Differs("it fails, because it needs the password, which trmq does not show; use `createUser`", fails=True),
 }
-STATIC, CONTAINER, ROCKSDB = "trmq has no static topics", "trmq has no broker container", "trmq has no RocksDB store"
+CONTAINER, ROCKSDB = "trmq has no broker container", "trmq has no RocksDB store"
 COLD_DATA = "trmq reads old messages in threads, and has no flow control for them"
 NOT_APPLICABLE = {
-    "updateStaticTopic": STATIC,
-    "remappingStaticTopic": STATIC,
     "addBroker": CONTAINER,
     "removeBroker": CONTAINER,
     "checkRocksdbCqWriteProgress": ROCKSDB,
@@ -61,6 +59,7 @@ ANSWER_ONLY = {
         "no topic is unused. If a broker starts with queues whose topic is not in its table, the systems differ: "
         "trmq adds the topic again and keeps the queues; on Apache this command removes them"
     ),
+    "remappingStaticTopic": "the cluster has one broker group, so no queue moves; `tests/interop/test_static_topic.py` moves some",
     "switchTimerEngine": "trmq has one engine, so there is nothing to switch: it accepts `-e F`, and refuses RocksDB",
     "triggerLiteDispatch": (
         "both brokers have dispatched the client's messages already. On trmq it resumes lite topics after a read error; "

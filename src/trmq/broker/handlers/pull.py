@@ -37,7 +37,7 @@ from trmq.wire.headers.pull import OFFSET_CHOSEN, OFFSET_RESET, PULL_COMMIT_OFFS
 from trmq.wire.names import TOOLS_GROUP
 
 from .offset import checked_commit, committed_here, in_doubt, mark_served, store_commit, valid_offset, was_served
-from .static_pull import PartPull, pull_older
+from .static_pull import PartPull, check_end, pull_older
 
 OTHER_HISTORY = "OFFSET_OF_ANOTHER_HISTORY"
 """The remark that sends a consumer back to where this log diverges from the log that it has read."""
@@ -80,7 +80,7 @@ def try_pull(broker: BrokerState, conn: Connection, command: Command, has_turn: 
         raise RemoteProtocolError("a pull cannot read one liteTopic: subscribe to it and pop", ResponseCode.INVALID_PARAMETER)
     if header.subscription and len(header.subscription) > CHARS_A_HOLD and not has_turn:
         return _pull_with_long_filter(broker, conn, command)
-    if header.topic in broker.topics.mappings and not is_physical(command):
+    if header.topic in broker.topics.mappings:
         found = _logical(broker, command, header)
         if isinstance(found, Job):
             return found
@@ -96,8 +96,11 @@ def try_pull(broker: BrokerState, conn: Connection, command: Command, has_turn: 
 pull_message = waits_for_the_disk(try_pull)
 
 
-def _logical(broker: BrokerState, command: Command, header: PullMessage) -> PartPull | Job:
+def _logical(broker: BrokerState, command: Command, header: PullMessage) -> PullMessage | Job:
     """A pull from a static topic: its physical form if it reads the last part, else the job that forwards it."""
+    if is_physical(command):
+        check_end(broker, header)
+        return header
     mapping = broker.topics.mappings[header.topic]
     last, parts = led_parts(mapping, header.queue_id)[-1], readable_parts(mapping, header.queue_id)
     place = place_of(parts, header.queue_offset)

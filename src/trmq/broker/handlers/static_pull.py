@@ -15,7 +15,7 @@ from msgspec.structs import asdict, replace
 from trmq.broker.parts import forward
 from trmq.broker.state import BrokerState
 from trmq.broker.subscription import Subscription
-from trmq.errors import RemoteRefused
+from trmq.errors import RemoteProtocolError, RemoteRefused
 from trmq.host import Buffer
 from trmq.wire.bodies.mapping import Part
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -56,6 +56,13 @@ class PartPull(PullMessage):
         delta = self.delta
         fields = Response(suggest, to + delta, low + delta, high + delta, delta)
         return encode_response(request, code, fields, remark=remark, body=b"".join(slices))
+
+
+def check_end(broker: BrokerState, header: PullMessage) -> None:
+    """For a pull that the leader has forwarded. A consumer leaves a part at its end, so no message may appear there later."""
+    queue = broker.store.find_queue(header.topic, header.queue_id)
+    if queue is not None and queue.index.max_offset <= header.queue_offset < queue.next_offset:
+        raise RemoteProtocolError("the last messages of this part are not confirmed yet; try again", ResponseCode.SYSTEM_BUSY)
 
 
 async def pull_older(

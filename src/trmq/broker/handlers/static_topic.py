@@ -1,7 +1,7 @@
 """Creates and remaps a static topic, and forgets its expired parts.
 
 `mqadmin` computes the mappings. It gives a queue to its new leader, then tells the former leader, reads that one's end, and at last gives
-the new part its logical offsets. So the former leader must not answer before its change is durable and its messages can be read.
+the new part its logical offsets. So the former leader must not answer before its change is durable.
 
 Source: `AdminBrokerProcessor#updateAndCreateStaticTopic`, `MQAdminUtils#remappingStaticTopic`, `TopicQueueMappingCleanService`.
 """
@@ -36,6 +36,8 @@ def update_static_topic(broker: BrokerState, conn: Connection, command: Command)
     asked = yield from decode_in_steps(command.body, QueueMapping)
     counts = header.read_queue_nums, header.write_queue_nums
     config = TopicConfig(header.topic, *counts, header.perm, header.topic_filter_type, header.topic_sys_flag or 0)
+    if (known := broker.topics.get(header.topic)) is not None:
+        config.attributes = known.attributes
     check_config(broker, config)
     old = broker.topics.mappings.get(header.topic)
     mapping = merged(old, asked, force=bool(header.force))
@@ -47,13 +49,9 @@ def update_static_topic(broker: BrokerState, conn: Connection, command: Command)
     published = answer_when_published(broker, command)
 
     async def answer() -> bytes | None:
-        await broker.commit()
         await broker.metadata.confirmed()
         frame = await published.run()
-        if broker.changes is not None:
-            await broker.changes.answer(frame)
-        _check_readable(broker, mapping)
-        return frame
+        return frame if broker.changes is None else await broker.changes.answer(frame)
 
     return Job(answer)
 
@@ -72,16 +70,6 @@ def _problem(broker: BrokerState, config: TopicConfig, mapping: QueueMapping, *,
     if any(part.queue_id >= config.read_queue_nums for _, part in mapping.own()):
         return f"each part at {name} needs a queueId below readQueueNums"
     return None
-
-
-def _check_readable(broker: BrokerState, mapping: QueueMapping) -> None:
-    """A consumer leaves a part at its visible end, so no message may appear there later."""
-    led = set(mapping.led().values())
-    for _, part in mapping.own():
-        queue = None if part.queue_id in led else broker.store.find_queue(mapping.topic, part.queue_id)
-        if queue is not None and queue.index.max_offset < queue.next_offset:
-            remark = f"the mapping is in effect, but some messages of {mapping.topic} are not confirmed yet: repeat it with --mapfile"
-            raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
 
 
 async def drop_expired_parts(broker: BrokerState) -> None:

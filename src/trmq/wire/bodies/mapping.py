@@ -8,7 +8,7 @@ Source: `TopicQueueMappingDetail`, `TopicQueueMappingInfo`, `LogicQueueMappingIt
 
 from __future__ import annotations
 
-from msgspec import field
+from msgspec import Struct, field
 
 from trmq.wire.headers.base import Int32, Int64
 
@@ -17,7 +17,7 @@ from .base import Body
 GLOBAL_SCOPE, LOGICAL = "__global__", "__syslo__"
 
 
-class Part(Body, frozen=True):
+class Part(Struct, frozen=True, rename="camel"):
     """The physical queue `queue_id` of the group `bname`. Its offset `start_offset` has the logical offset `logic_offset`."""
 
     bname: str
