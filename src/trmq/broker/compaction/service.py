@@ -138,10 +138,12 @@ class Compaction:
             self._note_held(needed)
         return 0 if self.used and self._unsure() else needed
 
+    def _names(self) -> set[str]:
+        listed = {name for name, config in self._topics.table.items() if config.attributes and is_compacted(config)}
+        return listed | self.snapshots.topics()
+
     async def _needs(self) -> dict[tuple[str, int], int]:
-        names = self.snapshots.topics() | {
-            name for name, config in self._topics.table.items() if config.attributes and is_compacted(config)
-        }
+        names = self._names()
         needs: dict[tuple[str, int], int] = {}
         for topic, ids in self._store.indexes.of_topics(names).items() if names else ():
             for queue_id in ids:
@@ -189,7 +191,7 @@ class Compaction:
 
     def renew_below(self, phy: int) -> None:
         """Write new snapshots of the queues that need the log below `phy`: retention wants to remove it, or a slave lacks it."""
-        if self._nursery is None or self._nursery.cancel_scope.cancel_called or phy <= self._store.min_phy:
+        if self._nursery is None or self._nursery.cancel_scope.cancel_called or phy <= self._store.min_phy or not self._names():
             return
         self._wanted = max(self._wanted, phy)
         if self._writing is None:
