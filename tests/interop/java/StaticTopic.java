@@ -5,6 +5,7 @@ import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.exception.MQBrokerException;
+import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
@@ -42,7 +43,7 @@ public class StaticTopic {
         producer.getDefaultMQProducerImpl().getMqClientFactory().updateTopicRouteInfoFromNameServer("Static");
         send("after");
         MessageQueue queue = producer.fetchPublishMessageQueues("Static").get(0);
-        System.out.println("ends=" + producer.minOffset(queue) + " " + producer.maxOffset(queue));
+        System.out.println("ends=" + minOffset(queue) + " " + producer.maxOffset(queue));
 
         Map<String, String> got = new ConcurrentSkipListMap<>();
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer("java_static");
@@ -56,6 +57,18 @@ public class StaticTopic {
         consumer.start();
         for (int turn = 0; got.size() < count && turn < 1800; turn++) Thread.sleep(50);
         new TreeMap<>(got).forEach((place, body) -> System.out.println("got " + place + "=" + body));
+    }
+
+    /** Apache's broker can forward a request only some seconds after its start. */
+    static long minOffset(MessageQueue queue) throws Exception {
+        for (int turn = 0; ; turn++) {
+            try {
+                return producer.minOffset(queue);
+            } catch (MQClientException error) {
+                if (turn == 120 || !String.valueOf(error.getCause()).contains("cannot find addr")) throw error;
+                Thread.sleep(500);
+            }
+        }
     }
 
     static void send(String body) throws Exception {
