@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ from broker.pair import pair
 from broker.popping import ack, pop, seen
 from client.lab import take
 from trmq.client.messages import Received, decode_pulled
+from trmq.log.unpacking import Unpacker
 from trmq.message import MessageQueue, encode_properties
 from trmq.record import decode_records
 from trmq.wire.batch import encode_batch
@@ -161,3 +163,36 @@ async def test_a_slave_serves_each_message_and_a_consumer_retries_one(autojump_c
         async with group.lab.connect("ours") as mq, mq.consumer("T", group="g", from_where="first") as consumer:
             await (await anext(aiter(consumer))).nack()
             assert [int(message.body) for message in await take(consumer, 10)] == [*range(1, 10), 0]
+
+
+@pytest.mark.parametrize("dies", [False, True])
+async def test_one_step_decodes_few_large_batches(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, dies: bool) -> None:
+    """One message of each batch is not acknowledged. So it comes again, or becomes a dead letter."""
+    steps: Counter[int] = Counter()
+    decode, step = Unpacker._decode, Steps()
+    monkeypatch.setattr(Unpacker, "_decode", lambda *args: steps.update([step.number]) or decode(*args))
+    async with running() as lab:
+        client = await lab.client()
+        await create(client)
+        for number in range(10):
+            body = encode_batch([(0, b"%d" % number, b"TAGS\x01bad\x02"), (0, bytes(900 << 10), b"")])
+            assert (await client.send("T", body, {"UNIQ_KEY": f"batch{number}"}, code=320)).code == 0
+        if dies:
+            lab.broker.groups.find("g").retry_max_times = 0
+        trio.lowlevel.add_instrument(step)
+        for times in range(1 if dies else 2):
+            popped = [one for _ in range(20) for one in await pop(client, exp="bad", expType="TAG")]
+            assert seen(popped) == [(number, times) for number in range(10)]
+            await trio.sleep(15)
+        if dies:
+            await pop(client)
+            await trio.sleep(1)
+            assert len(bodies(await client.pull("%DLQ%g"))) == 10
+        assert max(steps.values()) <= 3
+
+
+class Steps(trio.abc.Instrument):
+    number = 0
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
+        self.number += 1

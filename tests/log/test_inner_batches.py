@@ -8,13 +8,13 @@ import struct
 import pytest
 from trio.testing import MockClock
 
-from log.store_world import BORN, SMALL, Machine, put, serving
+from log.store_world import BORN, SMALL, WIDE, Machine, put, serving
 from trmq.errors import Unreadable
 from trmq.inner_batch import FLAGS
 from trmq.log import StoreService
 from trmq.log.check import check_store
 from trmq.log.dispatch import INNER_TAGS
-from trmq.log.index_files import UNIT
+from trmq.log.index_files import UNIT, CorruptIndex
 from trmq.log.queue_index import QueueIndex
 from trmq.log.results import Put
 from trmq.message import encode_properties
@@ -123,3 +123,36 @@ def test_a_batch_may_begin_a_queue_anywhere_and_be_dispatched_twice() -> None:
         units = UNIT.pack(phy, 500, INNER_TAGS) * 5
         queue.extend(offset, phy, phy + 500, units)
         assert (queue.min_offset, queue.max_offset, queue.units(offset, 9)) == (offset, offset + 5, units)
+
+
+async def test_zeros_amid_the_units_of_the_last_batch_are_not_the_end_of_the_queue(autojump_clock: MockClock) -> None:
+    machine = Machine()
+    async with serving(machine, WIDE, close=False) as service:
+        put_batch(service, [b"a"] * 60)
+        await service.flush()
+        await service.durability.checkpoint(write_back=True)
+    machine.disk.open(f"consumequeue/B/0/{0:020}").write_at(512, bytes(512))
+    async with serving(machine, WIDE, close=False) as service:
+        with pytest.raises(CorruptIndex, match="has lost unit 26"):
+            service.store.queue("B", 0)
+
+
+async def test_the_old_end_in_a_batch_queue_of_apache_does_not_lower_an_expired_queue(autojump_clock: MockClock) -> None:
+    """Apache's folder stays after a takeover. It is read again if trmq's checkpoint is lost."""
+    machine = Machine()
+    machine.disk.open(f"batchconsumequeue/B/0/{0:020}").write_at(0, struct.pack(">qi16xqh8x", 0, 100, 0, 2))
+    async with serving(machine) as service:
+        put_batch(service, [b"a"] * 5)
+        for _ in range(30):
+            put(service, "other", 0, b"x" * 100)
+        service.store.commit()
+        await service.flush()
+        await service.durability.checkpoint(write_back=True)
+        machine.now_ms += 1 << 30
+        await service.clean_expired(machine.now_ms, at_once=True)
+        assert service.store.min_phy
+    for name in machine.disk.names("trmq"):
+        if name.startswith("checkpoint"):
+            machine.disk.remove(f"trmq/{name}")
+    async with serving(machine) as service:
+        assert service.store.open_queue("B", 0).next_offset == 5

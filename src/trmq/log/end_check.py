@@ -35,7 +35,9 @@ class EndCheck:
         if raw == bytes(len(raw)):
             return
         first = (len(raw) - len(raw[UNIT_SIZE:].lstrip(b"\0"))) // UNIT_SIZE
-        begin = max(queue.end_phy, self.deleted.get(topic, 0), self.log.min_phy)
+        last = queue.unit(queue.max_offset - 1)
+        after = queue.end_phy if last is None else last[0]  # the last record may have more units: an inner batch
+        begin = max(after, self.deleted.get(topic, 0), self.log.min_phy)
 
         def place(number: int) -> tuple[int, ...]:
             unit = queue.after_end(1, number)

@@ -22,6 +22,7 @@ Source: `CommitLog#recoverNormally`, `#recoverAbnormally`; ref:store#6. Upholds 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
+from contextlib import suppress
 from itertools import takewhile
 
 import attrs
@@ -259,7 +260,10 @@ class Recovery(Slices):
     def _take_batch_queues(self) -> dict[tuple[str, int], int]:
         """Have Apache's queues of batch topics built from the log. Returns their ends."""
         ends = batch_queue_ends(self.disk)
-        for key in ends:
+        for key, end in ends.items():
+            with suppress(CorruptIndex, Unreadable):  # Apache's folder stays after a takeover, so our own queue may be further
+                if (own := self.indexes.get(*key)) is not None:
+                    ends[key] = max(end, own.max_offset)
             self.indexes.remove_queue(*key)  # an interrupted start may have left a part
         self.broken.update(ends)
         return ends

@@ -26,6 +26,8 @@ COST_MAX = 8_000
 MESSAGE_COST = 16
 KEPT_MAX = 4
 """A large batch takes many pulls. The last ones stay decoded, so that each pull does not check all their bytes again."""
+DECODED_A_STEP, BYTES_A_MESSAGE = 2 << 20, 256
+"""A step that makes many pulls ends after this much `Unpacker.decoded`. Finding a message in a batch costs as much as that many bytes."""
 
 
 class Unpacker:
@@ -33,6 +35,8 @@ class Unpacker:
 
     def __init__(self, log: CommitLog) -> None:
         self._log = log
+        self.decoded = 0
+        """The work for all batches so far, in bytes."""
         self._kept: dict[bytes, InnerBatch] = {}  # by the record's head: after a truncation, another record has its log offset
 
     def pull(
@@ -99,6 +103,7 @@ class Unpacker:
             batch = self._kept[head] = InnerBatch(decode_record(self._bytes(phy, size)))
         except CorruptRecord:  # its messages would get a new CRC, which hides the damage
             return None
+        self.decoded += size + BYTES_A_MESSAGE * batch.count
         if len(self._kept) > KEPT_MAX:
             del self._kept[next(iter(self._kept))]
         return batch

@@ -18,6 +18,7 @@ from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, Unreadable
 from trmq.host import Buffer, Held, NotInMemory
 from trmq.log import Queue
 from trmq.log.index_files import UNUSABLE
+from trmq.log.unpacking import DECODED_A_STEP
 from trmq.message import BORN_HOST_V6, STORE_HOST_V6
 from trmq.message_filter import Filter
 from trmq.record import HEADS, SYS_FLAG_AT
@@ -76,6 +77,7 @@ class Search:
         self.pop_ms = pops.now_ms()
         self._pops, self._store, self._terms = pops, pops.store, terms
         self._misses = 0.0
+        self._decoded_max = pops.store.unpacker.decoded + DECODED_A_STEP
 
     def run(self, places: Sequence[Place]) -> None:
         """Read the queues in this order. If none gives a message, the error of a queue is raised."""
@@ -103,7 +105,8 @@ class Search:
 
     @property
     def _full(self) -> bool:
-        return self.count >= self._terms.count or self.size >= self._terms.size
+        count, terms = self.count, self._terms
+        return count >= terms.count or self.size >= terms.size or (count > 0 and self._store.unpacker.decoded > self._decoded_max)
 
     def _read(self, place: Place, queue: Queue) -> None:
         pops, terms, end = self._pops, self._terms, queue.index.max_offset

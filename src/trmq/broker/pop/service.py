@@ -30,6 +30,7 @@ from trmq.host import Held
 from trmq.log import Queue, Store
 from trmq.log.cold_reads import read_nowait
 from trmq.log.index_files import UNUSABLE
+from trmq.log.unpacking import DECODED_A_STEP
 from trmq.message import ORIGIN_MESSAGE_ID, RETRY_TOPIC, encode_host, message_id
 from trmq.record import decode_record
 from trmq.remoting import Connection
@@ -279,11 +280,13 @@ class Pops:
                 self._dying.set()
             await self._dying.wait()
             written: list[tuple[Progress, int, Lease]] = []
-            wait, start = None, self.store.log.next_phy
+            wait, start, decoded = None, self.store.log.next_phy, self.store.unpacker.decoded
             try:
                 while self._spent and len(written) < DEAD_LETTERS_A_STEP and self.store.log.next_phy < start + DEAD_LETTER_BYTES:
                     self._append_dead_letter(*self._spent[0])
                     written.append(self._spent.popleft())
+                    if self.store.unpacker.decoded > decoded + DECODED_A_STEP:
+                        break
             except Held as held:
                 wait = held.over
             except DiskFull:
