@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from client.lab import NAMES, ClusterRig
+from client.static_rig import QUEUE, Operator
 from controller.rig import start_controller
 from failover.group import MODES, Group
 from trmq import SendStatus, Tls
@@ -132,3 +133,18 @@ async def test_only_the_ha_port_is_plain_for_a_listed_apache_slave(autojump_cloc
         assert SECRET in await answer("apache", master.registration.ha_port)
         assert (await answer("stranger", master.registration.ha_port)).startswith(b"\x15\x03")
         assert (await answer("apache", master.address[1])).startswith(b"\x15\x03")
+
+
+async def test_the_leader_of_a_static_topics_queue_forwards_over_tls(autojump_clock, ca, wire):
+    async with cluster(**ca.mutual(NAMES)) as lab:
+        for name in "ab":
+            await lab.start_broker(name, **ca.mutual(ip(lab, name)))
+        async with lab.connect(tls=ca.client()) as mq, mq.producer() as producer:
+            operator = Operator(lab)
+            operator.remoting = mq._instance.remoting
+            await operator.publish("a", "b")
+            await producer.send("S", SECRET, queue=QUEUE)
+            await operator.move("b")
+            async with mq.consumer("S", group="g", from_where="first") as consumer, await anext(consumer) as message:
+                assert message.body == SECRET
+    assert SECRET not in wire

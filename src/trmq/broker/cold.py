@@ -20,6 +20,14 @@ WAITING_MAX = 32
 """The number of jobs at which a connection may start no more disk reads."""
 
 
+class Crowded(Held):
+    """The connection has too many jobs to start this one."""
+
+    def __init__(self, conn: Connection, job: Job) -> None:
+        super().__init__(partial(conn.jobs.fewer_than, WAITING_MAX))
+        self.job = job
+
+
 def waits_for_the_disk(handler: Handler) -> Handler:
     """Wrap `handler` so that its disk reads leave the event loop. It must finish reading before it changes anything."""
 
@@ -32,10 +40,11 @@ def waits_for_the_disk(handler: Handler) -> Handler:
             first = missing
         finally:
             disk.memory_only = False
+        job = Job(lambda: _load_and_run(handler, broker, conn, command, first))
         if len(conn.jobs) >= WAITING_MAX:
-            raise Held(partial(conn.jobs.fewer_than, WAITING_MAX))
+            raise Crowded(conn, job)
         command.body = b""  # the body is not needed, and the wait may be long
-        return Job(lambda: _load_and_run(handler, broker, conn, command, first))
+        return job
 
     return run
 

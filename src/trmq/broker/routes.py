@@ -16,6 +16,7 @@ import trio
 from trmq.errors import TrmqError
 from trmq.message import READ, MessageQueue
 from trmq.remoting import RemotingClient
+from trmq.route.selection import logical_count, mapping_infos
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import TopicRouteData
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -30,6 +31,9 @@ class Queues:
 
     def __init__(self, topic: str, route: TopicRouteData) -> None:
         counts = {one.broker_name: max(0, one.read_queue_nums) for one in route.queue_datas if one.perm & READ}
+        if route.topic_queue_mapping_by_broker:
+            name, count = logical_count(mapping_infos(topic, route))
+            counts = {name: max(0, count)}
         self._topic = topic
         self._brokers = sorted(counts)
         self._firsts = [0, *accumulate(counts[name] for name in self._brokers)]

@@ -115,8 +115,8 @@ class Redelivery:
         return False
 
     async def send_back(self, message: Delivery, delay_level: int) -> bool:
-        address = self._instance.master(message.queue.topic, message.queue.broker_name)
         # a static topic's queue names no broker, and its message is published again: it may come from an older part
+        address = self._instance.master(message.queue.topic, message.queue.broker_name)
         if address is None or self._instance.health.is_lost(address):
             return False
         fields = self._send_back_fields(message, delay_level)

@@ -74,19 +74,29 @@ def subscribe_queues(topic: str, route: TopicRouteData) -> tuple[MessageQueue, .
     return tuple(sorted(found))
 
 
+def mapping_infos(topic: str, route: TopicRouteData) -> dict[str, MappingInfo]:
+    """What each broker group says about a static topic. The highest epoch comes last."""
+    try:
+        infos = msgspec.convert(route.topic_queue_mapping_by_broker, dict[str, MappingInfo], strict=False)
+    except ValueError as error:
+        raise RemoteProtocolError(f"the route of the static topic {topic} cannot be read: {error}", ResponseCode.SYSTEM_ERROR) from None
+    return {name: infos[name] for name in sorted(infos, key=lambda name: (infos[name].epoch, name))}
+
+
+def logical_count(infos: dict[str, MappingInfo]) -> tuple[str, int]:
+    """The broker name and the number of a static topic's queues."""
+    return logical_broker([*infos.values()][-1].scope), max(info.total_queues for info in infos.values())
+
+
 def logical_queues(topic: str, route: TopicRouteData) -> tuple[tuple[MessageQueue, ...], dict[int, str]]:
     """The queues of a static topic, and the leader of each. During a remapping two groups claim a queue, and the higher epoch wins.
 
     Source: `ClientMetadata#topicRouteData2EndpointsForStaticTopic`.
     """
-    try:
-        infos = msgspec.convert(route.topic_queue_mapping_by_broker, dict[str, MappingInfo], strict=False)
-    except ValueError as error:
-        raise RemoteProtocolError(f"the route of the static topic {topic} cannot be read: {error}", ResponseCode.SYSTEM_ERROR) from None
-    names = sorted(infos, key=lambda name: (infos[name].epoch, name))
-    logical = logical_broker(infos[names[-1]].scope)
-    queues = _queues(topic, [(logical, max(info.total_queues for info in infos.values()))])
-    claims = {number: name for name in names for number in infos[name].curr_id_map}
+    infos = mapping_infos(topic, route)
+    logical, count = logical_count(infos)
+    queues = _queues(topic, [(logical, count)])
+    claims = {number: name for name, info in infos.items() for number in info.curr_id_map}
     return queues, {number: claims.get(number, logical) for number in range(len(queues))}
 
 

@@ -11,6 +11,7 @@ As text, the newest first: `queue offset:log offset:store time,...`
 from __future__ import annotations
 
 from collections.abc import Mapping
+from math import inf
 from typing import NamedTuple
 
 from .headers.pull import LAST_READ
@@ -60,9 +61,10 @@ def newest_ms(text: str) -> int:
     return next((mark.store_ms for mark in read_trail(text.partition(",")[0])), 0)
 
 
-def trail_from(text: str, first: int) -> str:
-    """The trail within a part of a static topic's queue that begins at the logical offset `first`, in physical offsets."""
-    return ",".join(f"{mark.offset - first}:{mark.phy}:{mark.store_ms}" for mark in reversed(read_trail(text)) if mark.offset >= first)
+def trail_from(text: str, first: int, end: float = inf) -> str:
+    """The trail within a part of a static topic's queue, in physical offsets. The part has the logical offsets from `first` to `end`."""
+    marks = [mark for mark in reversed(read_trail(text)) if first <= mark.offset < end]
+    return ",".join(f"{mark.offset - first}:{mark.phy}:{mark.store_ms}" for mark in marks)
 
 
 def read_trail(text: str) -> list[Mark]:

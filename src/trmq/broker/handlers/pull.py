@@ -33,14 +33,21 @@ from trmq.message_filter import TAG
 from trmq.remoting import Answer, Connection, Job, Steps, failure
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, pull_answer
-from trmq.wire.headers.pull import OFFSET_CHOSEN, OFFSET_RESET, PULL_COMMIT_OFFSET, PULL_LITE, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
+from trmq.wire.headers.pull import (
+    OFFSET_CHOSEN,
+    OFFSET_RESET,
+    OTHER_HISTORY,
+    PULL_COMMIT_OFFSET,
+    PULL_LITE,
+    PULL_SUBSCRIPTION,
+    PULL_SUSPEND,
+    PullMessage,
+)
 from trmq.wire.names import TOOLS_GROUP
 
 from .offset import checked_commit, committed_here, in_doubt, mark_served, store_commit, valid_offset, was_served
 from .static_pull import PartPull, check_end, pull_older
 
-OTHER_HISTORY = "OFFSET_OF_ANOTHER_HISTORY"
-"""The remark that sends a consumer back to where this log diverges from the log that it has read."""
 TRAIL_NEEDED = "SHOW_WHAT_WAS_READ"
 """The remark that asks a consumer for a new trail, because the queue was created again since its last one."""
 
@@ -98,7 +105,7 @@ pull_message = waits_for_the_disk(try_pull)
 
 def _logical(broker: BrokerState, command: Command, header: PullMessage) -> PullMessage | Job:
     """A pull from a static topic: its physical form if it reads the last part, else the job that forwards it."""
-    if is_physical(command):
+    if is_physical(broker, command):
         check_end(broker, header)
         return header
     mapping = broker.topics.mappings[header.topic]

@@ -14,8 +14,9 @@ from functools import partial, wraps
 
 import attrs
 
+from trmq.broker.cold import Crowded
 from trmq.broker.mappings import place_of, readable_parts
-from trmq.broker.parts import forward, is_physical, naming
+from trmq.broker.parts import forward, is_physical, naming, proof
 from trmq.broker.pending_acks import Stored
 from trmq.broker.state import BrokerState, Handler
 from trmq.broker.turns import finished
@@ -29,7 +30,6 @@ from trmq.wire.frame import FrameDecoder
 from trmq.wire.headers.pull import (
     BEGAN_MS,
     LAST_READ,
-    OFFSET_CHOSEN,
     GetEarliestMsgStoretimeResponse,
     GetMinOffset,
     OffsetResponse,
@@ -66,6 +66,9 @@ class LogicalQueue:
                 answer = self.broker.handlers[command.code](self.broker, self.conn, command)
                 if isinstance(answer, Generator):
                     answer = await finished(answer)
+            except Crowded as crowded:  # this request is one of the jobs already, and they would all wait for each other
+                answer = crowded.job
+                break
             except Held as held:
                 await held.over()
             else:
@@ -95,7 +98,7 @@ class LogicalQueue:
 def _queue(broker: BrokerState, conn: Connection, command: Command) -> LogicalQueue | None:
     """None unless the request names a logical queue. An empty `BEGAN_MS` asks about the topic."""
     mapping = broker.topics.mappings.get(command.ext.get("topic", ""))
-    if mapping is None or is_physical(command) or command.ext.get(BEGAN_MS) == "":
+    if mapping is None or is_physical(broker, command) or command.ext.get(BEGAN_MS) == "":
         return None
     header = command.header(GetMinOffset)  # each of these requests has its two fields
     return LogicalQueue(broker, conn, command, header.topic, readable_parts(mapping, header.queue_id))
@@ -193,15 +196,16 @@ async def _commit_older(queue: LogicalQueue, header: UpdateConsumerOffset) -> by
     """The later parts are set to 0 first, the leader's own at once. So a failure in between leaves no offset that is too high."""
     group, parts, place = header.consumer_group, queue.parts, place_of(queue.parts, header.commit_offset)
 
-    async def commit(part: Part, offset: int) -> None:
-        await queue.ask(part, RequestCode.UPDATE_CONSUMER_OFFSET, consumerGroup=group, commitOffset=str(offset), **{OFFSET_CHOSEN: "true"})
+    async def commit(at: int, offset: int, trail: str | None = None) -> None:
+        shown = proof(queue.command, trail, parts[at:])
+        await queue.ask(parts[at], RequestCode.UPDATE_CONSUMER_OFFSET, consumerGroup=group, commitOffset=str(offset), **shown)
 
     offset = parts[place].physical(header.commit_offset)
-    for part in reversed(parts[place + 1 if offset else place :]):
-        if await queue.committed(part, group) > 0:
-            await commit(part, 0)
+    for later in reversed(range(place + 1 if offset else place, len(parts))):
+        if await queue.committed(parts[later], group) > 0:
+            await commit(later, 0)
     while place and not offset:
         place -= 1
         offset = await queue.offset(parts[place], RequestCode.GET_MAX_OFFSET)
-    await commit(parts[place], offset)
+    await commit(place, offset, header.last_read)
     return encode_response(queue.command, ResponseCode.SUCCESS)

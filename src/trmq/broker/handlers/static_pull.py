@@ -12,7 +12,7 @@ from collections.abc import Sequence
 import trio
 from msgspec.structs import asdict, replace
 
-from trmq.broker.parts import forward
+from trmq.broker.parts import forward, proof
 from trmq.broker.state import BrokerState
 from trmq.broker.subscription import Subscription
 from trmq.errors import RemoteProtocolError, RemoteRefused
@@ -20,7 +20,7 @@ from trmq.host import Buffer
 from trmq.wire.bodies.mapping import Part
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response, fields_of
-from trmq.wire.headers.pull import OFFSET_CHOSEN, OFFSET_RESET, PULL_COMMIT_OFFSET, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
+from trmq.wire.headers.pull import OFFSET_RESET, OTHER_HISTORY, PULL_COMMIT_OFFSET, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
 from trmq.wire.headers.pull import PullMessageResponse as Response
 from trmq.wire.trail import trail_from
 
@@ -76,16 +76,15 @@ async def pull_older(
         sys_flag=PULL_SUBSCRIPTION,
         subscription=subscription.data.sub_string,
         expression_type=subscription.kind,
-        last_read=None,
     )
-    fields = fields_of(asked) | {OFFSET_CHOSEN: "true"}  # the part gets no more messages, so no other history can have this offset
+    fields = fields_of(asked) | proof(command, header.last_read, parts)
     answer = await forward(broker, header.topic, part, RequestCode.PULL_MESSAGE, fields)
     code, delta = answer.code, part.logic_offset
     if code != ResponseCode.SUCCESS and code not in NOTHING:
         raise RemoteRefused(code, f"{part.bname}: {answer.remark}")
     told = answer.header(Response)
     to = told.next_begin_offset + delta
-    if code in NOTHING and offset >= told.max_offset and answer.remark != OFFSET_RESET:
+    if code in NOTHING and offset >= told.max_offset and answer.remark not in (OFFSET_RESET, OTHER_HISTORY):
         if len(parts) > 1:
             code, to = ResponseCode.PULL_RETRY_IMMEDIATELY, parts[1].logic_offset
         else:

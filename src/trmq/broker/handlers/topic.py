@@ -196,7 +196,10 @@ def _ends(broker: BrokerState, topic: str, queue_id: int) -> TopicOffset:
     if queue is None:
         return TopicOffset()
     last = broker.store.store_time(topic, queue_id, queue.max_offset - 1) if queue.max_offset > 0 else None
-    return TopicOffset(broker.compaction.min_offset(topic, queue_id), queue.max_offset, last or 0)
+    end = queue.max_offset
+    if topic in broker.topics.mappings and (written := broker.store.find_queue(topic, queue_id)) is not None:
+        end = written.next_offset  # a remapping begins the next part above this end, so unconfirmed messages count
+    return TopicOffset(broker.compaction.min_offset(topic, queue_id), end, last or 0)
 
 
 def topic_stats(broker: BrokerState, conn: Connection, command: Command) -> Steps:

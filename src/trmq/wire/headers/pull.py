@@ -16,6 +16,8 @@ PULL_SUSPEND = 2
 PULL_SUBSCRIPTION = 4
 PULL_LITE = 16
 """Bits of `PullMessage.sys_flag`."""
+OTHER_HISTORY = "OFFSET_OF_ANOTHER_HISTORY"
+"""The remark that sends a consumer back to where this log diverges from the log that it has read."""
 OFFSET_RESET = "OFFSET_RESET"
 """Remark of the pull answer that tells a consumer of an administrator's reset."""
 

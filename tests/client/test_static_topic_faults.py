@@ -1,0 +1,195 @@
+"""Static topics meet failovers, slow disks and the other features."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+import trmq
+from broker.secured import DENIED, ROOT, SECURED, member, user
+from client.lab import ClusterRig, pair, running, take
+from client.static_rig import QUEUE, Operator, created, send, three_parts
+from failover.group import Group, until
+from trmq.client.pull_source import plain_pull
+from trmq.errors import SendFailed
+from trmq.wire.codes import RequestCode as Code
+
+
+async def test_a_former_master_that_lags_as_a_slave_does_not_end_a_part(autojump_clock: MockClock) -> None:
+    """The leader still has its address."""
+    async with pair("b") as lab, lab.connect() as mq, mq.producer() as producer:
+        operator = await created(lab)
+        await send(producer)
+        await trio.sleep(1)
+        lab.crash("a")
+        await mq.admin.change_role(lab.address("a1"), "ASYNC_MASTER")
+        operator.masters["a"] = "a1"
+        await send(producer)
+        await operator.move("b")
+        routes = lab.brokers["b"].routes
+        assert await operator.offset("b", Code.GET_MIN_OFFSET) == 0
+        lab.crash("a1")
+        await lab.start_broker("a", broker_role="SLAVE", broker_id=2, slave_read_enable=True)
+        lab.brokers["a"].topics.update(lab.brokers["a1"].topics.table["S"], lab.brokers["a1"].topics.mappings["S"])
+        routes._kept["S"].queues.masters["a"] = lab.address("a")
+        answer = await operator.ask("b", Code.PULL_MESSAGE, **plain_pull(QUEUE, 2, 32))
+        assert "nextBeginOffset" not in answer.ext
+        assert "not the master of a" in (answer.remark or "")
+
+
+async def lose_and_write_again(lab: ClusterRig, operator: Operator) -> None:
+    """Group a promotes its slave, which lacks the last messages, and gives their offsets to new ones. Then the queue moves."""
+    lab.crash("a")
+    async with lab.connect("other") as mq, mq.producer() as producer:
+        await mq.admin.change_role(lab.address("a1"), "ASYNC_MASTER")
+        operator.masters["a"] = "a1"
+        for number in range(3):
+            await producer.send("S", f"new {number}", queue=QUEUE)
+        await operator.move("b")
+        await producer.send("S", "moved", queue=QUEUE)
+
+
+@pytest.mark.parametrize("broadcasting", [False, True])
+async def test_a_consumer_of_a_lost_history_goes_back_in_an_older_part(autojump_clock: MockClock, broadcasting: bool) -> None:
+    async with pair("b") as lab, lab.connect() as mq, mq.producer() as producer:
+        operator, net = await created(lab), lab.world.net
+        async with mq.consumer("S", group="g", from_where="first", broadcasting=broadcasting) as consumer:
+            await send(producer, 1)
+            await take(consumer, 1)
+            await trio.sleep(10)
+            net.cut("broker-a", "broker-a1")
+            await send(producer)
+            await take(consumer, 2)
+            for name in "a1", "b":
+                net.cut("client", f"broker-{name}")
+            await lose_and_write_again(lab, operator)
+            await trio.sleep(40)
+            net.heal()
+            got = [b""]
+            while got[-1] != b"moved":
+                got += [message.body for message in await take(consumer, 1)]
+        assert got[-4:] == [b"new 0", b"new 1", b"new 2", b"moved"]
+
+
+async def test_many_questions_about_cold_queues_are_all_answered(autojump_clock: MockClock) -> None:
+    async with running("a", "b") as lab:
+        operator, disk = await created(lab), lab.world.host("broker-a").disk
+        async with lab.connect() as mq, mq.producer() as producer:
+            await send(producer)
+        await trio.sleep(20)
+        for path in disk.paths():
+            disk.evict(path)
+        disk.latency = lambda op, path: 1.0 if op == "load" else 0.0
+        async with trio.open_nursery() as nursery:
+            for _ in range(64):
+                nursery.start_soon(lambda: operator.offset("a", Code.SEARCH_OFFSET_BY_TIMESTAMP, timestamp=1))
+
+
+async def test_the_end_that_a_remapping_reads_counts_unconfirmed_messages(autojump_clock: MockClock) -> None:
+    """The next part begins at least 5,000 above it, and one batch can be larger."""
+    async with running("a", "b") as lab, lab.connect() as mq, mq.producer() as producer:
+        operator, store = await created(lab), lab.brokers["a"].store
+        await send(producer, 1)
+        store.confirm_limit = store.max_phy  # as with a slow slave
+        await send(producer)
+        await operator.begin_move("b")
+        assert {stats.max_offset for stats in await mq.admin.topic_stats("S")} == {0, 3}
+
+
+async def test_a_broker_assigns_the_logical_queues(autojump_clock: MockClock) -> None:
+    async with running("a", "b") as lab:
+        operator = await created(lab)
+        await operator.move("b")
+        asked = {"topic": "S", "consumerGroup": "g", "clientId": "c", "strategyName": "AVG", "messageModel": "BROADCASTING"}
+        answer = await operator.ask("a", Code.QUERY_ASSIGNMENT, json.dumps(asked).encode())
+        found = [one["messageQueue"] for one in json.loads(answer.body)["messageQueueAssignments"]]
+        assert [(queue["brokerName"], queue["queueId"]) for queue in found] == [(QUEUE.broker_name, 0), (QUEUE.broker_name, 1)]
+
+
+async def test_a_reader_needs_his_rights_and_only_a_super_user_maps(autojump_clock: MockClock) -> None:
+    async with running("c") as lab:
+        for name in "ab":
+            await lab.start_broker(name, **SECURED)
+        operator = await created(lab, ROOT)
+        async with lab.connect(credentials=ROOT) as mq:
+            sent = await three_parts(operator, mq)
+        for name in "ab":
+            await member(lab, "alice", "Topic:S Sub", "Group:g Sub", broker=name)
+        async with lab.connect(credentials=user("alice")) as mq, mq.consumer("S", group="g") as consumer:
+            await (refused := await anext(consumer)).nack()
+            assert [message.offset for message in [refused, *await take(consumer, 6)][:6]] == sent
+        await member(lab, "eve", "Topic:S Create Update", "Group:g Sub")
+        for stranger in Operator(lab), Operator(lab, user("eve")):
+            assert (await stranger.tell("a")).code == DENIED
+            for code in Code.PULL_MESSAGE, Code.QUERY_CONSUMER_OFFSET, Code.GET_MIN_OFFSET:
+                for more in {}, {"lo": "false", "bname": "a"}:
+                    assert (await stranger.ask("a", code, **plain_pull(QUEUE, 10_000, 1) | {"consumerGroup": "g"} | more)).code == DENIED
+
+
+async def test_sql_and_the_window_for_duplicates_work_in_each_part(autojump_clock: MockClock) -> None:
+    async with running("c") as lab:
+        for name in "ab":
+            await lab.start_broker(name, enable_property_filter=True, duplicate_window_keys=1000)
+        operator = await created(lab)
+        for to in "ba":
+            for number in 0, 1, 1, 2:
+                fields = dict.fromkeys("defgh", "0") | {
+                    "a": "p",
+                    "b": "S",
+                    "c": "TBW102",
+                    "i": f"UNIQ_KEY\x01{to}{number}\x02n\x01{number}\x02",
+                }
+                last = operator.parts[0][-1]
+                answer = await operator.ask(last.bname, Code.SEND_MESSAGE_V2, b"m", **fields)
+                assert (answer.ext["queueId"], answer.ext["queueOffset"]) == ("0", str(last.logic_offset + number))
+            await operator.move(to)
+        async with lab.connect() as mq, mq.consumer("S", group="g", filter=trmq.Sql("n = 1")) as consumer:
+            assert [message.offset for message in await take(consumer, 2)] == [1, 10_001]
+
+
+@pytest.mark.slow
+async def test_no_message_is_lost_when_a_queue_moves_under_load_between_elections(autojump_clock: MockClock, seed: int) -> None:
+    async with running("b", seed=seed) as lab:
+        group, operator, acknowledged = Group(lab, "vote", 3, {}), Operator(lab), dict[bytes, int]()
+        for name in group.names:
+            await group.start(name)
+        operator.masters["a"] = await group.master()
+        await operator.publish("a", "b")
+
+        async def elect() -> None:
+            group.crash(former := operator.masters["a"], "power")
+            operator.masters["a"] = await group.master(but=former, within=60)
+            await group.start(former)
+            operator.remoting = Operator(lab).remoting  # mqadmin connects anew
+
+        async def load(producer: trmq.Producer) -> None:
+            for number in range(10_000):
+                with suppress(SendFailed):
+                    sent = await producer.send("S", body := b"%d" % number, queue=QUEUE)
+                    if sent.status is trmq.SendStatus.SEND_OK:
+                        acknowledged[body] = sent.offset
+                await trio.sleep(0.2)
+
+        async def more() -> None:
+            count = len(acknowledged)
+            await until(lambda: len(acknowledged) > count + 3, 120)
+
+        async with lab.connect() as mq, mq.producer() as producer, mq.consumer("S", group="live", from_where="first") as live:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(load, producer)
+                for to in "bab":
+                    for step in elect, lambda to=to: operator.begin_move(to), elect, operator.end_move:
+                        await step()
+                        await more()
+                nursery.cancel_scope.cancel()
+            async with mq.consumer("S", group="late", from_where="first") as late:
+                for consumer in live, late:
+                    missing = dict(acknowledged)
+                    while missing:
+                        (message,) = await take(consumer, 1)
+                        if missing.get(message.body) in (-1, message.offset):
+                            del missing[message.body]
