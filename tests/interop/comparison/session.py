@@ -70,6 +70,7 @@ class Session:
         not_now = f"{(time.localtime().tm_hour + 12) % 24:02}"  # only a command may delete files
         self.broker = self.group.add("broker", **manual, **LITE, timerWheelEnable="true", deleteWhen=not_now)
         self.slave = self.group.add("slave", **(manual | {"brokerId": 1, "brokerRole": "SLAVE"}))
+        self.second = self.group.add("second", **manual, brokerClusterName="Second", brokerName="broker-b")
         elected = {"brokerClusterName": "Elected", "brokerName": "broker-e"}
         self.one, self.two, self.three = (self.group.add(name, **elected) for name in ("one", "two", "three"))
         self.names = {"files": str(folder / "files")}
@@ -172,6 +173,17 @@ class Session:
         (message,) = self.java(do="received", member=group, count=1, seconds=WAIT_S)
         self.java(do="stop", member=group)
         return "popped" if "POP_CK" in message["properties"] else "pulled"
+
+    def start_second_group(self) -> None:
+        """The static topic also gets a message, which a remapping leaves in the older part."""
+        send(self.broker, "static", b"before")
+        self.run("topicStatus -t static", until="__syslo__global__ 0 0 1")
+        self.second.start_and_wait()
+        self.run("clusterList", until="broker-b")
+
+    def remove_second_group(self) -> None:
+        self.second.kill()
+        wait_for(lambda: "broker-b" not in self.run("clusterList"), "the name server has forgotten the group", WAIT_S)
 
     def start_elected(self) -> None:
         self.group.start_brokers([self.one, self.two])

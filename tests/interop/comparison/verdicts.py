@@ -59,7 +59,6 @@ ANSWER_ONLY = {
         "no topic is unused. If a broker starts with queues whose topic is not in its table, the systems differ: "
         "trmq adds the topic again and keeps the queues; on Apache this command removes them"
     ),
-    "remappingStaticTopic": "the cluster has one broker group, so no queue moves; `tests/interop/test_static_topic.py` moves some",
     "switchTimerEngine": "trmq has one engine, so there is nothing to switch: it accepts `-e F`, and refuses RocksDB",
     "triggerLiteDispatch": (
         "both brokers have dispatched the client's messages already. On trmq it resumes lite topics after a read error; "
