@@ -199,7 +199,6 @@ async def test_a_new_slave_keeps_chunks_whose_seal_has_not_come_yet(autojump_clo
     seal, go_on = writer.SnapshotWriter._seal, trio.Event()
 
     async def late(self: writer.SnapshotWriter, end: int) -> None:
-        await self._end_chunk()
         await go_on.wait()
         await seal(self, end)
 

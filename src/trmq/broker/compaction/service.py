@@ -39,6 +39,8 @@ logger = logging.getLogger("trmq.broker")
 A_STEP = 32
 """The number of seals or queues that one step reads."""
 COMPLAIN_S = 600.0
+RETRY_S = 60.0
+"""The pause after a failed snapshot. Each attempt reads the whole queue."""
 FAILURES = (CorruptRecord, DiskFull, MessageIllegal, msgspec.DecodeError, *UNUSABLE)
 
 
@@ -203,9 +205,8 @@ class Compaction:
             with scope:
                 while self._wanted and await self._seals_count():
                     wanted, self._wanted = self._wanted, 0
-                    for key, needed in (await self._needs()).items():
-                        if needed < wanted:
-                            await self._write(*key)
+                    if not all([await self._write(*key) for key, needed in (await self._needs()).items() if needed < wanted]):
+                        await trio.sleep(RETRY_S)
         finally:
             self._writing, self._wanted = None, 0
 
@@ -217,7 +218,8 @@ class Compaction:
             await self._flush()
         return readable
 
-    async def _write(self, topic: str, queue_id: int) -> None:
+    async def _write(self, topic: str, queue_id: int) -> bool:
+        """Returns False after a failure."""
         disk = self._store.disk
         try:
             await loaded(disk, partial(self._index, topic, queue_id))
@@ -229,6 +231,8 @@ class Compaction:
             pass
         except FAILURES as error:
             self._complain(f"queue {queue_id} of topic {topic} cannot be compacted, so no log file expires: {error}")
+            return False
+        return True
 
     def _complain(self, sentence: str) -> None:
         """Each round of retention may fail in the same way, for many queues."""

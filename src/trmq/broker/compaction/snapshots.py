@@ -38,8 +38,6 @@ class Seal(msgspec.Struct, frozen=True, rename="camel"):
     phy: int
     first_chunk: int
     end_chunk: int
-    size: int
-    """The bytes of its messages."""
 
 
 class Snapshot(NamedTuple):

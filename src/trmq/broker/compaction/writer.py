@@ -1,13 +1,14 @@
 """`SnapshotWriter`: appends a new snapshot of one queue. It merges the former snapshot with the later messages.
 
-The first pass finds the newest offset of each key among the later messages. The second pass copies. Sends go on meanwhile: their messages
-lie beyond the snapshot's end. After any failure the former snapshot still counts, because only the seal replaces it.
+The first pass finds the newest offset of each key among the later messages. The second pass checks and measures the chunks, and the third
+appends them: nothing removes the chunks of a failed attempt, and retention tries again and again. Sends go on meanwhile: their messages lie
+beyond the snapshot's end. After any failure the former snapshot still counts, because only the seal replaces it.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from hashlib import blake2b
 
@@ -20,8 +21,8 @@ from trmq.errors import CorruptRecord, DiskFull, OffsetOutOfRange
 from trmq.host import Held
 from trmq.log import Put, Queue
 from trmq.log.cold_reads import loaded
-from trmq.message import COMPACTED_TOPIC, KEYS, decode_properties
-from trmq.record import properties_of
+from trmq.message import COMPACTED_TOPIC, HOST_V6_SIZE, KEYS, decode_properties, encode_properties
+from trmq.record import properties_of, record_size
 from trmq.signals import Signal
 
 from .snapshots import CHUNKS, SEALS, Last, Seal, Snapshots, offset_of, time_of
@@ -30,12 +31,14 @@ logger = logging.getLogger("trmq.broker")
 
 CHUNK_BYTES = 32 << 10
 """A pull reads a whole chunk. A larger record gets a chunk of its own."""
-CHUNKS_AHEAD = 32
-"""The writer waits when so many chunks are not dispatched yet, so that it delays no send for long."""
+BYTES_AHEAD = 1 << 20
+"""The writer waits when so much of the log is not dispatched yet, so that it delays no send for long."""
 KEYS_MAX = 500_000
 """The snapshot ends early when the first pass has seen this many keys (about 70 MB). The next snapshot goes on from there."""
-UNITS_A_STEP = 32
-"""Each may need a read from the disk: see `LOADS_MAX`."""
+UNITS_A_STEP = 16
+"""Each may need two reads from the disk: see `LOADS_MAX`."""
+CHUNK_FRAME = record_size(0, len(COMPACTED_TOPIC), len(encode_properties(Last(0, 0).properties())), HOST_V6_SIZE, HOST_V6_SIZE)
+"""The most bytes that a chunk adds to its messages."""
 
 
 def _key(record: memoryview) -> bytes | None:
@@ -55,12 +58,10 @@ class SnapshotWriter:
     ) -> None:
         self._snapshots, self._store, self._queue = snapshots, snapshots.store, queue
         self._put, self._commit, self._dispatched = put, commit, dispatched
-        self._newest: dict[bytes | None, int] = {}
-        self._chunk: list[memoryview] = []
-        self._chunk_size = 0
+        self._newest: dict[bytes, int] = {}  # by ascending offset
         self._chunk_max = min(CHUNK_BYTES, self._store.log.segment_size // 8)
         self._first: Put | None = None
-        self._chunks = self._size = 0
+        self._chunks = self._needed = 0
 
     async def write(self, former: Seal | None) -> None:
         """Raises `DiskFull`, `CorruptRecord`, `MessageIllegal`, one of `UNUSABLE`, or `OffsetOutOfRange` if the topic is deleted."""
@@ -69,46 +70,65 @@ class SnapshotWriter:
         if start > covered:
             sentence = "compaction queue %d of topic %s lacks the offsets %d to %d: this broker's log began after them"
             logger.error(sentence, self._queue.queue_id, self._queue.topic, covered, start - 1)
-        end, size = await self._find_newest(start, index.max_offset)
-        chunks = range(0) if former is None else range(former.first_chunk, former.end_chunk)
-        self._check_room(size + (0 if former is None else former.size))
-        for chunk in chunks:
-            await trio.lowlevel.checkpoint()
-            for record in await loaded(self._store.disk, partial(self._snapshots.records, chunk)):
-                if _key(record) not in self._newest:
-                    await self._add(record)
-        offset = start
-        while offset < end:
-            for record in await self._read(offset, end):
-                if (key := _key(record)) is not None and self._newest[key] == offset:
-                    await self._add(record)
-                offset += 1
+        end = await self._find_newest(start, index.max_offset)
+        await self._each_chunk(former, self._measure)
+        self._check_room()
+        await self._each_chunk(former, self._append_chunk)
         await self._seal(end)
 
-    async def _find_newest(self, offset: int, end: int) -> tuple[int, int]:
-        """Returns the end of the snapshot, and an estimate of the bytes that the later messages add."""
-        size = 0
+    async def _find_newest(self, offset: int, end: int) -> int:
+        """Returns the end of the snapshot."""
         while offset < end and len(self._newest) < KEYS_MAX:
-            for record in await self._read(offset, end):
-                key = _key(record)
-                size += 0 if key in self._newest else len(record)
-                self._newest[key] = offset
+            for record in await self._read(range(offset, min(end, offset + UNITS_A_STEP))):
+                if (key := _key(record)) is not None:
+                    self._newest.pop(key, None)
+                    self._newest[key] = offset
                 offset += 1
-        return offset, size
+        return offset
 
-    def _check_room(self, size: int) -> None:
-        """An unfinished snapshot would only take the last space."""
-        free = self._store.disk.space(self._store.config.commit_log_path)[1]
-        if size > free:
-            raise DiskFull(f"its snapshot may need {size} bytes, and the disk has {free}; free some space")
+    async def _each_chunk(self, former: Seal | None, take: Callable[[list[memoryview]], Awaitable[None]]) -> None:
+        """Pass the records of each new chunk to `take`."""
+        chunk: list[memoryview] = []
+        size = 0
 
-    async def _read(self, offset: int, end: int) -> list[memoryview]:
-        """The next records of the queue, at least one."""
+        async def add(record: memoryview) -> None:
+            nonlocal chunk, size
+            if chunk and size + len(record) > self._chunk_max:
+                await take(chunk)
+                chunk, size = [], 0
+            chunk.append(memoryview(bytes(record)))  # a view would keep all that was read with it
+            size += len(record)
+
+        for number in () if former is None else range(former.first_chunk, former.end_chunk):
+            await trio.lowlevel.checkpoint()
+            for record in await loaded(self._store.disk, partial(self._snapshots.records, number)):
+                if not self._newest or _key(record) not in self._newest:
+                    await add(record)
+        offsets, done = list(self._newest.values()), 0
+        while done < len(offsets):
+            for record in await self._read(offsets[done : done + UNITS_A_STEP]):
+                await add(record)
+                done += 1
+        if chunk:
+            await take(chunk)
+
+    async def _measure(self, chunk: list[memoryview]) -> None:
+        size = sum(map(len, chunk)) + CHUNK_FRAME
+        self._store.log.must_fit(size)
+        self._needed += size
+
+    def _check_room(self) -> None:
+        total, free = self._store.disk.space(self._store.config.commit_log_path)
+        if total and self._needed > free:
+            raise DiskFull(f"its snapshot needs {self._needed} bytes, and the disk has {free}; free some space")
+
+    async def _read(self, offsets: Sequence[int]) -> list[memoryview]:
+        """The records at the first of these offsets, at least one."""
 
         def read() -> list[memoryview]:
             self._check_topic()
             records, size = [], 0
-            for at in range(offset, min(end, offset + UNITS_A_STEP)):
+            for at in offsets:
                 unit = unit_at(self._queue.index, at)
                 records.append(self._snapshots.record(unit.phy, unit.size))
                 if (size := size + unit.size) > CHUNK_BYTES:
@@ -122,27 +142,15 @@ class SnapshotWriter:
         if self._store.find_queue(self._queue.topic, self._queue.queue_id) is not self._queue:
             raise OffsetOutOfRange("its topic was deleted")
 
-    async def _add(self, record: memoryview) -> None:
-        if self._chunk_size + len(record) > self._chunk_max:
-            await self._end_chunk()
-        self._chunk.append(memoryview(bytes(record)))  # a view would keep all that was read with it
-        self._chunk_size += len(record)
-        self._size += len(record)
-
-    async def _end_chunk(self) -> None:
-        if not self._chunk:
-            return
-        last = Last(offset_of(self._chunk[-1]), time_of(self._chunk[-1]))
-        put = await self._append(CHUNKS, b"".join(self._chunk), last.properties())
-        self._chunk, self._chunk_size = [], 0
+    async def _append_chunk(self, chunk: list[memoryview]) -> None:
+        put = await self._append(CHUNKS, b"".join(chunk), Last(offset_of(chunk[-1]), time_of(chunk[-1])).properties())
         self._first, self._chunks = self._first or put, self._chunks + 1
-        while put.queue_offset - self._store.open_queue(COMPACTED_TOPIC, CHUNKS).index.max_offset >= CHUNKS_AHEAD:
+        while put.phy_offset + put.size - self._store.dispatched > BYTES_AHEAD:
             await self._dispatched.wait()
 
     async def _seal(self, end: int) -> None:
-        await self._end_chunk()
         phy, first = (self._store.max_phy, 0) if self._first is None else (self._first.phy_offset, self._first.queue_offset)
-        seal = Seal(self._queue.topic, self._queue.queue_id, end, phy, first, first + self._chunks, self._size)
+        seal = Seal(self._queue.topic, self._queue.queue_id, end, phy, first, first + self._chunks)
         await self._append(SEALS, msgspec.json.encode(seal), {})
 
     async def _append(self, queue_id: int, body: bytes, properties: dict[str, str]) -> Put:

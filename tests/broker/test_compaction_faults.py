@@ -1,0 +1,164 @@
+"""Compaction topics on a full or damaged disk, with absent slaves, and beside Apache's broker."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+import trio
+
+from broker.harness import BrokerRig, Client, running
+from broker.pair import pair
+from broker.test_compaction import SEGMENT, SMALL, create, expire, fill, read, send
+from trmq.broker.compaction import service, writer
+from trmq.broker.loading import COMPACTION_LOGS
+from trmq.broker.service import Broker
+from trmq.message import COMPACTED_TOPIC, KEYS
+from trmq.record import decode_records
+from trmq.sim.world import World
+from trmq.wire.codes import ResponseCode
+
+COUNT, SIZE = 100, 1500
+EXPIRING: dict[str, Any] = SMALL | {"file_reserved_time": 0, "delete_when": ";".join(f"{hour:02}" for hour in range(24))}
+
+
+async def set_all(client: Client, body: bytes, count: int = COUNT) -> None:
+    for key in range(count):
+        assert (await client.send("S", body, {KEYS: str(key)})).code == ResponseCode.SUCCESS
+
+
+async def values(client: Client) -> dict[str, bytes]:
+    found, offset = {}, 0
+    while (answer := await client.pull("S", offset)).code != ResponseCode.PULL_NOT_FOUND:
+        found |= {one.properties[KEYS]: one.body for one in decode_records(answer.body)}
+        offset = int(answer.ext["nextBeginOffset"])
+    return found
+
+
+async def rounds(broker: Broker, count: int) -> None:
+    for _ in range(count):
+        await broker.store_service.clean_expired(broker.now_ms(), at_once=True)
+        await trio.sleep(10)
+
+
+async def leave_free(lab: BrokerRig, size: int) -> None:
+    await trio.sleep(10)
+    lab.disk.capacity = lab.disk.used + size
+
+
+async def test_a_snapshot_that_fits_is_written_although_all_keys_have_changed(autojump_clock):
+    async with running(**SMALL, clean_file_forcibly_enable=False) as lab:
+        client = await lab.client()
+        await create(client)
+        await set_all(client, b"a" * SIZE)
+        await expire(client, lab.broker)
+        await set_all(client, b"b" * SIZE)
+        end = lab.broker.store.max_phy
+        await leave_free(lab, COUNT * SIZE * 2)
+        await rounds(lab.broker, 12)
+        assert lab.broker.store.min_phy > end - SEGMENT
+        assert await values(await lab.client()) == {str(key): b"b" * SIZE for key in range(COUNT)}
+
+
+async def test_a_snapshot_that_does_not_fit_waits_for_space(autojump_clock, caplog):
+    async with running(**SMALL) as lab:
+        client, store = await lab.client(), lab.broker.store
+        await create(client)
+        await set_all(client, b"a")
+        await set_all(client, b"b" * SIZE)
+        end = store.max_phy
+        await leave_free(lab, COUNT * SIZE // 2)
+        await rounds(lab.broker, 3)
+        assert (store.min_phy, store.max_phy) == (0, end)
+        assert "free some space" in caplog.text
+        lab.disk.capacity = None
+        await rounds(lab.broker, 8)
+        assert store.min_phy
+        assert await values(await lab.client()) == {str(key): b"b" * SIZE for key in range(COUNT)}
+
+
+@pytest.mark.parametrize("fault", ["damaged chunk", "too large for a chunk"])
+async def test_a_snapshot_that_cannot_end_does_not_fill_the_disk(autojump_clock, caplog, fault):
+    async with running(**SMALL | {"max_message_size": SEGMENT}) as lab:
+        client, store = await lab.client(), lab.broker.store
+        await create(client)
+        await set_all(client, bytes(SIZE), 5)
+        if fault == "damaged chunk":
+            await expire(client, lab.broker)
+            chunks = store.queue(COMPACTED_TOPIC, 0)
+            assert chunks is not None
+            at = chunks.end_phy - SIZE // 2
+            lab.disk.flip(f"commitlog/{at - at % SEGMENT:020}", at % SEGMENT)
+        else:
+            assert (await client.send("S", bytes(SEGMENT - 300), {KEYS: "large"})).code == ResponseCode.SUCCESS
+        await fill(client)
+        end = store.max_phy
+        await rounds(lab.broker, 10)
+        assert "cannot be compacted" in caplog.text
+        assert store.max_phy == end
+
+
+async def test_large_messages_do_not_pile_up_before_a_send(autojump_clock):
+    body = bytes(writer.BYTES_AHEAD // 5)
+    async with pair(slave={"mapped_file_size_commit_log": 1 << 20}) as made:
+        client, master = await made.client(), made.lab.brokers["a"]
+        await trio.sleep(10)
+        await create(client)
+        await set_all(client, body, 15)
+        made.lab.world.host("broker-a1").pause()
+        await master.store_service.flush()
+        await master.store_service.clean_expired(master.now_ms(), at_once=True)
+        await trio.sleep(1)
+        ahead = master.store.max_phy - master.store.confirm
+        made.lab.world.host("broker-a1").resume()
+        assert len(body) < ahead < 2 * writer.BYTES_AHEAD
+
+
+async def test_a_slave_that_was_away_too_long_keeps_its_keys_and_gets_all_after_a_resync(autojump_clock, caplog):
+    slave = EXPIRING | {"slave_read_enable": True}
+    async with pair(broker_role="ASYNC_MASTER", slave=slave, **SMALL) as made:
+        client, world = await made.client(), made.lab.world
+        await create(client)
+        await send(client, "aab")
+        await fill(client)
+        await trio.sleep(10)
+        world.host("broker-a1").crash("kill")
+        await send(client, "bc")
+        await expire(client, made.lab.brokers["a"])
+        await made.slave(**slave)
+        await trio.sleep(60)
+        assert "the records between have expired" in caplog.text
+        assert await read(await made.client("a1")) == "0a 1a 2b"
+        world.host("broker-a1").crash("disk")
+        await made.slave(**slave)
+        await trio.sleep(60)
+        assert await read(await made.client("a1", "other client")) == "1a 3b 4c"
+
+
+async def test_a_slave_warns_if_its_master_writes_no_snapshot(autojump_clock, caplog, monkeypatch):
+    monkeypatch.setattr(service, "COMPLAIN_S", 60.0)
+    async with pair(broker_role="ASYNC_MASTER", slave=EXPIRING, **SMALL) as made:
+        client, slave = await made.client(), made.lab.brokers["a1"]
+        await create(client)
+        await send(client, "aab")
+        await fill(client)
+        await trio.sleep(50)
+        assert "until the master has compacted them" not in caplog.text
+        await trio.sleep(50)
+        assert caplog.text.count("until the master has compacted them") == 1
+        assert not slave.store.min_phy
+        await expire(client, made.lab.brokers["a"])
+        await trio.sleep(30)
+        assert slave.store.min_phy
+
+
+async def test_a_start_warns_of_apaches_copies_once_the_log_lacks_messages(autojump_clock, caplog):
+    world = World(7)
+    world.host("broker").disk.open(f"{COMPACTION_LOGS}/prices/0/{0:020}", 10).close()
+    async with running(world, **SMALL) as lab:
+        await fill(await lab.client())
+        await trio.sleep(1)
+        await rounds(lab.broker, 1)
+    assert "does not read" not in caplog.text
+    async with running(world, **SMALL):
+        assert "the compaction topics prices lack" in caplog.text
