@@ -8,6 +8,8 @@ from typing import Protocol
 
 import trio
 
+from trmq.log import Store
+
 
 class MasterWork(Protocol):
     """A feature adds one to `BrokerState.master_work`. The master's role runs it, once for each round."""
@@ -46,3 +48,13 @@ class Stoppable:
         self.stop()
         if self._ended is not None:
             await self._ended.wait()
+
+
+@contextmanager
+def beyond_the_disk_limit(store: Store) -> Iterator[None]:
+    """Append although the disk is too full for sends. Do not await inside."""
+    refusal, store.refuse_writes = store.refuse_writes, None
+    try:
+        yield
+    finally:
+        store.refuse_writes = refusal

@@ -16,6 +16,7 @@ import msgspec
 import trio
 
 from trmq.broker.detours import Draft
+from trmq.broker.master_work import beyond_the_disk_limit
 from trmq.broker.queue_cursor import unit_at
 from trmq.errors import CorruptRecord, DiskFull, OffsetOutOfRange
 from trmq.host import Held
@@ -155,18 +156,15 @@ class SnapshotWriter:
 
     async def _append(self, queue_id: int, body: bytes, properties: dict[str, str]) -> Put:
         """The disk's limit for sends does not apply: only a snapshot lets retention free space."""
-        store = self._store
         while True:
             await trio.lowlevel.checkpoint()
             self._check_topic()
-            refusal, store.refuse_writes = store.refuse_writes, None
             try:
-                put = self._put(Draft(COMPACTED_TOPIC, queue_id, body, properties, again=True))
+                with beyond_the_disk_limit(self._store):
+                    put = self._put(Draft(COMPACTED_TOPIC, queue_id, body, properties, again=True))
                 break
             except Held as held:
                 over = held.over
-            finally:
-                store.refuse_writes = refusal
             await over()
         await self._commit()
         return put

@@ -10,6 +10,7 @@ import trio
 from trmq.broker.detours import Draft
 from trmq.broker.loading import prepare_master_tables
 from trmq.broker.master_role import MasterRole
+from trmq.broker.master_work import beyond_the_disk_limit
 from trmq.broker.state import BrokerState
 from trmq.errors import DiskFull
 from trmq.host import Held
@@ -117,14 +118,11 @@ class ElectedMaster(MasterRole):
     def _append_first_record(self) -> Held | None:
         """Returns what to wait for if the log is busy. The disk's limit for sends does not apply: without this record, consumers could not
         read what the group has."""
-        store = self._broker.store
-        refusal, store.refuse_writes = store.refuse_writes, None
         try:
-            self._broker.put(Draft(self._reader.topic, 0, b"epoch %d" % self._failover.serving.epoch, {}))
+            with beyond_the_disk_limit(self._broker.store):
+                self._broker.put(Draft(self._reader.topic, 0, b"epoch %d" % self._failover.serving.epoch, {}))
         except Held as held:
             return held
-        finally:
-            store.refuse_writes = refusal
         return None
 
     async def _until_stalled(self) -> None:
