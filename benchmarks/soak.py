@@ -27,6 +27,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import trio
 import trustme
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -35,11 +36,14 @@ sys.path[:0] = PATHS
 
 from compare import resident  # noqa: E402
 from soak_judge import Judge, Sample, growth  # noqa: E402
-from soak_load import LIMITED, LITE, RATES, TOPICS, USER  # noqa: E402
+from soak_load import LIMITED, LITE, RATES, SPECIAL, STATIC, TOPICS, USER  # noqa: E402
 
 import trmq.sync  # noqa: E402
 from interop.cluster import Broker, ServerProcess  # noqa: E402
 from interop.elections import Voting  # noqa: E402
+from trmq.wire.bodies import encode_body  # noqa: E402
+from trmq.wire.bodies.mapping import Part, QueueMapping  # noqa: E402
+from trmq.wire.codes import RequestCode  # noqa: E402
 
 WATCHED = """
 import collections, importlib, json, os, signal, sys, trio
@@ -102,8 +106,7 @@ class Soak:
     def run(self, minutes: int) -> None:
         for node in self.group.name_servers + self.group.brokers:
             node.start()
-        root, tls = trmq.Credentials("root", "the secret of root"), trmq.Tls(trust=str(self.folder / "ca.pem"))
-        with trmq.sync.connect(self.group.name_server, credentials=root, tls=tls) as mq:
+        with trmq.sync.connect(self.group.name_server, **self.as_root()) as mq:
             self.admin = mq.admin
             self.make_master(self.survivor)
             self.until("the topics and the user are created", self.create)
@@ -115,7 +118,23 @@ class Soak:
                 self.round(min(60, left))
         self.drain()
 
+    def as_root(self) -> dict[str, Any]:
+        return {"credentials": trmq.Credentials("root", "the secret of root"), "tls": trmq.Tls(trust=str(self.folder / "ca.pem"))}
+
+    async def create_static_topic(self) -> None:
+        """The request of `mqadmin updateStaticTopic`, which the library does not have."""
+        async with trmq.connect(self.group.name_server, **self.as_root()) as mq:
+            (master,) = await mq.admin.masters()
+            parts = {number: [Part(master.broker_name, queue_id=1 - number)] for number in range(2)}
+            body = encode_body(QueueMapping(STATIC, master.broker_name, total_queues=2, epoch=1, hosted_queues=parts))
+            shape = {"readQueueNums": "2", "writeQueueNums": "2", "perm": "6", "topicFilterType": "SINGLE_TAG", "order": "false"}
+            fields = {"topic": STATIC, "defaultTopic": "TBW102"} | shape
+            await mq.admin._instance.ask(master.address, RequestCode.UPDATE_AND_CREATE_STATIC_TOPIC, fields, body)
+
     def create(self) -> bool:
+        trio.run(self.create_static_topic)
+        for name, attributes in SPECIAL.values():
+            self.admin.create_topic(name, queues=2, attributes=attributes)
         for name in TOPICS:
             self.admin.create_topic(name, queues=2)
         for name, attributes in LITE.items():

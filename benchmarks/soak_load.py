@@ -42,14 +42,20 @@ RATES = {
     "pop orderly": 5,
     "lite": 3,
     "lite session": 3,
+    "static topic": 3,
+    "batch topic": 2,
+    "compaction topic": 2,
 }
 """Calls a second for each kind of message."""
 TOPICS = ("plain", "timers", "transactions", "jobs", "steps", "ledger", "filtered", "requests", "failing")
 """Each has a group of the same name. So have the parents of lite topics."""
+STATIC = "accounts"
+SPECIAL = {"batch topic": ("readings", {"queue.type": "BatchCQ"}), "compaction topic": ("prices", {"cleanup.policy": "COMPACTION"})}
+"""Kind -> its topic, and the topic's attributes."""
 LITE = {"chat": {}, "sessions": {"+lite.sub.wildcard": "true"}}
 LIMITED = ("failing", "jobs")
 """The groups that make dead letters."""
-ORDERED = {"orderly": "ledger", "pop orderly": "steps", "lite": "chat", "lite session": "sessions"}
+ORDERED = {"orderly": "ledger", "pop orderly": "steps", "lite": "chat", "lite session": "sessions", "static topic": STATIC}
 LANES = ("a", "b", "c")
 USER = ("soak", "the soak's secret")
 Opener = Callable[[], AbstractAsyncContextManager[Any]]
@@ -153,6 +159,8 @@ class Load:
         elif kind == "filtered":
             properties = self.random.choice(({"region": "us", "cents": "500"}, {"region": "eu", "cents": "100"}, {"region": "eu"}))
             await self.send(kind, "filtered", {"banned": "filtered out"}, properties=properties)
+        elif kind in SPECIAL:
+            await self.send(kind, SPECIAL[kind][0], {}, keys=[f"k{self.random.randrange(100)}"])
         else:
             topic = "jobs" if kind.startswith("pop") else "plain" if kind == "plain" else "failing"
             await self.send(kind, topic, {}, tag="t", keys=[f"k{self.random.getrandbits(32)}"])
@@ -203,7 +211,8 @@ class Load:
 
         return {
             **{group: pull(group) for group in ("plain", "timers", "transactions", "requests", "failing")},
-            "ledger": pull("ledger", orderly=True),
+            **{group: pull(group) for group, _ in SPECIAL.values()},
+            **{group: pull(group, orderly=True) for group in ("ledger", STATIC)},
             "filtered": pull("filtered", filter=trmq.Sql("region IN ('eu', 'uk') AND cents > 100")),
             "dead": pull("dead", [f"%DLQ%{group}" for group in LIMITED]),
             "jobs": lambda: mq.simple_consumer("jobs", group="jobs", invisible=5, from_where="first", batch=8),
