@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import itertools
 import tracemalloc
 
 import pytest
@@ -18,6 +19,7 @@ from trmq.record import encode_record
 from trmq.replica.transfer import PeerRefused, SlaveEnd, encode_header
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import encode_response
+from trmq.wire.headers.replica import JoinResponse
 
 
 def as_apaches(master: Broker) -> None:
@@ -203,3 +205,19 @@ async def test_a_master_that_leaves_waits_for_a_write_that_ends_during_the_hand_
         await master.change_role("SLAVE", 2)
         await trio.sleep(1)
         assert slave.store.max_phy == master.store.max_phy > 300_000
+
+
+async def test_a_false_master_that_asks_for_ever_shorter_tails_does_not_stop_the_slave(autojump_clock: MockClock) -> None:
+    async with pair(slaves=0) as two:
+        master, asked = two.lab.brokers["a"], itertools.count(1)
+        honest = master.handlers[RequestCode.TRMQ_JOIN]
+
+        def join(broker, conn, command):
+            if (number := next(asked)) > 1200:
+                return honest(broker, conn, command)
+            return encode_response(command, OK, JoinResponse("shorter tail", 0, number, number))
+
+        master.handlers = master.handlers | {RequestCode.TRMQ_JOIN: join}
+        await two.slave()
+        await trio.sleep(30)
+        assert (await put(await two.client(), b"first")).code == OK

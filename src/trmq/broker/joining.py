@@ -64,7 +64,7 @@ class Joining:
     async def _is_copy(self) -> bool:
         if self.apache:
             return await ApacheMaster(self.client, self.master).continues(self.rules.records)
-        answer = await self._ask_to_join(0)
+        answer = await self._ask_to_join()
         return answer.code == ResponseCode.SUCCESS and answer.header(JoinResponse).verdict == "follow"
 
     async def find(self) -> MasterAddress:
@@ -76,7 +76,7 @@ class Joining:
             await broker.store_service.flush()
         try:
             conn = await self.client.connection(self.master, timeout=ASK_S)
-            answer = await self._ask_to_join(0)
+            answer = await self._ask_to_join()
         except (ConnectionLost, RequestTimeout) as error:
             broker.registration.refresh()
             if not registered and (not broker.config.dials_tls or parse_address(ha)[0] in broker.config.ha_trusted_ips):
@@ -119,15 +119,16 @@ class Joining:
         self.parted_at, self.master_end = told.parted_at, told.max_offset
         return MasterAddress(parse_address(ha), self.master, token=told.token)
 
-    async def _ask_to_join(self, since: int) -> Command:
-        """Send JOIN and return the master's answer. The digest covers no byte before `since`."""
-        join = await loaded(self._broker.host.disk, partial(self._request, since))
-        answer = await self.client.request(self.master, RequestCode.TRMQ_JOIN, join, timeout=ASK_S)
-        if answer.code == ResponseCode.SUCCESS:
-            told = answer.header(JoinResponse)
-            if told.verdict == "shorter tail" and told.min_offset > since:  # its log begins later
-                return await self._ask_to_join(told.min_offset)
-        return answer
+    async def _ask_to_join(self) -> Command:
+        """Send JOIN and return the master's answer. If its log begins later, ask again with a digest of no byte before that."""
+        since = 0
+        while True:
+            join = await loaded(self._broker.host.disk, partial(self._request, since))
+            answer = await self.client.request(self.master, RequestCode.TRMQ_JOIN, join, timeout=ASK_S)
+            told = answer.header(JoinResponse) if answer.code == ResponseCode.SUCCESS else None
+            if told is None or told.verdict != "shorter tail" or told.min_offset <= since:
+                return answer
+            since = told.min_offset
 
     def _unchecked_master(self, ha: str) -> MasterAddress:
         """Follow a master of which only the HA port is known. The slave can neither compare logs nor copy tables."""

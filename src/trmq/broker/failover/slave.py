@@ -60,7 +60,7 @@ class ElectedJoining(Joining):
             conn = await self.client.connection(self.master, timeout=ASK_S)
             self._asked = conn, mandate.epoch
             self._common = await self._common_end() if self._broker.store.max_phy else None
-            answer = await self._ask_to_join(0)
+            answer = await self._ask_to_join()
             self.apache = answer.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED
             if self.apache:
                 master = await self._elected_apache_master()
