@@ -6,6 +6,7 @@ import pytest
 from trio.testing import MockClock
 
 from broker.harness import running
+from broker.popping import ack, change, pop
 from broker.secured import DENIED, ROOT, SECURED, create, grant, member, signing
 from trmq.message import TRACE_TOPIC
 from trmq.wire.codes import RequestCode
@@ -80,3 +81,19 @@ async def test_a_deny_that_would_deny_nothing_is_refused(resource: str, advice: 
         assert answer.code == DENIED
         assert advice in answer.remark
         assert (await grant(root, "shop", resource, "All")).code == 0, "policies that are copied from Apache have such entries"
+
+
+async def test_the_rights_for_a_pop_are_enough_to_settle_a_retry_that_apache_left(autojump_clock: MockClock) -> None:
+    """Its topic has the name of the retry topic of the group g_T, whose messages stay closed."""
+    async with running(**SECURED) as lab:
+        root, shop = await signing(lab, ROOT), await member(lab, "shop", "Topic:T Sub", "Group:g Sub")
+        await root.send("%RETRY%g_T", b"5")
+        lab.broker.topics.create("T", 4)
+        back = {"offset": "0", "group": "g", "delayLevel": "-1"}
+        assert (await shop.ask(RequestCode.CONSUMER_SEND_MSG_BACK, back)).code == DENIED
+        lab.broker.offsets.commit("g", "%RETRY%g_T", 0, 0)
+        (left,) = await pop(shop)
+        assert await ack(await member(lab, "other", "Topic:T Sub", "Group:h Sub"), left) == DENIED
+        assert await ack(shop, await change(shop, left, 1000)) == 0
+        assert (await shop.ask(RequestCode.CONSUMER_SEND_MSG_BACK, back)).code == 0
+        assert (await shop.pull("%RETRY%g_T")).code == DENIED

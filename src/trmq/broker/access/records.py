@@ -11,6 +11,7 @@ from trmq.message import CHECK_MAX_TOPIC, HALF_TOPIC, REAL_TOPIC
 from trmq.record import decode_record
 from trmq.remoting import Connection
 from trmq.wire.command import Command
+from trmq.wire.pop import asked_topic
 
 from .policy import is_internal
 
@@ -18,8 +19,12 @@ UNCOMMITTED = HALF_TOPIC, CHECK_MAX_TOPIC
 """Their messages may never reach their real topic, so a right on that topic does not open them."""
 
 
-def permitted_record(broker: BrokerState, conn: Connection, command: Command, offset: int, *actions: str) -> memoryview | None:
-    """`store.record(offset)`. Raises `RemoteProtocolError` unless the request's user has one of `actions` on the message's topic."""
+def permitted_record(
+    broker: BrokerState, conn: Connection, command: Command, offset: int, *actions: str, group: str = ""
+) -> memoryview | None:
+    """`store.record(offset)`. Raises `RemoteProtocolError` unless the request's user has one of `actions` on the message's topic.
+
+    If `group` pops the message from Apache's `%RETRY%GROUP_TOPIC`, it counts as one of TOPIC."""
     view, guard = broker.store.record(offset), broker.guard
     if view is None or not guard.limits(command):
         return view
@@ -32,5 +37,7 @@ def permitted_record(broker: BrokerState, conn: Connection, command: Command, of
     topic = message.topic
     if is_internal(topic) and topic not in UNCOMMITTED:
         topic = message.properties.get(REAL_TOPIC, topic)
+    elif group and broker.offsets.queues_of(group, topic):  # else it may be the retry topic of another group
+        topic = asked_topic(topic, group)
     guard.check_topic(conn, command, topic, *actions)
     return view

@@ -23,7 +23,7 @@ from trmq.wire.bodies import client
 from trmq.wire.bodies.group import SubscriptionGroupConfig, SubscriptionGroupList
 from trmq.wire.bodies.route import CreateTopicListBody
 from trmq.wire.lite import LiteSubscriptions
-from trmq.wire.pop import BatchAckBody
+from trmq.wire.pop import BatchAckBody, asked_topic
 
 from .policy import SUPER, Need, on_group, on_topic
 
@@ -47,6 +47,8 @@ FIELDS = {
     **dict.fromkeys(("topic", "topic_list", "parent_topic"), on_topic),
     **dict.fromkeys(("group", "group_name", "consumer_group", "src_group", "dest_group", "compare_group"), on_group),
 }
+OF_A_POP = ("ACK_MESSAGE", "CHANGE_MESSAGE_INVISIBLETIME")
+"""These may name Apache's `%RETRY%GROUP_TOPIC`. They change only that group's progress, so the rights for the pop are enough."""
 TOPIC_SPELLINGS = ("topic", "Topic")
 """Handlers accept these from old clients, in place of a header's own name for its required topic."""
 NOTHING_NAMED = "UNREGISTER_CLIENT VIEW_MESSAGE_BY_ID END_TRANSACTION RESUME_CHECK_HALF_MESSAGE"
@@ -131,8 +133,15 @@ def rule_of(request: Request, cluster: str) -> Rule:
         kind, named = IN_BODY[name]
         return Rule(lambda body: (need(actions, one) for need, one in named(body)), kind)
     if name in IN_HEADER.split() and request.header is not None:
-        return Rule(partial(_from_header, actions, list(_fields(request.header))))
+        needs = partial(_from_header, actions, list(_fields(request.header)))
+        return Rule((lambda fields: needs(_as_popped(fields))) if name in OF_A_POP else needs)
     return ONLY_SUPER
+
+
+def _as_popped(fields: Mapping[str, str]) -> Mapping[str, str]:
+    topic = fields.get("topic", "")
+    asked = asked_topic(topic, fields.get("consumerGroup", ""))
+    return fields if asked == topic else {**fields, "topic": asked}
 
 
 class _Field(NamedTuple):

@@ -82,7 +82,7 @@ def _take_back(broker: BrokerState, conn: Connection, command: Command, *, at_on
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     broker.replication.check()
     _create_retry_topic(broker, header, group.retry_queue_nums)
-    view = read_nowait(broker.host.disk, lambda: permitted_record(broker, conn, command, header.offset, "Sub"))
+    view = read_nowait(broker.host.disk, lambda: permitted_record(broker, conn, command, header.offset, "Sub", group=header.group))
     if view is None:
         raise RemoteProtocolError(f"look message by offset failed, {header.offset}", ResponseCode.SYSTEM_ERROR)
     message = decode_record(view)
