@@ -89,7 +89,7 @@ QUERY_CONSUME_QUEUE                      QueryConsumeQueue           query.query
 
 UPDATE_AND_CREATE_TOPIC                  CreateTopic                 topic.update_topic                master both Create:topic   steps
 UPDATE_AND_CREATE_TOPIC_LIST             -                           topic.update_topics               master both Create:topic   steps
-UPDATE_AND_CREATE_STATIC_TOPIC           CreateTopic                 static_topic.update_static_topic  master both Create:topic   steps
+UPDATE_AND_CREATE_STATIC_TOPIC           CreateTopic                 static_topic.update_static_topic  master both Create:super   steps
 DELETE_TOPIC_IN_BROKER                   DeleteTopic                 topic.delete_topic                master both Delete:topic   table
 GET_ALL_TOPIC_CONFIG                     GetAllTopicConfig           topic.all_topics                  any    both List:topic     table
 GET_TOPIC_CONFIG                         GetTopicConfig              topic.topic_config                any    both Get:topic      steps
