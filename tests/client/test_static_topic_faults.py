@@ -16,7 +16,10 @@ from client.static_rig import QUEUE, Operator, created, send, three_parts
 from failover.group import Group, until
 from trmq.client.pull_source import plain_pull
 from trmq.errors import SendFailed
+from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode as Code
+from trmq.wire.codes import ResponseCode
+from trmq.wire.command import encode_response
 
 
 async def test_a_former_master_that_lags_as_a_slave_does_not_end_a_part(autojump_clock: MockClock) -> None:
@@ -193,3 +196,62 @@ async def test_no_message_is_lost_when_a_queue_moves_under_load_between_election
                         (message,) = await take(consumer, 1)
                         if missing.get(message.body) in (-1, message.offset):
                             del missing[message.body]
+
+
+async def test_a_cut_batch_is_not_completed_in_a_part_that_consumers_have_left(autojump_clock: MockClock, seed: int) -> None:
+    """The log ends with the batch "x, y", as if an election had cut "x, y, z". The retry goes to the other queue."""
+    async with running("b", seed=seed) as lab:
+        group, operator = Group(lab, "vote", 3, {"duplicate_window_keys": 1000}), Operator(lab)
+        for name in group.names:
+            await group.start(name)
+
+        async def batch(queue_id: int, keys: str) -> None:
+            body = encode_batch([(0, key.encode(), f"UNIQ_KEY\x01{key}\x02".encode()) for key in keys])
+            fields = dict.fromkeys("dfgh", "0") | {"a": "p", "b": "S", "c": "TBW102", "e": queue_id}
+            assert (await operator.ask("a", Code.SEND_BATCH_MESSAGE, body, **fields)).code == 0
+
+        old = operator.masters["a"] = await group.master()
+        await operator.publish("a", "b")
+        await batch(0, "xy")
+        group.crash(old)
+        operator.masters["a"] = await group.master(but=old, within=60)
+        await operator.move("b")
+        await batch(1, "xyz")
+        ends = [
+            await operator.offset("a", Code.GET_MAX_OFFSET, queueId=operator.parts[number][0].queue_id, lo="false") for number in (0, 1)
+        ]
+        assert ends == [2, 3]
+
+
+async def test_a_retry_in_the_group_does_not_follow_a_queue_after_an_unknown_outcome(autojump_clock: MockClock) -> None:
+    """P-ONCE-3. The new leader could not recognise the retry."""
+    async with running("a", "b") as lab, lab.connect() as mq, mq.producer(retry_in_group=20) as producer:
+        operator, net = await created(lab), lab.world.net
+        await send(producer, 1)
+
+        async def move() -> None:
+            await trio.sleep(4)
+            await operator.move("b")
+            await trio.sleep(5)
+            net.heal()
+
+        net.cut("client", "broker-a")
+        lab.nursery.start_soon(move)
+        with pytest.raises(SendFailed) as failed:
+            await send(producer, 1)
+        assert failed.value.unknown
+        assert await send(producer, 1) == [10_000]
+
+
+async def test_a_retry_in_the_group_follows_a_queue_after_refusals(autojump_clock: MockClock) -> None:
+    async with running("a", "b") as lab, lab.connect() as mq, mq.producer(retry_in_group=20) as producer:
+        operator, handlers = await created(lab), lab.brokers["a"].handlers
+        await send(producer, 1)
+        codes = [ResponseCode.NOT_LEADER_FOR_QUEUE, ResponseCode.SYSTEM_BUSY]
+        handlers[Code.SEND_MESSAGE_V2] = lambda broker, conn, command: encode_response(command, codes.pop() if codes[1:] else codes[0])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send, producer, 1)
+            await until(lambda: len(codes) == 1, 5)
+            await trio.sleep(2)
+            await operator.move("b")
+        assert await operator.offset("b", Code.GET_MAX_OFFSET) == 10_001

@@ -4,7 +4,8 @@ Only that group can tell whether it has the message, and only with a window (dup
 queue until the group's master answers. It waits while the group has no master, and while the old master refuses. These tries do not count
 for `retries`, and their time does not count for `timeout`.
 
-A send that certainly stored nothing goes to other groups as usual. It stays at the last one when its tries are used up.
+A send that certainly stored nothing goes to other groups as usual. It stays at the last one when its tries are used up. Only such a send
+follows a static topic's queue to its new leader.
 
 Source: ref:design#D6. Upholds P-ONCE-3.
 """
@@ -16,6 +17,7 @@ import trio
 
 from trmq.errors import ConfigError, RemoteRefused
 from trmq.message import MessageQueue
+from trmq.wire.codes import ResponseCode
 
 from .failover import SendTries
 from .messages import SendStatus
@@ -54,13 +56,15 @@ class GroupSender(Sender):
     def _is_decided(self, send: Send) -> bool:
         if send.stored is not None and (send.stored.status is SendStatus.SEND_OK or not self.retry_not_ok):
             return True
-        return isinstance(send.problem, RemoteRefused) and judge_send(send.problem.code) is Verdict.REFUSED
+        code = send.problem.code if isinstance(send.problem, RemoteRefused) else None
+        return code is not None and code != ResponseCode.NOT_LEADER_FOR_QUEUE and judge_send(code) is Verdict.REFUSED
 
     async def _stay(self, send: Send, queue: MessageQueue, until: float) -> None:
         """Repeat the send at `queue`. Each try is a send to a fixed queue, and its outcome becomes that of `send`."""
         pause = PAUSE_FIRST_S
         while (now := trio.current_time()) < until and not self._is_decided(send):
-            if (address := self._master(queue)) is not None:
+            address, moved = self._master(queue), self.instance.home(queue) != queue.broker_name
+            if address is not None and not (moved and send.tries.unknown):
                 once = attrs.evolve(send, queue=queue, fixed_queue=True, tries=SendTries(0), deadline=min(until, now + self.timeout))
                 once.tries.unknown = send.tries.unknown
                 if (slot := await self._find_slot(once, now)) is not None:

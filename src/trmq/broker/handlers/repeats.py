@@ -166,6 +166,8 @@ def _can_go_on(broker: BrokerState, last: StoredMessage, asked_queue: int) -> bo
     config = broker.topics.get(last.topic)
     if config is None or last.queue_id >= config.read_queue_nums or last.sys_flag & TRANSACTION_MASK:
         return False
+    if (mapping := broker.topics.mappings.get(last.topic)) is not None and last.queue_id not in mapping.led().values():
+        return False  # the queue has moved, and consumers may have left this part
     if last.queue_id != asked_queue and not _ends_epoch(broker, last):
         return False
     end = broker.store.open_queue_nowait(last.topic, last.queue_id).next_offset
