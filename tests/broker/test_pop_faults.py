@@ -225,3 +225,15 @@ async def test_an_ack_that_the_slave_has_not_confirmed_is_no_success(autojump_cl
         assert await ack(client, one) == 1
         monkeypatch.undo()
         assert await ack(client, one) == 0
+
+
+async def test_a_damaged_log_offset_in_a_spent_message_does_not_stop_the_broker(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        lab.broker.groups.update(SubscriptionGroupConfig("g", retry_max_times=0))
+        client = await lab.client()
+        await fill(client, 1)
+        (one,) = await pop(client, invisibleTime=500)
+        lab.disk.flip(f"commitlog/{0:020d}", one.message.phy_offset + 28, 7)  # the sign of that field
+        lab.broker.store.log.blocks.clear()
+        await trio.sleep(2)
+        assert (await client.pull("%DLQ%g")).ext["maxOffset"] == "1"

@@ -132,3 +132,19 @@ async def test_a_damaged_size_in_a_unit_causes_no_large_read(autojump_clock: Moc
         monkeypatch.setattr(SimFile, "read_at", counted)
         assert queue.messages(range(1), BATCH_BYTES) == []
         assert sum(sizes) <= BATCH_BYTES
+
+
+async def test_a_damaged_delay_level_in_a_timer_does_not_stop_the_broker(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        await later(await lab.client(), 5, DELAY="0")
+        log = bytes(lab.broker.store.log.read(0, lab.broker.store.max_phy) or b"")
+        lab.disk.flip(LOG, log.index(b"DELAY\x010") + 6, 6)
+        assert await after(lab.broker, 6) == [b"x"]
+
+
+async def test_a_unit_with_an_impossible_time_does_not_stop_the_broker(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    sound = TimerQueue.units
+    monkeypatch.setattr(TimerQueue, "units", lambda *given: [(phy, size, code | 1 << 56) for phy, size, code in sound(*given)])
+    async with running() as lab:
+        await later(await lab.client(), 5)
+        assert [await after(lab.broker, 4), await after(lab.broker, 2)] == [[], [b"x"]]

@@ -21,6 +21,8 @@ from trmq.wire.headers.send import EndTransaction, ResumeCheckHalfMessage
 from trmq.wire.names import TRANSACTION_GROUP
 
 COMMIT, ROLLBACK = 8, 12
+LOG = f"commitlog/{0:020d}"
+QUEUE_OFFSET_AT = 20
 
 
 async def producer(lab: BrokerRig, name: str = "client") -> Client:
@@ -365,3 +367,24 @@ def test_the_ledger_forgets_old_outcomes(monkeypatch: pytest.MonkeyPatch) -> Non
     assert (book.settle(108), len(book)) == (109, 1)
     assert [book.state(offset) for offset in (103, 104, 111)] == [ledger.State.ENDED, ledger.State.COMMITTED, ledger.State.OPEN]
     assert (book.take_due(7.0, 6.0), book.take_due(7.0, 6.0)) == ((111, ledger.GRAIN_S), None)
+
+
+async def test_a_half_message_outlasts_the_time_in_which_it_is_unreadable(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        await begin(client := await producer(lab))
+        lab.disk.spoil(LOG, stored(lab, HALF_TOPIC)[0].phy_offset)
+        await trio.sleep(10)
+        lab.disk._platter.names[LOG].unreadable.clear()
+        await trio.sleep(service.REPAIR_S)
+        assert client.told
+        assert ((await end(client, client.told[0])).code, bodies(lab)) == (0, [b"K"])
+
+
+@pytest.mark.parametrize("byte", [0, 7])
+async def test_a_damaged_queue_offset_in_a_half_message_ends_no_other(autojump_clock: MockClock, byte: int) -> None:
+    async with running() as lab:
+        client = await producer(lab)
+        first, second = await begin(client, "A"), await begin(client, "B")
+        lab.disk.flip(LOG, stored(lab, HALF_TOPIC)[0].phy_offset + QUEUE_OFFSET_AT + byte)
+        assert [(await end(client, first, ROLLBACK)).code, (await end(client, second)).code] == [0, 0]
+        assert (bodies(lab), [op.body for op in stored(lab, OP_HALF_TOPIC)]) == ([b"B"], [b"0,", b"1,"])

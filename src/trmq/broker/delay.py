@@ -87,7 +87,7 @@ class DelayService(QueueWork[Level]):
 
     def detour(self, draft: Draft) -> Draft | None:
         """The `Detour` of delayed messages. Raises `MessageIllegal` for a message that no segment could hold under its own topic."""
-        level = self._asked_level(draft.properties.get(DELAY))
+        level = self._asked_level(draft)
         if not level:
             return None
         self._service.look_at_clock()
@@ -98,11 +98,14 @@ class DelayService(QueueWork[Level]):
         self._store.log.must_fit(record_size(*sizes, HOST_V6_SIZE, HOST_V6_SIZE))
         return moved
 
-    def _asked_level(self, text: str | None) -> int:
-        """The level for a DELAY property, 0 for none. Raises `RemoteProtocolError` if it is no number."""
+    def _asked_level(self, draft: Draft) -> int:
+        """The level of its DELAY property, 0 for none. Raises `RemoteProtocolError` if that is no number in a new message."""
+        text = draft.properties.get(DELAY)
         try:
             return level_of(int(text or 0), len(self._levels_ms))
         except ValueError:
+            if draft.again:  # the disk has damaged it, and its producer cannot be told
+                return 0
             complaint = f"property {DELAY}={text!r} must be a delay level, 1 to {len(self._levels_ms)}"
             raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL) from None
 

@@ -17,6 +17,8 @@ TIMER, RECALL, ROLLED = 0, 1, 2
 """A rolled timer is the copy of an earlier one, and replaces it."""
 CODE_MIN = 1 << 31
 DUE_MS_MAX = 1 << 50
+CODE_MAX = DUE_MS_MAX << KIND_BITS | KIND_MASK
+"""A higher code is damaged. Its record must be read too."""
 SLOT_MS_MAX = 1000
 """Every timer is due at most this long after its TIMER_OUT_MS, whatever timerPrecisionMs was."""
 

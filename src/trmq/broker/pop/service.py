@@ -307,7 +307,8 @@ class Pops:
             return
         message = decode_record(record)
         own = {name: value for name, value in message.properties.items() if name not in DETOUR_PROPERTIES}
-        origin = {ORIGIN_MESSAGE_ID: message_id(encode_host(message.store_host), message.phy_offset)} | own
+        phy = max(0, message.phy_offset)  # no CRC covers this field
+        origin = {ORIGIN_MESSAGE_ID: message_id(encode_host(message.store_host), phy)} | own
         origin[RETRY_TOPIC] = asked_topic(topic, group)
         self.topics.create(dlq_topic(group), 1)
         draft = Draft.copy_of(message, dlq_topic(group), 0, origin, reconsume_times=message.reconsume_times + lease.counted)

@@ -13,7 +13,7 @@ from trmq.errors import CorruptRecord, Unreadable
 from trmq.log import Store
 from trmq.log.cold_reads import loaded
 from trmq.log.index_files import UNIT
-from trmq.log.timer_code import CODE_MIN, timer_code
+from trmq.log.timer_code import CODE_MAX, CODE_MIN, timer_code
 from trmq.message import TIMER_OUT_MS, TIMER_TOPIC, StoredMessage
 from trmq.record import decode_record, decode_records
 
@@ -124,7 +124,7 @@ class TimerQueue:
                 return
             units = await loaded(self._store.disk, partial(self.units, start, pending.next_end(end)))
             codes = [code for _, _, code in units]
-            if codes and min(codes) < CODE_MIN:
+            if codes and (min(codes) < CODE_MIN or max(codes) > CODE_MAX):
                 codes = [await self._code(pending, at, code) for at, code in enumerate(codes[:RECORDS_A_STEP], start)]
             elif not codes and start in self.span():
                 raise Unreadable(f"the queue of {TIMER_TOPIC} lacks unit {start}: run `trmq store check`")
@@ -132,7 +132,7 @@ class TimerQueue:
             await trio.lowlevel.checkpoint()
 
     async def _code(self, pending: Pending, offset: int, code: int) -> int:
-        if code >= CODE_MIN:
+        if CODE_MIN <= code <= CODE_MAX:
             return code
         try:
             message = await self.read(offset)

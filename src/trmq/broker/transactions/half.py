@@ -137,10 +137,12 @@ def read(store: Store, queue: QueueIndex | None, offset: int) -> StoredMessage |
     """None if the queue has no such message, or if its record is gone or damaged. Raises one of `UNUSABLE`."""
     if queue is not None and queue.min_offset <= offset < queue.max_offset:
         unit = unit_at(queue, offset)
+        view = store.log.read(unit.phy, unit.size)  # outside the `try`: `Unreadable` is a `CorruptRecord`, but it may pass
         try:
-            message = decode_record(store.log.read(unit.phy, unit.size) or b"")
+            message = decode_record(view or b"")
         except CorruptRecord:
             return None
         if message.phy_offset == unit.phy and message.size == unit.size:
-            return message
+            # No CRC covers this field, and a wrong one would end another transaction.
+            return message if message.queue_offset == offset else replace(message, queue_offset=offset)
     return None
