@@ -11,12 +11,13 @@ from broker.harness import BrokerRig, Client, running
 from broker.pair import pair
 from broker.test_compaction import SEGMENT, SMALL, create, expire, fill, read, send
 from trmq.broker.compaction import service, writer
+from trmq.broker.compaction.snapshots import OFFSET_AT
 from trmq.broker.loading import COMPACTION_LOGS
 from trmq.broker.service import Broker
 from trmq.message import COMPACTED_TOPIC, KEYS
 from trmq.record import decode_records
 from trmq.sim.world import World
-from trmq.wire.codes import ResponseCode
+from trmq.wire.codes import RequestCode, ResponseCode
 
 COUNT, SIZE = 100, 1500
 EXPIRING: dict[str, Any] = SMALL | {"file_reserved_time": 0, "delete_when": ";".join(f"{hour:02}" for hour in range(24))}
@@ -162,3 +163,71 @@ async def test_a_start_warns_of_apaches_copies_once_the_log_lacks_messages(autoj
     assert "does not read" not in caplog.text
     async with running(world, **SMALL):
         assert "the compaction topics prices lack" in caplog.text
+
+
+@pytest.mark.parametrize("at", [3, OFFSET_AT + 7, 500], ids=["size", "offset", "body"])
+async def test_a_damaged_message_does_not_replace_the_slaves_good_copy(autojump_clock, caplog, at):
+    async with pair(broker_role="ASYNC_MASTER", slave=EXPIRING | {"slave_read_enable": True}, **SMALL) as made:
+        client, master = await made.client(), made.lab.brokers["a"]
+        await create(client)
+        first = master.store.max_phy
+        await set_all(client, bytes(SIZE), 2)
+        await fill(client)
+        await trio.sleep(10)
+        made.lab.world.host("broker-a").disk.flip(f"commitlog/{0:020}", first + at)
+        await rounds(master, 4)
+        assert await values(await made.client("a1")) == {"0": bytes(SIZE), "1": bytes(SIZE)}
+        assert "its message 0 is damaged" in caplog.text
+        assert not made.lab.brokers["a1"].store.min_phy
+
+
+async def test_a_reader_of_a_deleted_topic_gets_the_kept_messages_of_the_new_one(autojump_clock):
+    async with running(**SMALL) as lab:
+        client = await lab.client()
+        await create(client)
+        await send(client, "abcdef")
+        await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "S"})
+        await create(client)
+        await send(client, "xy")
+        await expire(client, lab.broker)
+        answer = await client.pull("S", 6)
+        assert answer.code == ResponseCode.PULL_OFFSET_MOVED
+        assert await read(client, int(answer.ext["nextBeginOffset"])) == "0x 1y"
+
+
+async def test_a_slave_reads_the_seals_of_a_master_that_numbers_them_from_zero_again(autojump_clock):
+    async with pair(broker_role="ASYNC_MASTER", slave=SMALL | {"slave_read_enable": True}, **SMALL) as made:
+        client, master, slave = await made.client(), made.lab.brokers["a"], made.lab.brokers["a1"]
+        await create(client)
+        await send(client, "a")
+        for _ in range(30):
+            await expire(client, master, slave)
+        await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "S"})
+        await expire(client, master, slave)
+        master.store.delete_topic(COMPACTED_TOPIC)  # as on a master whose log began after the last snapshot
+        await create(client)
+        await send(client, "xxy")
+        await expire(client, master, slave)
+        assert await read(await made.client("a1")) == "1x 2y"
+
+
+async def test_a_topic_that_became_an_ordinary_one_meanwhile_gets_no_snapshot(autojump_clock, monkeypatch):
+    write, go_on = service.Compaction._write, trio.Event()
+
+    async def late(self: service.Compaction, topic: str, queue_id: int) -> bool:
+        await go_on.wait()  # for the queues before it
+        return await write(self, topic, queue_id)
+
+    monkeypatch.setattr(service.Compaction, "_write", late)
+    async with running(**SMALL) as lab:
+        client = await lab.client()
+        await create(client)
+        await send(client, "a")
+        await fill(client)
+        await rounds(lab.broker, 2)
+        await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "S"})
+        await create(client, "")
+        await send(client, "x")
+        go_on.set()
+        await expire(client, lab.broker)
+        assert not lab.broker.compaction.snapshots.topics()

@@ -224,7 +224,8 @@ class Compaction:
         try:
             await loaded(disk, partial(self._index, topic, queue_id))
             former = await loaded(disk, partial(self.snapshots.get, topic, queue_id))
-            if (queue := self._store.find_queue(topic, queue_id)) is not None:
+            wanted = is_compacted(self._topics.get(topic)) or topic in self.snapshots.topics()  # it may have been created again meanwhile
+            if wanted and (queue := self._store.find_queue(topic, queue_id)) is not None:
                 writer = SnapshotWriter(self.snapshots, queue, self._put, self._commit, self._dispatched)
                 await writer.write(None if former is None else former.seal)
         except OffsetOutOfRange:

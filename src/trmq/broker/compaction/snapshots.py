@@ -85,7 +85,7 @@ class Snapshots:
     def read_seal(self) -> bool:
         """Take in the next seal. Returns False if there is none."""
         seals = self.store.find_queue(COMPACTED_TOPIC, SEALS)
-        if seals is not self._seals:  # a truncation has replaced the queue
+        if seals is not self._seals or self._restarted():  # a truncation replaces the queue
             self._seals, self._next, self._read_to, self._newest = seals, 0, 0, {}
         if seals is None or (offset := max(self._next, seals.index.min_offset)) >= seals.index.max_offset:
             return False
@@ -97,6 +97,13 @@ class Snapshots:
                 self._newest[seal.topic, seal.queue_id] = Snapshot(seal, unit.phy + unit.size)
         self._next, self._read_to = offset + 1, unit.phy + unit.size
         return True
+
+    def _restarted(self) -> bool:
+        """Whether the last seal that was read has left its queue. A master whose log has no seal numbers the next ones from 0."""
+        if self._seals is None or self._next <= self._seals.index.min_offset:
+            return False
+        unit = self._seals.index.unit(self._next - 1)
+        return unit is None or unit[0] + unit[1] != self._read_to
 
     def _continue_queue(self, seal: Seal) -> None:
         """A new slave has no record of a queue that got no message lately. As a master, it must not use the snapshot's offsets again."""

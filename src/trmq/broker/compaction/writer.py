@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
 
@@ -23,7 +24,7 @@ from trmq.host import Held
 from trmq.log import Put, Queue
 from trmq.log.cold_reads import loaded
 from trmq.message import COMPACTED_TOPIC, HOST_V6_SIZE, KEYS, decode_properties, encode_properties
-from trmq.record import properties_of, record_size
+from trmq.record import decode_record, properties_of, record_size
 from trmq.signals import Signal
 
 from .snapshots import CHUNKS, SEALS, Last, Seal, Snapshots, offset_of, time_of
@@ -42,11 +43,24 @@ CHUNK_FRAME = record_size(0, len(COMPACTED_TOPIC), len(encode_properties(Last(0,
 """The most bytes that a chunk adds to its messages."""
 
 
+def _damaged(offset: int) -> CorruptRecord:
+    return CorruptRecord(f"its message {offset} is damaged; run `trmq store check`")
+
+
+def _checked(record: memoryview, offset: int) -> memoryview:
+    """A damaged copy would get the valid CRC of its chunk, and the slaves would delete their good copies."""
+    with suppress(CorruptRecord):
+        message = decode_record(record, read_properties=lambda _: {})
+        if (message.size, message.queue_offset) == (len(record), offset):
+            return record
+    raise _damaged(offset)
+
+
 def _key(record: memoryview) -> bytes | None:
     """A digest of the whole KEYS property, which may be long."""
     (properties,) = properties_of([record])
     if not properties:
-        raise CorruptRecord(f"its message {offset_of(record)} is damaged; run `trmq store check`")
+        raise _damaged(offset_of(record))
     key = decode_properties(properties).get(KEYS)
     return blake2b(key.encode(), digest_size=16).digest() if key else None
 
@@ -108,7 +122,7 @@ class SnapshotWriter:
         offsets, done = list(self._newest.values()), 0
         while done < len(offsets):
             for record in await self._read(offsets[done : done + UNITS_A_STEP]):
-                await add(record)
+                await add(_checked(record, offsets[done]))
                 done += 1
         if chunk:
             await take(chunk)

@@ -281,8 +281,10 @@ def _parting(broker: BrokerState, header: PullMessage) -> int:
     queue = broker.store.find_queue(header.topic, header.queue_id)
     if queue is None:
         return 0
-    committed = committed_here(broker, header.consumer_group, header.topic, header.queue_id, queue.index.max_offset)
-    return max(queue.index.min_offset, broker.offsets.guard.parting(queue, 0 if header.own_place else committed))
+    topic, queue_id = header.topic, header.queue_id
+    committed = 0 if header.own_place else committed_here(broker, header.consumer_group, topic, queue_id, queue.index.max_offset)
+    parting = broker.offsets.guard.parting(queue, committed)
+    return parting if parting > queue.index.min_offset else max(committed, broker.compaction.min_offset(topic, queue_id))
 
 
 def suggestion(broker: BrokerState, header: PullMessage, pull: Pull) -> int:
