@@ -30,15 +30,15 @@ LOADS = {
     "pop": ("pop 32 and ack each, 8 workers", 32_000),
 }
 """Name -> text, and the messages of a round. Pop is last, because Apache's broker works on its acks long after them."""
-WARM_S = {"trmq": 8, "apache": 35}
+KINDS = ("trmq", "apache")
 Results = dict[str, list[dict[str, Any]]]
 
 
 def measure(kind: str, loads: list[str], options: argparse.Namespace) -> list[dict[str, Any]]:
     counts = ",".join(f"{name}:{max(16, round(LOADS[name][1] * options.scale))}" for name in loads)
-    warm = WARM_S[kind] if options.warm is None else options.warm
     with running(kind, {"enablePropertyFilter": "true"}) as cluster:
-        rounds = bench(cluster, "features", "--loads", counts, "--warm", str(warm), "--runs", str(options.runs), "--timeout", "60000")
+        repeats = "--warm", str(options.warm), "--runs", str(options.runs)
+        rounds = bench(cluster, "features", "--loads", counts, *repeats, "--timeout", "60000")
     for one in rounds:
         shown = {name: one[name] for name in ("msgs", "secs", "rate", "cpu_us_per_msg_broker", "cpu_s_client", "cpu_s_other")}
         print(f"{one['scenario']:12} {kind:6} {shown}", flush=True)
@@ -49,23 +49,23 @@ def table(loads: list[str], results: Results) -> Iterator[str]:
     yield f"| scenario | figure | trmq | Apache {jvm.VERSION} | ratio | asked | |\n| --- | --- | ---: | ---: | ---: | ---: | --- |"
     for load in loads:
         for figure, unit, asked in (("rate", "msg/s", (">=", 1.0)), ("cpu_us_per_msg_broker", "broker CPU µs/msg", None)):
-            ours, theirs = (median(one[figure] for one in results[kind] if one["scenario"] == load) for kind in ("trmq", "apache"))
+            ours, theirs = (median(one[figure] for one in results[kind] if one["scenario"] == load) for kind in KINDS)
             yield row(LOADS[load][0], unit, ours, theirs, asked)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", default=",".join(LOADS), help="default: %(default)s")
-    parser.add_argument("--kinds", default="trmq,apache")
+    parser.add_argument("--kinds", default=",".join(KINDS))
     parser.add_argument("--scale", type=float, default=1, help="factor for the messages of a round")
-    parser.add_argument("--warm", type=int, help=f"seconds of each load before its measured rounds; default: {WARM_S}")
-    parser.add_argument("--runs", type=int, default=3, help="measured rounds of each load")
+    parser.add_argument("--warm", type=int, default=35, help="seconds before the measured rounds, for the client's JVM too")
+    parser.add_argument("--runs", type=int, default=7, help="measured rounds of each load")
     parser.add_argument("--markdown", type=Path)
     parser.add_argument("--json", type=Path)
     options = parser.parse_args()
     wanted, kinds = options.only.split(","), options.kinds.split(",")
-    if unknown := (set(wanted) - set(LOADS)) | (set(kinds) - set(WARM_S)):
-        parser.error(f"unknown: {', '.join(sorted(unknown))}; the loads are {', '.join(LOADS)}, and the kinds {', '.join(WARM_S)}")
+    if unknown := (set(wanted) - set(LOADS)) | (set(kinds) - set(KINDS)):
+        parser.error(f"unknown: {', '.join(sorted(unknown))}; the loads are {', '.join(LOADS)}, and the kinds {', '.join(KINDS)}")
     loads = [name for name in LOADS if name in wanted]
     results = {kind: measure(kind, loads, options) for kind in kinds}
     machine = f"{os.cpu_count()} cores, {platform.system()} {platform.machine()}, Python {platform.python_version()}"
