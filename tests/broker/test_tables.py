@@ -311,3 +311,11 @@ def test_a_removal_takes_the_offsets_that_came_after_its_search(shrinks: bool) -
     table.commit("c", "T", 0, 1)
     remove()
     assert list(table.table) == list(table.began) == ["U@b"]
+
+
+@pytest.mark.parametrize(("controller", "queues"), [("", 8), ("10.0.0.5:9878", 4)])
+def test_under_a_controller_an_adopted_topic_gets_no_queue_that_the_former_master_lacks(controller: str, queues: int) -> None:
+    config = BrokerConfig(enable_controller_mode=bool(controller), controller_addr=controller)
+    adopted = TopicTable(config, lambda: 0, lambda _: None).adopt("T", 4)
+    assert adopted is not None
+    assert (adopted.read_queue_nums, adopted.write_queue_nums) == (queues, queues)

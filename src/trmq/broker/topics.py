@@ -147,11 +147,14 @@ class TopicTable:
 
     def adopt(self, topic: str, queue_count: int) -> TopicConfig | None:
         """Add an entry, with at least `queue_count` queues, for a topic that has messages. Otherwise this broker and its slaves would lose
-        the topic. Returns None for an invalid name, and for the topic of snapshots, which no client may read."""
+        the topic. Returns None for an invalid name, and for the topic of snapshots, which no client may read.
+
+        Under a controller it gets no further queues. An Apache broker may be elected again before it has copied this entry, and its own
+        entry would hide their messages."""
         if topic not in self.table and (check_topic(topic) is not None or topic == COMPACTED_TOPIC):
             return None
-        derived = topic.startswith((RETRY_PREFIX, DLQ_PREFIX))
-        return self.create(topic, queue_count if derived else max(queue_count, self._config.default_topic_queue_nums))
+        exact = topic.startswith((RETRY_PREFIX, DLQ_PREFIX)) or self._config.enable_controller_mode
+        return self.create(topic, queue_count if exact else max(queue_count, self._config.default_topic_queue_nums))
 
     def update(self, config: TopicConfig, mapping: QueueMapping | None = None) -> None:
         """Create or replace a topic. Without `mapping`, a static topic keeps its own."""
