@@ -59,9 +59,9 @@ public class Compaction {
 
         DefaultLitePullConsumer lite = new DefaultLitePullConsumer("java_lite");
         lite.setNamesrvAddr(nameServer);
+        lite.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET); // no seek: the pull task that it cancels may use it up
         lite.start();
         lite.assign(List.of(queue));
-        lite.seekToBegin(queue);
         for (values.clear(); !values.containsValue("4:b2"); ) {
             keep(values, lite.poll(1000));
         }
