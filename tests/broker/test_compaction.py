@@ -179,14 +179,20 @@ async def test_refusals(autojump_clock):
         assert (await create(client, "+cleanup.policy=COMPACTION,+queue.type=BatchCQ", "B")).code == ResponseCode.INVALID_PARAMETER
 
 
+async def late_slave(made):
+    """A client of the master, and a slave whose log begins after the messages."""
+    client = await made.client()
+    await create(client)
+    await send(client, "aab")
+    await fill(client)
+    slave = await made.slave(sync_from_last_file=True, slave_read_enable=True, **SMALL)
+    await trio.sleep(60)
+    return client, slave
+
+
 async def test_a_slave_that_begins_at_the_last_file_gets_a_snapshot(autojump_clock):
     async with pair(slaves=0, broker_role="ASYNC_MASTER", **SMALL) as made:
-        client = await made.client()
-        await create(client)
-        await send(client, "aab")
-        await fill(client)
-        slave = await made.slave(sync_from_last_file=True, slave_read_enable=True, **SMALL)
-        await trio.sleep(60)
+        _, slave = await late_slave(made)
         assert slave.store.min_phy
         assert await read(await made.client("a1")) == "1a 2b"
         slave.stop()
@@ -204,12 +210,7 @@ async def test_a_new_slave_keeps_chunks_whose_seal_has_not_come_yet(autojump_clo
 
     monkeypatch.setattr(writer.SnapshotWriter, "_seal", late)
     async with pair(slaves=0, broker_role="ASYNC_MASTER", **SMALL) as made:
-        client = await made.client()
-        await create(client)
-        await send(client, "aab")
-        await fill(client)
-        slave = await made.slave(sync_from_last_file=True, slave_read_enable=True, **SMALL)
-        await trio.sleep(60)
+        client, slave = await late_slave(made)
         await fill(client)
         await trio.sleep(10)
         await slave.store_service.clean_expired(slave.now_ms(), at_once=True)
