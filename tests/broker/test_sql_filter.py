@@ -9,11 +9,13 @@ from trio.testing import MockClock
 from broker.harness import Client, running
 from trmq.broker.sql_filter import sql_filter
 from trmq.record import decode_records, encode_record
+from trmq.sql92 import Selector, read_selector
 from trmq.wire import fastjson
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.client import CheckClientRequestBody, ConsumerData, HeartbeatData, SubscriptionData
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
+from trmq.wire.headers.pull import PullMessage
 
 BAD, RETRY = ResponseCode.SUBSCRIPTION_PARSE_FAILED, ResponseCode.PULL_RETRY_IMMEDIATELY
 
@@ -69,6 +71,32 @@ async def test_a_bad_expression_delivers_nothing_on_any_path(autojump_clock: Moc
         for expression, kind in ("", "SQL92"), ("*", "SQL92"), ("a", "OTHER"):
             assert (await pull(client, expression, expression_type=kind)).code == (await check(client, expression, kind)).code == BAD
         assert (await check(client, "n = 0")).code == 0
+
+
+async def test_each_pull_reads_the_long_expression_of_a_heartbeat_in_its_own_step(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A refused expression is in no cache, so each of these small pulls reads it again."""
+    reads = [0]  # in each step of a task
+
+    class Steps(trio.abc.Instrument):
+        def before_task_step(self, task: trio.lowlevel.Task) -> None:
+            reads.append(0)
+
+    def read(text: str) -> Selector:
+        reads[-1] += 1
+        return read_selector(text)
+
+    monkeypatch.setattr("trmq.broker.sql_filter.read_selector", read)
+    trio.lowlevel.add_instrument(Steps())
+    async with running(enable_property_filter=True) as lab:
+        client = await lab.client()
+        await fill(client, 1)
+        await announce(client, "n IN (" + "'', " * 300)
+        for _ in range(10):
+            client.conn.oneway(RequestCode.PULL_MESSAGE, PullMessage("g", "T", 0, 0, 1, 0, 0, 0, sub_version=0))
+        assert (await pull(client, "", sys_flag=0)).code == BAD
+        assert max(reads) == 1
 
 
 async def test_the_switch_is_off_by_default_and_can_be_turned_on_at_run_time(autojump_clock: MockClock) -> None:

@@ -85,7 +85,7 @@ def try_pull(broker: BrokerState, conn: Connection, command: Command, has_turn: 
     header = command.header(PullMessage)
     if header.lite_topic:
         raise RemoteProtocolError("a pull cannot read one liteTopic: subscribe to it and pop", ResponseCode.INVALID_PARAMETER)
-    if header.subscription and len(header.subscription) > CHARS_A_HOLD and not has_turn:
+    if not has_turn and (len(header.subscription or "") > CHARS_A_HOLD or _announced_long_sql(broker, header)):
         return _pull_with_long_filter(broker, conn, command)
     if header.topic in broker.topics.mappings:
         found = _logical(broker, command, header)
@@ -115,6 +115,13 @@ def _logical(broker: BrokerState, command: Command, header: PullMessage) -> Pull
         return PartPull.of(header, last)
     subscription = check(broker, replace(header, queue_id=last.queue_id))
     return Job(partial(pull_older, broker, command, header, subscription, parts[place:]))
+
+
+def _announced_long_sql(broker: BrokerState, header: PullMessage) -> bool:
+    """Whether the group's heartbeat has a long SQL92 expression. Each pull may have to read it again, however small the pull is."""
+    known = broker.clients.consumers.get(header.consumer_group) if broker.config.enable_property_filter else None
+    found = None if known is None else known.subscriptions.get(header.topic)
+    return found is not None and found.kind != TAG and len(found.data.sub_string) > CHARS_A_HOLD
 
 
 def _pull_with_long_filter(broker: BrokerState, conn: Connection, command: Command) -> Steps:
