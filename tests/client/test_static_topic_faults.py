@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
+from typing import Any
 
 import pytest
 import trio
@@ -19,7 +20,7 @@ from trmq.errors import SendFailed
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode as Code
 from trmq.wire.codes import ResponseCode
-from trmq.wire.command import encode_response
+from trmq.wire.command import Command, encode_response
 
 
 async def test_a_former_master_that_lags_as_a_slave_does_not_end_a_part(autojump_clock: MockClock) -> None:
@@ -255,3 +256,39 @@ async def test_a_retry_in_the_group_follows_a_queue_after_refusals(autojump_cloc
             await trio.sleep(2)
             await operator.move("b")
         assert await operator.offset("b", Code.GET_MAX_OFFSET) == 10_001
+
+
+async def test_a_retry_in_the_group_stays_at_the_group_to_which_it_has_followed(autojump_clock: MockClock) -> None:
+    """The old leader refuses until the queue has moved. The outcome of the first try at the new one is unknown."""
+    async with running("a", "b") as lab, lab.connect() as mq, mq.producer(retry_in_group=20) as producer:
+        operator, old, new = await created(lab), lab.brokers["a"].handlers, lab.brokers["b"].handlers
+        await send(producer, 1)
+        honest, codes = new[Code.SEND_MESSAGE_V2], [ResponseCode.SYSTEM_BUSY]
+
+        def fail_once(broker: object, conn: object, command: Command) -> bytes:
+            new[Code.SEND_MESSAGE_V2] = honest
+            return encode_response(command, ResponseCode.SYSTEM_ERROR)
+
+        old[Code.SEND_MESSAGE_V2] = lambda broker, conn, command: encode_response(command, codes[-1])
+        new[Code.SEND_MESSAGE_V2] = fail_once
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send, producer, 1)
+            await trio.sleep(2)
+            await operator.move("b")
+            codes.append(ResponseCode.NOT_LEADER_FOR_QUEUE)
+        assert await operator.offset("b", Code.GET_MAX_OFFSET) == 10_001
+
+
+async def test_a_retry_in_the_group_does_not_follow_a_queue_after_it_was_stored(autojump_clock: MockClock) -> None:
+    """The slave is dead, so the status is not SEND_OK."""
+    again: dict[str, Any] = {"retry_other_broker_when_not_stored_ok": True}
+    async with pair("b", broker_role="SYNC_MASTER") as lab, lab.connect() as mq, mq.producer(retry_in_group=20, **again) as producer:
+        operator = await created(lab)
+        await send(producer, 1)
+        lab.crash("a1")
+        await trio.sleep(1)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send, producer, 1)
+            await trio.sleep(2)
+            await operator.move("b")
+        assert await operator.offset("b", Code.GET_MAX_OFFSET) == 10_000

@@ -63,8 +63,10 @@ class GroupSender(Sender):
         """Repeat the send at `queue`. Each try is a send to a fixed queue, and its outcome becomes that of `send`."""
         pause = PAUSE_FIRST_S
         while (now := trio.current_time()) < until and not self._is_decided(send):
-            address, moved = self._master(queue), self.instance.home(queue) != queue.broker_name
-            if address is not None and not (moved and send.tries.unknown):
+            home = self.instance.home(queue)
+            if not send.tries.unknown and send.stored is None:
+                queue = MessageQueue(queue.topic, home, queue.queue_id)
+            if (address := self._master(queue)) is not None and home == queue.broker_name:
                 once = attrs.evolve(send, queue=queue, fixed_queue=True, tries=SendTries(0), deadline=min(until, now + self.timeout))
                 once.tries.unknown = send.tries.unknown
                 if (slot := await self._find_slot(once, now)) is not None:
