@@ -149,3 +149,36 @@ async def test_a_damaged_dead_letter_is_reported_after_all_others(autojump_clock
         assert [(await anext(letters)).body for _ in range(4)] == [b"body 0", b"body 1", b"body 3", b"body 4"]
         with pytest.raises(CorruptRecord, match=r"1 damaged.* offset 2 "):
             await anext(letters)
+
+
+@pytest.mark.parametrize("late_s", [0, 1])
+async def test_a_consumer_may_close_before_its_new_topics_have_routes(autojump_clock: trio.testing.MockClock, late_s: float) -> None:
+    """The broker creates the retry topic and the dead-letter topic first, and tells the name server afterwards."""
+
+    async def heal() -> None:
+        await trio.sleep(late_s)
+        lab.world.net.heal()
+
+    async with running() as lab, lab.connect(namespace="shop") as mq:
+        await mq.admin.create_topic("T", queues=1)
+        await trio.sleep(1)
+        lab.world.net.cut("broker-a", "names")
+        await bury(mq, 1)
+        assert not {"%RETRY%G", "%DLQ%G"} & set(await mq.admin.topics())
+        lab.nursery.start_soon(heal)
+        assert await outcomes(mq) == [Outcome.RESENT]
+        async with mq.consumer("T", group="G") as consumer:
+            assert (await anext(consumer)).body == b"0"
+
+
+async def test_a_consumer_without_the_route_of_its_retry_topic_leaves_a_stored_offset_alone(autojump_clock: trio.testing.MockClock) -> None:
+    async with running() as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=1)
+        await mq.admin.create_group("G")
+        await trio.sleep(1)
+        lab.world.net.cut("broker-a", "names")
+        async with mq.producer() as producer, mq.consumer("T", group="G") as consumer:
+            await producer.send("T", b"0")
+            await (await anext(consumer)).nack(delay_level=-1)
+            lab.brokers["a"].offsets.table["%RETRY%G@G"] = {0: 7}
+        assert lab.brokers["a"].offsets.query("G", "%RETRY%G", 0) == 7

@@ -17,7 +17,7 @@ from trmq.wire.names import check_group
 from trmq.wire.retry_policy import listed_policy
 
 from .admin_cluster import require
-from .admin_topics import TopicAdmin
+from .admin_topics import QueueStats, TopicAdmin
 from .namespace import full_name
 from .offset_reset import OffsetReset
 from .offsets import BrokerOffsets
@@ -164,6 +164,17 @@ class GroupAdmin(TopicAdmin):
             return sum(stats.max_offset - stats.min_offset for stats in await self.topic_stats(DLQ_PREFIX + group))
         except RouteNotFound:
             return 0
+
+    async def _dead_letter_queues(self, group: str) -> list[QueueStats]:
+        """A broker creates the topic with the first dead letter, and registers it afterwards. So a missing route does not prove much."""
+        topic = DLQ_PREFIX + group
+        with suppress(RouteNotFound):
+            return await self.topic_stats(topic)
+        if (await self._groups.collect(await self._broker_groups(), RequestCode.GET_TOPIC_STATS_INFO, {"topic": topic})).answers:
+            await self._until_known(topic, 1)
+            with suppress(RouteNotFound):
+                return await self.topic_stats(topic)
+        return []
 
     async def _retry_obstacle(self, group: str) -> str | None:
         """Why the group would not get a message that is sent to its retry topic, or None."""

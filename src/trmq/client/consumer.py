@@ -33,7 +33,7 @@ from .filters import Subscription, subscribe
 from .first_routes import first_routes
 from .handled import Handled
 from .message_trace import MessageTrace
-from .offsets import Offsets
+from .offsets import BrokerOffsets, Offsets
 from .options import ConsumerOptions
 from .parallel import ask_each
 from .process_queue import ProcessQueue, caches_by_broker
@@ -143,6 +143,16 @@ class Consumer(Controls, Generic[V]):
         with trio.move_on_after(patience):
             await self._tasks.finished(broker_name)
         await self.assignment.hand_over(broker_name)
+        if self.nacked_count and not self.options.broadcasting and self.options.retry_topic not in self._rebalancer.shared:
+            await self._mark_retry_topic(broker_name)
+
+    async def _mark_retry_topic(self, broker_name: str) -> None:
+        """Give the group an offset in its retry topic, which is too new to have a route. A resend of dead letters looks for that offset."""
+        instance, retries = self.instance, MessageQueue(self.options.retry_topic, broker_name, 0)
+        for subscription in self.options.subscriptions:
+            if (master := instance.master(subscription.topic, broker_name)) is not None and not instance.health.is_lost(master):
+                await BrokerOffsets(instance, self.group).store_first(master, retries)
+                return
 
     def detach(self) -> None:
         """The last step of closing. It never waits."""

@@ -91,7 +91,7 @@ class Selection:
 class Queries(Protocol):
     """The part of `Admin` that `DeadLetters` uses."""
 
-    async def topic_stats(self, topic: str) -> list[QueueStats]: ...
+    async def _dead_letter_queues(self, group: str) -> list[QueueStats]: ...
     async def message_by_id(self, offset_message_id: str) -> Received: ...
     async def _has_copy(self, topic: str, letter: Received) -> bool: ...
     async def _retry_obstacle(self, group: str) -> str | None: ...
@@ -136,10 +136,7 @@ class DeadLetters:
 
     async def __anext__(self) -> DeadLetter:
         if self._unread is None:
-            try:
-                queues = await self._admin.topic_stats(DLQ_PREFIX + self._group)
-            except RouteNotFound:
-                queues = []
+            queues = await self._admin._dead_letter_queues(self._group)
             self._unread = deque((one.queue, one.min_offset, one.max_offset) for one in queues if one.min_offset < one.max_offset)
         while not self._page and self._unread:
             queue, offset, end = self._unread[0]

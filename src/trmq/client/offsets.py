@@ -137,6 +137,16 @@ class BrokerOffsets:
         else:
             await self._instance.ask_queue(queue, code, fields)
 
+    async def store_first(self, master: str, queue: MessageQueue) -> None:
+        """Commit 0, unless the group has an offset in the queue. This needs no route. Raises like `store`."""
+        fields = self._fields(queue)
+        try:
+            await self._instance.ask(master, RequestCode.QUERY_CONSUMER_OFFSET, fields | {"setZeroIfNotFound": "false"})
+        except RemoteRefused as error:
+            if error.code != ResponseCode.QUERY_NOT_FOUND:
+                raise
+            await self._instance.ask(master, RequestCode.UPDATE_CONSUMER_OFFSET, fields | {"commitOffset": "0"})
+
     def _unlisted(self, queue: MessageQueue) -> str | None:
         """The master's last known address, if the queue's broker group is missing from the route."""
         route, name = self._instance.known_route(queue.topic), self._instance.home(queue)

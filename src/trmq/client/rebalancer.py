@@ -60,6 +60,8 @@ class Rebalancer:
         """Topics without a route. The log names each once."""
         self._logged: dict[str, tuple[MessageQueue, ...]] = {}
         self.first_round = trio.Event()
+        self.shared: set[str] = set()
+        """The topics of which this member has had its whole share at some time."""
 
     async def begin(self) -> None:
         """Wait until the start offsets are known. A silent broker is not waited for."""
@@ -102,6 +104,8 @@ class Rebalancer:
         if self._options.orderly:
             self._unlock_unused(topic, mine, nursery)
         settled = not new or await self._take(topic, new)
+        if settled and not self._frozen:
+            self.shared.add(topic)
         if self._assignment.start_offsets.begun.get(topic):
             nursery.start_soon(self._review, topic, nursery)
         self._log_queues(topic, len(route.subscribe))
