@@ -12,7 +12,7 @@ import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
-from trmq.broker.holds import Hold, HoldDriver, Holds
+from trmq.broker.holds import DUE_A_STEP, Hold, HoldDriver, Holds
 
 A, B = ("T", 0), ("T", 1)
 
@@ -94,6 +94,8 @@ def test_against_a_plain_list(steps: list[tuple[str, int, int]]) -> None:
             now += amount / 4
             late = holds.take_expired(now)
             assert {id(h) for h in late} == {id(h) for h in model if h.deadline <= now}
+            for hold in late:
+                holds.forget(hold)
             model = [h for h in model if h.deadline > now]
         elif what == "x":
             holds.mark("T", who % 2)
@@ -172,4 +174,48 @@ async def test_others_get_their_turn_between_costly_pulls(mock_clock: trio.testi
             assert len(served) <= turn + 2
             await trio.lowlevel.checkpoint()
         assert served == written == [str(number) for number in range(count)]
+        nursery.cancel_scope.cancel()
+
+
+def test_an_expired_hold_counts_until_it_is_answered_or_dropped() -> None:
+    holds: Holds[str] = Holds(1)
+    holds.add(held("a"))
+    holds.make_due(holds.take_expired(10.0))
+    assert not holds.add(held("b"))
+    holds.drop("a")
+    assert not holds.due
+    assert holds.add(held("b"))
+
+
+@pytest.mark.parametrize("busy_with", ["arrival", "deadline"])
+@pytest.mark.parametrize("waits_for", ["same queue", "other queue", "deadline"])
+async def test_connections_take_turns(mock_clock: trio.testing.MockClock, busy_with: str, waits_for: str) -> None:
+    served: list[str] = []
+
+    def serve(hold: Hold[str]) -> bool:
+        served.append(hold.conn)
+        mock_clock.jump(0.02 if hold.conn == "costly" else 0)
+        return True
+
+    driver: HoldDriver[str] = HoldDriver(Holds(10_000), lambda conn: None)
+    methods: dict[str, Any] = {"look": serve, "end": serve}
+    start = trio.current_time()
+    for number in range(2 * DUE_A_STEP):
+        driver.hold(held("costly", ("T", number % 100), start + (0 if busy_with == "deadline" else 1_000), **methods))
+    key = ("U", 0) if waits_for != "same queue" else A
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(driver.run)
+        for queue_id in range(100 if busy_with == "arrival" else 0):
+            driver.arrived("T", queue_id, 1)
+        while not served:
+            await trio.lowlevel.checkpoint()
+        for _ in range(100):
+            driver.hold(held("other", key, trio.current_time() + (0 if waits_for == "deadline" else 1_000), **methods))
+        if waits_for != "deadline":
+            driver.arrived(*key, 2)
+        while served.count("other") < 100:
+            await trio.lowlevel.checkpoint()
+            assert served.count("costly") < 10
+        await trio.testing.wait_all_tasks_blocked()
+        assert (len(served), len(driver.holds)) == (2 * DUE_A_STEP + 100, 0)
         nursery.cancel_scope.cancel()

@@ -99,6 +99,42 @@ async def test_each_pull_reads_the_long_expression_of_a_heartbeat_in_its_own_ste
         assert max(reads) == 1
 
 
+@pytest.mark.parametrize("code", [RequestCode.PULL_MESSAGE, RequestCode.POP_MESSAGE, RequestCode.NOTIFICATION])
+async def test_a_held_pull_does_not_wait_for_all_expressions_of_another_connection(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, code: RequestCode
+) -> None:
+    """They are more than the cache holds, so each message makes the broker read them again."""
+    reads, count = [0], 140
+
+    def read(text: str) -> Selector:
+        reads[0] += 1
+        autojump_clock.jump(0.01)
+        return read_selector(text)
+
+    async def wait(number: int) -> None:
+        text = f"n = '{number:0200}'"
+        fields = {"consumerGroup": f"g{number}", "topic": "T", "queueId": "0", "maxMsgNums": "1", "invisibleTime": "60000"}
+        fields |= {"pollTime": "15000", "bornTime": "0", "initMode": "1", "expType": "SQL92", "exp": text}
+        await (pull(costly, text, 1, sys_flag=6) if code == RequestCode.PULL_MESSAGE else costly.ask(code, fields))
+
+    async def send_later() -> None:
+        await trio.sleep(1)
+        assert len(lab.broker.holds.holds) == count + 1
+        monkeypatch.setattr("trmq.broker.sql_filter.read_selector", read)
+        await fill(other, 1)
+
+    async with running(enable_property_filter=True) as lab, trio.open_nursery() as nursery:
+        costly, other = await lab.client("costly"), await lab.client("other")
+        await fill(other, 1)
+        for number in range(count):
+            nursery.start_soon(wait, number)
+            await trio.sleep(0.01)
+        nursery.start_soon(send_later)
+        assert offsets(await other.pull(offset=1, sys_flag=6)) == [1]
+        assert 0 < reads[0] < 20
+        nursery.cancel_scope.cancel()
+
+
 async def test_the_switch_is_off_by_default_and_can_be_turned_on_at_run_time(autojump_clock: MockClock) -> None:
     async with running() as lab:
         client = await lab.client()

@@ -3,6 +3,9 @@
 Nothing polls. An arrival marks its queue, and the driver checks only marked queues. So idle held pulls cost nothing. One heap has all
 deadlines. Entries of removed holds are skipped, and swept out when they are the majority.
 
+A hold is due after an arrival or its deadline. Connections with due holds take turns, a step each. So a client with thousands of costly
+filters delays its own pulls, and those of others only by its steps.
+
 `Holds` is pure (deadlines are plain numbers, seconds of Trio's clock); `HoldDriver` is its one task.
 Source: ref:client#4; `PullRequestHoldService`, `NotifyMessageArrivingListener`.
 """
@@ -11,6 +14,7 @@ from __future__ import annotations
 
 import heapq
 import math
+from collections import OrderedDict, deque
 from collections.abc import Callable, Container, Iterable
 from itertools import count, islice
 from typing import Generic, Protocol, TypeVar
@@ -69,6 +73,8 @@ class Holds(Generic[C]):
         self.arrived: dict[QueueKey, None] = {}
         """The queues marked since `take_arrived` was called last."""
         self.marks = 0
+        self.due: OrderedDict[C, OrderedDict[Hold[C], None]] = OrderedDict()
+        """The holds that wait for the driver, by connection. They count against `holds_max` until they are answered."""
 
     def __len__(self) -> int:
         return self._size
@@ -98,6 +104,8 @@ class Holds(Generic[C]):
             del group[hold]
             if not group:
                 del table[key]  # type: ignore[arg-type]  # as above
+        if self.due and hold in self.due.get(hold.conn, ()):
+            self._not_due(hold)
 
     def forget(self, hold: Hold[C]) -> None:
         """Remove an active hold and free its request. Its heap entry stays until the deadline and counts against no limit."""
@@ -130,15 +138,34 @@ class Holds(Generic[C]):
         return sum(len(self._by_queue.get(key, ())) for key in self.arrived)
 
     def take_expired(self, now: float, count_max: int = 1 << 62) -> list[Hold[C]]:
-        """Remove and return the expired holds among the first `count_max` heap entries."""
+        """The expired holds among the first `count_max` heap entries, each once. They stay held; `forget` them after their answer."""
         late: list[Hold[C]] = []
         rest = max(0, len(self._heap) - count_max)
         while len(self._heap) > rest and (not self._heap[0][2].alive or self._heap[0][0] <= now):
             hold = heapq.heappop(self._heap)[2]
             if hold.alive:
-                self.remove(hold)
                 late.append(hold)
         return late
+
+    def make_due(self, holds: Iterable[Hold[C]]) -> None:
+        """A hold or a connection that is due already keeps its place."""
+        for hold in holds:
+            if hold.alive:
+                if (line := self.due.get(hold.conn)) is None:
+                    line = self.due[hold.conn] = OrderedDict()
+                line[hold] = None
+
+    def take_due(self) -> Hold[C]:
+        """The first due hold of the first connection. It stays held."""
+        hold = next(iter(self.due[next(iter(self.due))]))
+        self._not_due(hold)
+        return hold
+
+    def _not_due(self, hold: Hold[C]) -> None:
+        line = self.due[hold.conn]
+        del line[hold]
+        if not line:
+            del self.due[hold.conn]
 
     def drop(self, conn: C, count_max: int = 1 << 62) -> int:
         """Remove up to `count_max` holds of a closed connection. Returns their number."""
@@ -161,6 +188,8 @@ HOLDS_A_STEP = 50
 """The number of held pulls that the driver checks in one step. A queue may have 100,000."""
 STEP_S = 0.005
 """A step also ends after this time. A message may have megabytes, and a filter thousands of tags."""
+DUE_A_STEP = 2_000
+"""The number of arrivals, and of deadlines, that one step sorts by connection."""
 
 
 class HoldDriver(Generic[C]):
@@ -222,30 +251,39 @@ class HoldDriver(Generic[C]):
             self._write(conn)
         return done
 
-    def _end_some(self) -> bool:
-        """Answer some expired holds. Returns True if there may be more."""
-        now = trio.current_time()
+    def _serve_due(self) -> None:
+        """Retry or end due holds for one step. The connection that is served last goes to the end of the line."""
+        holds, now = self.holds, trio.current_time()
         answered: dict[C, None] = {}
-        for _ in range(HOLDS_A_STEP):
-            for hold in self.holds.take_expired(now, 1):
+        done = 0
+        while holds.due:
+            hold = holds.take_due()
+            if expired := hold.deadline <= now:
                 hold.request.end(hold)
+            if expired or hold.request.look(hold):
                 answered[hold.conn] = None
-            if self.holds.next_deadline > now or trio.current_time() > now + STEP_S:
+                holds.forget(hold)
+            done += 1
+            if holds.due and (done == HOLDS_A_STEP or trio.current_time() > now + STEP_S):
+                if hold.conn in holds.due:
+                    holds.due.move_to_end(hold.conn)
                 break
         for conn in answered:
             self._write(conn)
-        return self.holds.next_deadline <= now
 
     async def run(self) -> None:
+        holds = self.holds
+        arrived: deque[Hold[C]] = deque()
         while True:
-            self._armed = self.holds.next_deadline
-            with trio.move_on_at(self._armed):
-                await self._work.wait()
-            self._work.clear()
-            while self._end_some():
+            self._armed = holds.next_deadline
+            if holds.due or arrived or holds.arrived:
                 await trio.lowlevel.checkpoint()
-            arrived, start = self.holds.take_arrived(), 0
-            while start < len(arrived):
-                if start:
-                    await trio.lowlevel.checkpoint()
-                start += self._serve(arrived[start : start + HOLDS_A_STEP])
+            else:
+                with trio.move_on_at(self._armed):
+                    await self._work.wait()
+            self._work.clear()
+            holds.make_due(holds.take_expired(trio.current_time(), DUE_A_STEP))
+            if not arrived:
+                arrived.extend(holds.take_arrived())
+            holds.make_due([arrived.popleft() for _ in range(min(len(arrived), DUE_A_STEP))])
+            self._serve_due()
