@@ -15,6 +15,8 @@ SQL92 = "SQL92"
 """The expression type of a filter by properties."""
 ALL_TAGS = "*"
 TAG_SEPARATOR = "||"
+FILTER_COST_MAX = 8_000
+"""A pull reads no further record when it has spent this much `Filter.cost`."""
 
 
 def split_tags(expression: str | None) -> list[str] | None:

@@ -10,9 +10,8 @@ import pytest
 from log.store_world import Machine, put, serving
 from trmq.errors import Unreadable
 from trmq.log import PullStatus, StoreConfig
-from trmq.log.reader import FILTER_COST_MAX
 from trmq.message import tags_code
-from trmq.message_filter import Filter
+from trmq.message_filter import FILTER_COST_MAX, Filter
 from trmq.record import decode_record, decode_records
 
 CONFIG = StoreConfig(segment_size=8192, queue_units=100, index_slots=100, index_entries=1000)
@@ -49,9 +48,9 @@ async def test_no_limit_makes_a_pull_skip_a_record(autojump_clock: object) -> No
             put(service, "A", 0, bytes(number * 37 % 500))
         service.store.commit()
         for step, most, size in product((1, 2, 7, 70), (1, 5, 32), (1, 1500, 1 << 20)):
-            offset, found = 0, []
+            offset, found, wanted = 0, [], each(step)
             while offset < 150:
-                pull = service.store.pull("A", 0, offset, most, size, each(step))
+                pull = service.store.pull("A", 0, offset, most, size, wanted)
                 assert pull.count <= most
                 assert pull.size == sum(map(len, pull.slices))
                 assert pull.size <= size or pull.count == 1
@@ -70,3 +69,20 @@ async def test_a_pull_ends_before_a_record_that_cannot_be_read_and_the_next_one_
         assert (pull.count, pull.next_offset) == (2, 4)
         with pytest.raises(Unreadable):
             service.store.pull("A", 0, 4, 4, 1 << 20, each(2))
+
+
+async def test_a_known_filter_gets_one_part_and_fails_for_no_more_records_than_a_plain_pull(autojump_clock: object) -> None:
+    parts: list[int] = []
+
+    def odd(records: Sequence[memoryview]) -> list[bool]:
+        parts.append(len(records))
+        return [decode_record(record).queue_offset % 2 == 1 for record in records]
+
+    machine = Machine()
+    async with serving(machine, StoreConfig(segment_size=1 << 20, queue_units=100, index_slots=100, index_entries=1000)) as service:
+        bad = [put(service, "A", 0, bytes(9000)) for _ in range(30)][22]
+        service.store.commit()
+        machine.disk.spoil("commitlog/00000000000000000000", bad.phy_offset + 4200, 1)
+        pulls = [service.store.pull("A", 0, offset, 4, 1 << 20, Filter(accepts=odd)) for offset in (0, 8, 16)]
+        assert [(pull.count, pull.next_offset) for pull in pulls] == [(4, 8), (4, 16), (2, 20)]
+        assert parts == [4, 4, 8, 4]

@@ -15,6 +15,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cache
 from itertools import accumulate, compress
+from math import ceil
 
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import Buffer, NotInMemory
@@ -32,14 +33,13 @@ from trmq.log.time_search import Boundary
 from trmq.log.time_search import offset_by_time as search_time
 from trmq.log.unpacking import Unpacker
 from trmq.message import KEY_SEPARATOR, KEYS, TAGS, UNIQ_KEY
-from trmq.message_filter import Filter
+from trmq.message_filter import FILTER_COST_MAX, Filter
 from trmq.record import STORE_TIME_END, decode_record, store_time
 
 FILTER_SCAN_BYTES_MAX = 16_000
-FILTER_COST_MAX = 8_000
-"""A pull reads no further record when it has spent this much `Filter.cost`."""
-PART_KIB = 256
-"""A filter gets about this much of records at once, or less."""
+PART_KIB, PART_UNITS = 256, 128
+"""A filter gets at most about this much of records at once."""
+SPACINGS_MAX = 128
 CANDIDATES_MAX = 64
 """Records that a query reads in one step."""
 STEP_BYTES = 256 << 10
@@ -79,6 +79,8 @@ class StoreReader:
     config: StoreConfig
     log: CommitLog
     unpacker: Unpacker
+    spacings: dict[object, float]
+    """For some filters that read records: how many units their last pull has scanned for each selected message."""
     index: KeyIndex | None
     confirm: int
     last_store_ms: int
@@ -167,16 +169,17 @@ class StoreReader:
         slices = self.log.blocks.records(starts, sizes, total, self.log.max_phy)
         return Pull(PullStatus.FOUND, offset, low, high, slices, total, len(starts), last_phy)
 
-    def _sift(
-        self, index: QueueIndex, units: bytes | bytearray | memoryview, offset: int, max_messages: int, max_bytes: int, wanted: Filter
-    ) -> Pull:
-        """`_gather` for a filter that reads the records. It gets them in parts, and the last part may have more than the pull needs."""
+    def _sift(self, index: QueueIndex, units: Buffer, offset: int, max_messages: int, max_bytes: int, wanted: Filter) -> Pull:
+        """`_gather` for a filter that reads the records. It gets them in parts, and the last part may have more than the pull needs.
+
+        A part costs as much as 15 of its records. So its size follows from the share that the filter has selected before."""
         log, accepts = self.log, wanted.accepts
         assert accepts is not None
         found: list[memoryview] = []
         total, cost, done, count = 0, 0, 0, len(units) // UNIT_SIZE
+        spacing = self.spacings.get(accepts, 1.0)
         while done < count and cost < FILTER_COST_MAX:
-            end = min(count, done + min(max(done, max_messages, 1), ALL_AT_ONCE))
+            end = min(count, done + min(ceil(max(max_messages - len(found), 1) * spacing), PART_UNITS))
             numbers, starts, sizes, end = _candidates(units, done, end, log.min_phy, wanted.codes)
             if end == done:
                 raise LostUnit(index.folder, offset + done)
@@ -186,10 +189,13 @@ class StoreReader:
                     end, starts, sizes = numbers[most - 1] + 1, starts[:most], sizes[:most]
                 try:
                     records = log.blocks.records(starts, sizes, sum(sizes), log.max_phy, merged=False)
-                except (NotInMemory, Unreadable, CorruptRecord):
-                    if not done:
+                except (NotInMemory, Unreadable, CorruptRecord):  # wait or fail for no more records than a pull without a filter does
+                    if done:
+                        break
+                    if spacing == 1:
                         raise
-                    break  # wait or fail for no more records than a pull without a filter does
+                    spacing = 1
+                    continue
                 cost += wanted.cost * spent[len(records) - 1]
                 for at in compress(range(len(records)), accepts(records)):
                     if total + sizes[at] > max_bytes and found:
@@ -201,6 +207,10 @@ class StoreReader:
                         end = count = numbers[at] + 1
                         break
             done = end
+            spacing = done / len(found) if found else done + 1
+        if len(self.spacings) == SPACINGS_MAX:
+            self.spacings.clear()
+        self.spacings[accepts] = spacing
         status = PullStatus.FOUND if found else PullStatus.NO_MATCHED_MESSAGE
         last_phy = UNIT.unpack_from(units, (done - 1) * UNIT_SIZE)[0]
         return Pull(status, offset + done, index.min_offset, index.max_offset, found, total, len(found), last_phy, cost / FILTER_COST_MAX)

@@ -73,6 +73,7 @@ class Store(StoreReader):
         self.config = config
         self.log = log
         self.unpacker = Unpacker(log)
+        self.spacings = {}
         self.indexes = indexes
         self.index = index
         self.on_arrival: Callable[[str, int, int], None] | None = None

@@ -18,11 +18,9 @@ from trmq.log.index_files import UNIT, UNIT_SIZE
 from trmq.log.queue_index import LostUnit, QueueIndex
 from trmq.log.results import Pull, PullStatus
 from trmq.message import INNER_BATCH, TAGS, decode_properties, tags_code
-from trmq.message_filter import Filter
+from trmq.message_filter import FILTER_COST_MAX, Filter
 from trmq.record import HEAD_V4, decode_record, properties_of
 
-COST_MAX = 8_000
-"""The work of one pull, in the unit of `Filter.cost`."""
 MESSAGE_COST = 16
 KEPT_MAX = 4
 """A large batch takes many pulls. The last ones stay decoded, so that each pull does not check all their bytes again."""
@@ -46,7 +44,7 @@ class Unpacker:
         found: list[memoryview] = []
         offset, end = first, first + len(units) // UNIT_SIZE
         count, total, cost, last_phy = 0, 0, 0, -1
-        while offset < end and count < max_messages and cost < COST_MAX:
+        while offset < end and count < max_messages and cost < FILTER_COST_MAX:
             phy, size, code = UNIT.unpack_from(units, (offset - first) * UNIT_SIZE)
             try:
                 record, messages = self._read(index, offset, phy, size, code, wanted, whole=unpacks and wanted is None)
@@ -63,14 +61,14 @@ class Unpacker:
                     break
                 if wanted is not None:
                     cost += (MESSAGE_COST + wanted.cost) * (1 + (len(record) >> 10))
-                if wanted is None or _selects(wanted, record, code):
+                if wanted is None or selects(wanted, record, None if code == INNER_TAGS else code):
                     found.append(record)
                     count, total = count + messages, total + len(record)
             offset, last_phy = offset + messages, phy
         status = PullStatus.FOUND if found else PullStatus.NO_MATCHED_MESSAGE
         if not found and last_phy < self._log.min_phy:
             status = PullStatus.MESSAGE_WAS_REMOVING
-        return Pull(status, offset, index.min_offset, index.max_offset, found, total, count, last_phy, cost / COST_MAX)
+        return Pull(status, offset, index.min_offset, index.max_offset, found, total, count, last_phy, cost / FILTER_COST_MAX)
 
     def _read(
         self, index: QueueIndex, offset: int, phy: int, size: int, code: int, wanted: Filter | None, *, whole: bool
@@ -109,8 +107,9 @@ class Unpacker:
         return batch
 
 
-def _selects(wanted: Filter, record: memoryview, code: int) -> bool:
-    if code == INNER_TAGS and wanted.codes is not None:
+def selects(wanted: Filter, record: memoryview, code: int | None = None) -> bool:
+    """Both stages of a filter for one record. `code` is its tags code, if a queue unit has it."""
+    if code is None and wanted.codes is not None:
         code = tags_code(decode_properties(properties_of([record])[0]).get(TAGS))
     if wanted.codes is not None and code not in wanted.codes:
         return False

@@ -5,10 +5,8 @@ from __future__ import annotations
 from trmq.log import Pull, PullStatus
 from trmq.log.index_files import first_true
 from trmq.log.queue_index import QueueIndex
-from trmq.log.reader import FILTER_COST_MAX
-from trmq.message import TAGS, decode_properties, tags_code
-from trmq.message_filter import Filter
-from trmq.record import properties_of
+from trmq.log.unpacking import selects
+from trmq.message_filter import FILTER_COST_MAX, Filter
 
 from .snapshots import Seal, Snapshots, offset_of, time_of
 
@@ -32,19 +30,13 @@ def pull(
         offset = own + 1
         if wanted is not None:
             cost += wanted.cost * (1 + (len(record) >> 10))
-        if wanted is None or _passes(record, wanted):
+        if wanted is None or selects(wanted, record):
             found.append(record)
             total += len(record)
     if offset == start:
         return None
     status = PullStatus.FOUND if found else PullStatus.NO_MATCHED_MESSAGE
     return Pull(status, offset, 0, index.max_offset, found, total, len(found), seal.phy, cost / FILTER_COST_MAX)
-
-
-def _passes(record: memoryview, wanted: Filter) -> bool:
-    if wanted.codes is not None and tags_code(decode_properties(properties_of([record])[0]).get(TAGS)) not in wanted.codes:
-        return False
-    return wanted.accepts is None or all(wanted.accepts([record]))
 
 
 def first_since(snapshots: Snapshots, seal: Seal, ms: int) -> int:
