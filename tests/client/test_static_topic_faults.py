@@ -12,7 +12,7 @@ from trio.testing import MockClock
 
 import trmq
 from broker.secured import DENIED, ROOT, SECURED, member, user
-from client.lab import ClusterRig, pair, running, take
+from client.lab import NAMES, ClusterRig, pair, running, take
 from client.static_rig import QUEUE, Operator, created, send, three_parts
 from failover.group import Group, until
 from trmq.client.pull_source import plain_pull
@@ -21,6 +21,7 @@ from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode as Code
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
+from trmq.wire.headers.pull import LAST_READ, OFFSET_CHOSEN, OWN_PLACE, PULL_COMMIT_OFFSET, PULL_SUBSCRIPTION, PULL_SUSPEND
 
 
 async def test_a_former_master_that_lags_as_a_slave_does_not_end_a_part(autojump_clock: MockClock) -> None:
@@ -43,6 +44,41 @@ async def test_a_former_master_that_lags_as_a_slave_does_not_end_a_part(autojump
         answer = await operator.ask("b", Code.PULL_MESSAGE, **plain_pull(QUEUE, 2, 32))
         assert "nextBeginOffset" not in answer.ext
         assert "not the master of a" in (answer.remark or "")
+
+
+async def test_a_deposed_master_does_not_end_a_part(autojump_clock: MockClock) -> None:
+    """It has not heard of its successor, and the next leader has its address from before."""
+    async with pair("b") as lab, lab.connect() as mq, mq.producer() as producer:
+        operator = await created(lab)
+        await send(producer)
+        await trio.sleep(1)
+        await lab.brokers["b"].routes.queues(operator.remoting, (f"{NAMES}:9876",), "S")
+        for name in "names", "broker-a1", "other":
+            lab.world.net.cut("broker-a", name)
+        async with lab.connect("other") as other, other.producer() as second:
+            await other.admin.change_role(lab.address("a1"), "ASYNC_MASTER")
+            operator.masters["a"] = "a1"
+            await send(second)
+            await operator.move("b")
+            await send(second)
+            async with other.consumer("S", group="g", from_where="first") as consumer:
+                assert [message.offset for message in await take(consumer, 4)] == [0, 1, 2, 3]
+
+
+async def test_a_java_consumer_of_a_lost_history_keeps_its_unfinished_messages_of_an_older_part(autojump_clock: MockClock) -> None:
+    """It drops its cache, and commits the offset that the answer names."""
+    async with pair("b") as lab, lab.connect() as mq, mq.producer() as producer:
+        operator = await created(lab)
+        await three_parts(operator, mq)
+        await trio.sleep(5)
+        lab.world.net.cut("broker-a", "broker-a1")
+        await send(producer)
+        lab.crash("a")
+        await mq.admin.change_role(lab.address("a1"), "ASYNC_MASTER")
+        java = {name: value for name, value in plain_pull(QUEUE, 20_004, 32).items() if name not in (LAST_READ, OFFSET_CHOSEN, OWN_PLACE)}
+        java |= {"consumerGroup": "g", "sysFlag": str(PULL_SUBSCRIPTION | PULL_COMMIT_OFFSET | PULL_SUSPEND), "commitOffset": "10001"}
+        answer = await operator.ask("a1", Code.PULL_MESSAGE, **java)
+        assert (answer.code, answer.ext["nextBeginOffset"]) == (ResponseCode.PULL_OFFSET_MOVED, "10001")
 
 
 async def lose_and_write_again(lab: ClusterRig, operator: Operator) -> None:

@@ -8,6 +8,7 @@ Source: `TopicRouteInfoManager` of Apache's broker.
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Iterable
 from itertools import accumulate
 from typing import NamedTuple
 
@@ -59,6 +60,11 @@ class Routes:
 
     def __init__(self) -> None:
         self._kept: dict[str, _Kept] = {}
+
+    def forget(self, topics: Iterable[str]) -> None:
+        """Call this when their mappings change. An older route may name a deposed master, which lacks the last messages of its part."""
+        for topic in topics:
+            self._kept.pop(topic, None)
 
     async def master(self, client: RemotingClient, name_servers: tuple[str, ...], topic: str, broker_name: str) -> str | None:
         """The master of one of the topic's broker groups. Without a name server, the last known one."""

@@ -375,6 +375,7 @@ class BrokerState:
         if self.topics.had_mappings:  # before the topics: without its mapping, a new static topic would be an ordinary one
             self.metadata.register(mappings.PATH, self.topics.encode_mappings)
             self.metadata.mark(mappings.PATH)
+            self.routes.forget(self.topics.mappings.keys() & names)
         self.metadata.mark(topics.PATH)
         self.registration.topics_changed(names)
 

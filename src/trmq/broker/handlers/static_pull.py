@@ -34,6 +34,8 @@ class PartPull(PullMessage):
 
     logical_id: int = 0
     delta: int = 0
+    older_commit: int | None = None
+    """The pull's logical commit, if that is not beyond the part's first offset."""
 
     @classmethod
     def of(cls, header: PullMessage, part: Part) -> PartPull:
@@ -47,13 +49,16 @@ class PartPull(PullMessage):
             sys_flag=header.sys_flag if commits else header.sys_flag & ~PULL_COMMIT_OFFSET,
             last_read=header.last_read and trail_from(header.last_read, part.logic_offset),
         )
-        return cls(**asdict(physical), logical_id=header.queue_id, delta=part.logic_offset)
+        older = header.commit_offset if header.sys_flag & PULL_COMMIT_OFFSET and not commits else None
+        return cls(**asdict(physical), logical_id=header.queue_id, delta=part.logic_offset, older_commit=older)
 
     def answer(
         self, request: Command, code: int, remark: str | None, suggest: int, to: int, low: int, high: int, slices: Sequence[Buffer], _: int
     ) -> bytes:
         """`pull_answer` with logical offsets."""
         delta = self.delta
+        if code == ResponseCode.PULL_OFFSET_MOVED and remark == OTHER_HISTORY and self.older_commit is not None:
+            to = self.older_commit - delta  # Java's consumer drops its unfinished messages, and commits this offset
         fields = Response(suggest, to + delta, low + delta, high + delta, delta)
         return encode_response(request, code, fields, remark=remark, body=b"".join(slices))
 
