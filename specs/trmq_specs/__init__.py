@@ -34,6 +34,7 @@ from . import (
     route,
     selection,
     slave_read,
+    special_topics,
     timer,
     transactions,
 )
@@ -60,7 +61,7 @@ CLUSTER_PAGES = (
     bad_input,
 )
 """The pages about brokers, name servers and clients together."""
-FEATURE_PAGES: tuple[ModuleType, ...] = (access, transactions, pop, filters, timer)
+FEATURE_PAGES: tuple[ModuleType, ...] = (access, transactions, pop, filters, timer, special_topics)
 """Each of these pages has its own events and its own story."""
 PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections, raft, controller, *FEATURE_PAGES)
 STORE = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in STORE_PAGES})
