@@ -143,7 +143,7 @@ def punctual(history: History) -> Witnesses:
     source=RESTART,
     kind="eventually",
     modes=FEATURE_MODES,
-    mutants=("timer_progress_skips_the_pending",),
+    mutants=("timer_progress_skips_the_pending", "a_recalled_key_stays_in_the_window"),
     upstream="drops a message after three failed attempts to store its copy",
 )
 def none_is_lost(history: History) -> Witnesses:

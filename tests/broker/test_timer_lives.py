@@ -94,7 +94,7 @@ async def test_a_recall_outlasts_the_time_in_which_its_timer_is_unreadable(autoj
         assert (await recall(client, handle)).code == 0
         await later(client, 25, b"next")
         assert await after(lab.broker, 30) == [b"next"]
-        lab.disk._platter.names[LOG].unreadable.clear()
+        lab.disk.heal()
         assert await after(lab.broker, 11) == [b"next"]
 
 

@@ -195,7 +195,7 @@ async def test_an_unreadable_timer_comes_later_and_holds_up_none(autojump_clock:
         lab.disk.spoil(LOG, 3000)
         assert await after(lab.broker, 30) == [b"next"]
         assert lab.broker.timers.needed_from() == 0
-        lab.disk._platter.names[LOG].unreadable.clear()
+        lab.disk.heal()
         if not restart:
             assert len(await after(lab.broker, 11)) == 2
     async with running(world) as lab:

@@ -374,7 +374,7 @@ async def test_a_half_message_outlasts_the_time_in_which_it_is_unreadable(autoju
         await begin(client := await producer(lab))
         lab.disk.spoil(LOG, stored(lab, HALF_TOPIC)[0].phy_offset)
         await trio.sleep(10)
-        lab.disk._platter.names[LOG].unreadable.clear()
+        lab.disk.heal()
         await trio.sleep(service.REPAIR_S)
         assert client.told
         assert ((await end(client, client.told[0])).code, bodies(lab)) == (0, [b"K"])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from features.registry import mutant
+from trmq.broker.recent_keys import KeyWindow
 from trmq.broker.timers import eras, pending, progress, service, worker
 from trmq.log import timer_code
 from trmq.message import StoredMessage
@@ -29,6 +30,11 @@ def timer_worker_sleeps_too_long(patch: pytest.MonkeyPatch) -> None:
 def timer_progress_skips_the_pending(patch: pytest.MonkeyPatch) -> None:
     original = pending.Pending.delivered
     patch.setattr(pending.Pending, "delivered", lambda self, era, last: original(self, era, (last[0] + 60_000, 0)))
+
+
+@mutant("P-TMR-3", seeds=range(0, 48, 4))
+def a_recalled_key_stays_in_the_window(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(KeyWindow, "remove", lambda self, hashed: None)
 
 
 @mutant("P-TMR-4")

@@ -12,6 +12,7 @@ from trmq.wire.headers.controller import ElectMaster
 from trmq.wire.headers.replica import TransferMaster
 from trmq_lab.coverage_goals import SHELL_MOMENTS
 from trmq_lab.elections.clients import Clients
+from trmq_lab.elections.plan import UNREADABLE
 from trmq_lab.elections.servers import CONTROLLER_PORT, GROUP, Servers, Stop
 from trmq_specs.elections import HEALS_S
 from trmq_specs.history import FaultBegan, FaultsHealed
@@ -93,6 +94,8 @@ class Faults:
             self._lasts(node, kind, lasts_s, partial(setattr, clock, "skew_ms", 0))
         elif kind == "full" and node in servers.brokers:
             self.fill_disk(node, lasts_s, self._rng.choice((0, 300, 5000)))
+        elif kind == UNREADABLE:
+            await self._fail_reads(node, lasts_s)
 
     def _note(self, node: str, why: str) -> None:
         self._servers.events.append(FaultBegan(node, why, trio.current_time()))
@@ -137,6 +140,27 @@ class Faults:
         disk = self._hosts[node].next_disk
         disk.capacity = disk.used + room
         self._lasts(node, "disk-full", seconds, lambda: setattr(self._hosts[node].next_disk, "capacity", None))
+
+    async def _fail_reads(self, node: str, seconds: float) -> None:
+        """Strike this node, or a new master just before it derives its state from the log."""
+        servers, folders = self._servers, self._rng.choice((("commitlog/",), ("consumequeue/",), ("commitlog/", "consumequeue/")))
+        struck = trio.Event()
+
+        def spoil(name: str) -> None:
+            if not struck.is_set():
+                struck.set()
+                disk = self._hosts[name].next_disk
+                for path in disk.paths():
+                    if path.startswith(folders):
+                        disk.spoil(path, 0, 1 << 40)
+                self._lasts(name, UNREADABLE, seconds, lambda: self._hosts[name].next_disk.heal())
+
+        if self._rng.random() < 0.5 and (masters := servers.masters()):
+            servers.before_master = spoil
+            servers.crash(masters[0], "kill", self._rng.choice(LASTS_S))
+            with trio.move_on_after(HEALS_S):
+                await struck.wait()
+        spoil(node)
 
     async def transfer(self, node: str) -> None:
         """Ask for this broker as the master, as an operator does."""

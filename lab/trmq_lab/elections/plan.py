@@ -9,6 +9,8 @@ import attrs
 from trmq_specs.elections import HEALS_S
 
 KINDS = ("kill", "power", "blackout", "disk", "stop", "pause", "isolate", "cut", "split", "reset", "jump", "transfer", "full")
+UNREADABLE = "unreadable"
+"""Reads of the log or the queues fail for a while. Only the stories of features get this kind."""
 
 
 @attrs.frozen

@@ -15,7 +15,7 @@ from trmq.broker.service import Broker
 from trmq.config import BrokerConfig, ControllerConfig, NamesrvConfig
 from trmq.controller.service import Controller
 from trmq.controller.state import BrokerGroup
-from trmq.errors import DiskFull
+from trmq.errors import DiskFull, Unreadable
 from trmq.replica.epochs import EpochList
 from trmq.route import NameServer
 from trmq.sim.disk import Call
@@ -58,6 +58,12 @@ async def until(condition: Callable[[], object], within: float) -> bool:
 
 class WatchedBroker(Broker):
     on_round: Callable[[], None]
+    before_master: Callable[[], None]
+
+    def begin_round(self) -> None:
+        super().begin_round()
+        if not self.is_slave:
+            self.before_master()
 
     def _round_started(self, role: Role) -> None:
         super()._round_started(role)
@@ -83,6 +89,8 @@ class Servers:
         self.group = BrokerGroup(GROUP, "")
         """The newest state that the controller has committed."""
         self.on_moment: Callable[[str, str], None] = lambda moment, node: None
+        self.before_master: Callable[[str], None] = lambda node: None
+        """Called before a new master derives its state from the log."""
         self._config = config
         self._states: list[BrokerGroup] = []
         self._down_s: dict[str, float] = {}
@@ -114,7 +122,7 @@ class Servers:
             self._moment("a recovery" if name in self.brokers and host.incarnation > 1 else "a start", name)
             await self._server(host).run()
         except Exception as error:
-            if not host.dead and (name in self.serving or not isinstance(root(error), DiskFull)):
+            if not host.dead and (name in self.serving or not isinstance(root(error), DiskFull | Unreadable)):
                 self.failures.append(f"{name} at {trio.current_time():.3f}: {root(error)!r}")
         if not host.dead:
             self._end(name, "kill", None)
@@ -124,6 +132,7 @@ class Servers:
         if name in self.brokers:
             broker = WatchedBroker(host, BrokerConfig(**self._keys(name)))
             broker.on_round = partial(self._round_began, host, broker)
+            broker.before_master = lambda: self.before_master(name)
             return broker
         if name in self.controllers:
             peers = self._peers(self.controllers, CONTROLLER_PORT)

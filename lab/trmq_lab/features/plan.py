@@ -22,7 +22,7 @@ class Plan(elections.Plan):
         return super().mode if not self.manual else "single" if self.brokers == 1 else "sync-pair"
 
     def __str__(self) -> str:
-        return f"seed {self.seed}: {self.mode}, {'SYNC' if self.sync_flush else 'ASYNC'}_FLUSH, {'/'.join(self.kinds)}"
+        return f"seed {self.seed}: {self.mode}, {'SYNC' if self.sync_flush else 'ASYNC'}_FLUSH, {'/'.join(dict.fromkeys(self.kinds))}"
 
 
 def draw(seed: int, without: Collection[str] = ()) -> Plan:
@@ -33,7 +33,7 @@ def draw(seed: int, without: Collection[str] = ()) -> Plan:
         without = (*without, "disk", "transfer", "blackout", *(() if sync_flush else ("power",)))
     kinds = [kind for kind in elections.KINDS if kind not in without]
     crashes = [kind for kind in kinds if kind in ("kill", "power")][-1:] if rng.random() < 0.5 else []
-    return Plan(
+    plan = Plan(
         seed,
         brokers={"single": 1, "sync-pair": 2, "vote": 3, "controller": rng.choice((2, 3))}[mode],
         controllers=int(mode == "controller"),
@@ -44,3 +44,9 @@ def draw(seed: int, without: Collection[str] = ()) -> Plan:
         kinds=tuple(dict.fromkeys(crashes + rng.sample(kinds, min(len(kinds), rng.choice((2, 3, 4)))))),
         faults=rng.randrange(4, 9),
     )
+    return with_kind(plan, elections.UNREADABLE) if rng.random() < 0.2 and elections.UNREADABLE not in without else plan
+
+
+def with_kind(plan: Plan, kind: str) -> Plan:
+    """Half of the faults are of this kind."""
+    return attrs.evolve(plan, kinds=plan.kinds + (kind,) * len(plan.kinds))

@@ -1,4 +1,7 @@
-"""Timer messages and recalls under faults. The masters also roll their timers, as they do before a log file expires."""
+"""Timer messages and recalls under faults. The masters also roll their timers, as they do before a log file expires.
+
+Some recalled messages are sent again under their key, which the window for duplicates must have forgotten.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +14,16 @@ from trmq.record import decode_records
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import PullMessage
 from trmq.wire.headers.send import RecallMessage, SendMessageV2
+from trmq_lab.elections.plan import UNREADABLE
 from trmq_lab.features.play import Feature, Run
 from trmq_specs import timer
 
 TOPIC = "Later"
 DELAYS_S = (0.05, 0.7, 2.5, 6.0, 15.0)
-WRONG_CLOCK_S = 62.0
-"""A timer that was stored under a wrong clock may wait a minute longer in the next term."""
+LATER_S = 1.1
+"""A recall also cancels a new message with its key that is due in the same second."""
+HELD_UP_S = 62.0
+"""A timer may wait a minute longer if it was stored under a wrong clock, or if its queue was unreadable."""
 SUBSCRIPTION, HOLD = 4, 2
 
 
@@ -47,11 +53,16 @@ class Story:
                     broker = run.servers.serving[name]
                     broker.timers.roll(run.rng.randrange(broker.store.max_phy + 1))
 
-    async def send(self, delay_s: float, recalled: bool, calm: bool = False) -> None:
-        run, id = self.run, f"t{next(self.ids)}"
-        properties = encode_properties({"TIMER_DELAY_MS": str(int(delay_s * 1000)), "UNIQ_KEY": id}).decode()
+    async def send(self, delay_s: float, recalled: bool, calm: bool = False, key: str = "") -> None:
+        """The born time numbers the sends, because the window compares everything else."""
+        run, number = self.run, next(self.ids)
+        id = f"t{number}"
+        key = key or id
+        properties = encode_properties({"TIMER_DELAY_MS": str(int(delay_s * 1000)), "UNIQ_KEY": key}).decode()
         run.note(timer.TimerSent(id, trio.current_time() + delay_s, self.term(), calm))
-        answer = await run.ask(RequestCode.SEND_MESSAGE_V2, SendMessageV2("p", TOPIC, "TBW102", 1, 0, 0, 0, 0, properties), id.encode())
+        answer = await run.ask(
+            RequestCode.SEND_MESSAGE_V2, SendMessageV2("p", TOPIC, "TBW102", 1, 0, 0, number, 0, properties), key.encode()
+        )
         if answer is None or answer.code != ResponseCode.SUCCESS:
             return
         run.note(timer.TimerAccepted(id, trio.current_time()))
@@ -61,13 +72,17 @@ class Story:
             answer = await run.ask(RequestCode.RECALL_MESSAGE, RecallMessage(TOPIC, answer.ext["recallHandle"]))
             if answer is not None and answer.code == ResponseCode.SUCCESS:
                 run.note(timer.RecallAccepted(id))
+                await trio.sleep(LATER_S)
+                if run.striking and run.rng.random() < 0.7:
+                    run.sometimes["a recalled message was sent again"] += 1
+                    await self.send(delay_s, recalled=False, key=id)
 
     async def pull(self, offset: int) -> list[tuple[str, int]] | None:
         header = PullMessage("g", TOPIC, 0, offset, 32, SUBSCRIPTION | HOLD, 0, 2_000, 0, subscription="*", expression_type="TAG")
         answer = await self.run.ask(RequestCode.PULL_MESSAGE, header)
         if answer is None or answer.code not in (ResponseCode.SUCCESS, ResponseCode.PULL_NOT_FOUND):
             return None
-        return [(message.body.decode(), message.store_ms) for message in decode_records(answer.body)]
+        return [(f"t{message.born_ms}", message.store_ms) for message in decode_records(answer.body)]
 
     async def consume(self) -> None:
         """Each term is read from the start, because a manual failover may give offsets out again."""
@@ -92,11 +107,11 @@ async def story(run: Run) -> None:
     run.nursery.start_soon(told.produce)
     run.nursery.start_soon(told.consume)
     await run.strike()
-    await trio.sleep(max(DELAYS_S) + 6 + (WRONG_CLOCK_S if "jump" in run.plan.kinds else 0))
+    await trio.sleep(max(DELAYS_S) + 6 + (HELD_UP_S if {"jump", UNREADABLE} & set(run.plan.kinds) else 0))
     for delay_s in DELAYS_S[:3]:
         await told.send(delay_s, recalled=False, calm=True)
     await trio.sleep(DELAYS_S[2] + 1)
     run.note(timer.TimersSettled(tuple(told.copies), len(told.terms)))
 
 
-FEATURE = Feature(story, page=timer)
+FEATURE = Feature(story, page=timer, config={"duplicate_window_keys": 10_000})

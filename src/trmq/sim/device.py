@@ -108,6 +108,11 @@ class SimDevice:
         """Make these bytes unreadable until they are written again."""
         self._platter.names[path].unreadable.append((offset, offset + size))
 
+    def heal(self) -> None:
+        """Undo every `spoil`."""
+        for node in *self._platter.names.values(), *self._platter.durable_names.values():
+            node.unreadable.clear()
+
     # --- inspecting
 
     def peek(self, path: str, *, durable: bool = False) -> bytes:

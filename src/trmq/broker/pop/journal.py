@@ -25,10 +25,10 @@ import trio
 
 from trmq.broker.deletion import GROUP, DeletedTopics
 from trmq.broker.offsets import OffsetTable
+from trmq.broker.patience import Patience
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, Unreadable
 from trmq.host import Held
 from trmq.log import Store
-from trmq.log.cold_reads import loaded
 from trmq.log.index_files import UNUSABLE
 from trmq.record import decode_records
 from trmq.watermark import Watermark
@@ -119,7 +119,7 @@ class Journal:
     async def open(self) -> None:
         """Wait until all records of earlier masters can be read."""
         with suppress(*UNUSABLE):
-            queue = await loaded(self._store.disk, partial(self._store.find_queue, self.topic, QUEUE_ID))
+            queue = await Patience(self._store.disk).read(partial(self._store.find_queue, self.topic, QUEUE_ID))
             if queue is not None:
                 self.end = queue.next_offset
                 self.visible.advance(queue.index.max_offset)
@@ -148,6 +148,7 @@ class Replay:
     def __init__(self, store: Store, offsets: OffsetTable, deleted: DeletedTopics, now_ms: Callable[[], int]) -> None:
         self._store, self._offsets, self._deleted = store, offsets, deleted
         self._now, self._now_ms = trio.current_time(), now_ms()
+        self._patience = Patience(store.disk)
         self._found: dict[Place, Progress] = {}
         self._first_phy: dict[tuple[str, int], int] = {}
 
@@ -155,7 +156,7 @@ class Replay:
         store, offset = self._store, self._offsets.query(READER, topic, QUEUE_ID) or 0
         while offset < end:
             try:
-                pull = await loaded(store.disk, partial(store.pull, topic, QUEUE_ID, offset, READ_RECORDS, READ_BYTES))
+                pull = await self._patience.read(partial(store.pull, topic, QUEUE_ID, offset, READ_RECORDS, READ_BYTES))
                 for record in decode_records(b"".join(pull.slices)):
                     for one in _decode(record.body):
                         if record.phy_offset > await self._begins_at(one.place):
@@ -176,8 +177,8 @@ class Replay:
         if key not in self._first_phy:
             self._first_phy[key] = 1 << 63
             with suppress(*UNUSABLE):
-                queue = await loaded(self._store.disk, partial(self._store.queue, *key))
-                if queue is not None and (first := await loaded(self._store.disk, partial(queue.unit, queue.min_offset))):
+                queue = await self._patience.read(partial(self._store.queue, *key))
+                if queue is not None and (first := await self._patience.read(partial(queue.unit, queue.min_offset))):
                     self._first_phy[key] = first[0]
         return self._first_phy[key]
 

@@ -9,6 +9,7 @@ from functools import partial
 import msgspec
 import trio
 
+from trmq.broker.patience import Patience
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.log import Store
 from trmq.log.cold_reads import loaded
@@ -89,17 +90,17 @@ class TimerQueue:
                 return message.store_ms
         return None
 
-    def last_progress(self) -> tuple[Progress, Done | None]:
+    def last_progress(self, passed_over: tuple[type[Exception], ...] = (Unreadable,)) -> tuple[Progress, Done | None]:
         """trmq's last progress, and Apache's if that is newer. An older record is true too, so it stands in for a damaged one."""
         progress, written_ms, phy = Progress(), 0, 0
         for offset in self.span(PROGRESS_QUEUE)[::-1][:DAMAGED_PROGRESS_MAX]:
-            with suppress(Unreadable, msgspec.DecodeError):
+            with suppress(*passed_over, msgspec.DecodeError):
                 if (message := self.message(offset, PROGRESS_QUEUE)) is not None:
                     progress, written_ms, phy = _decode_progress(message.body), message.store_ms, message.phy_offset
                     break
         index = self._store.queue(TIMER_TOPIC, QUEUE)
         progress.end_at(0 if index is None else index.find(phy))  # a queue that is built from a log without timers begins at 0 again
-        apache = read_apache_progress(self._store.disk)
+        apache = read_apache_progress(self._store.disk, passed_over)
         if apache is None or apache.read_ms <= written_ms:
             return progress, None
         end = min(apache.queue_offset, self.span().stop)
@@ -107,7 +108,11 @@ class TimerQueue:
 
     async def load(self, eras: Eras) -> tuple[Pending, bool]:
         """All pending timers, and whether Apache's progress was used."""
-        progress, apache = await loaded(self._store.disk, self.last_progress)
+        try:
+            progress, apache = await Patience(self._store.disk).read(partial(self.last_progress, passed_over=()))
+        except Unreadable as error:
+            logger.error("timer messages may be delivered again, because their progress cannot be read: %s", error)
+            progress, apache = await loaded(self._store.disk, self.last_progress)
         if apache is not None:
             progress.add(apache)
         eras.inherit(progress.eras)

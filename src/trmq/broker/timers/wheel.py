@@ -54,9 +54,9 @@ class Checkpoint(NamedTuple):
         return cls(read_ms, queue_offset) if read_ms > 0 and queue_offset >= 0 else None
 
 
-def read_apache_progress(disk: Disk) -> Checkpoint | None:
+def read_apache_progress(disk: Disk, passed_over: tuple[type[Exception], ...] = (Unreadable,)) -> Checkpoint | None:
     """The last checkpoint of Apache's broker. trmq's own is not used: a truncation may have removed the deliveries that it counts."""
-    with suppress(Unreadable):
+    with suppress(*passed_over):
         data = disk.head(CHECK_PATH, KEPT_AT + CHECK.size)
         is_own = data[: CHECK.size] == data[COPY_AT : COPY_AT + CHECK.size]
         return Checkpoint.decode(data[KEPT_AT:] if is_own else data)

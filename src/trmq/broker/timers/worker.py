@@ -15,6 +15,7 @@ import msgspec
 import trio
 
 from trmq.broker.detours import Draft, RealTopics
+from trmq.broker.patience import Patience
 from trmq.errors import DiskFull, MessageIllegal, Unreadable
 from trmq.host import Held
 from trmq.log import StoreService
@@ -71,6 +72,7 @@ class Worker:
         self._oldest = -1, 0, 0
         """The queue offset, log offset and store time of the record at the floor."""
         self._retry_at = 0.0
+        self._patience = Patience(service.store.disk)
 
     async def step(self, known_at: float) -> float:
         """Handle one batch of each kind. All recalls up to Trio time `known_at` are in `Pending`. Returns the time of the next step."""
@@ -113,14 +115,15 @@ class Worker:
         pending = self._pending
         while (entry := pending.unread.pop_until(until_ms)) is not None:
             is_needed = pending.progress.owed or entry[0] + CANCELS_FOR_MS >= pending.earliest_ms
-            if is_needed and (message := await self._read(entry[1])) is not None:
+            if is_needed and (message := await self._read(entry[1], may_cancel=True)) is not None:
                 pending.note_cancel(entry, message)
             if not len(pending.unread) % BATCH_MAX:
                 await trio.lowlevel.checkpoint()
 
-    async def _read(self, offset: int) -> StoredMessage | None:
+    async def _read(self, offset: int, *, may_cancel: bool = False) -> StoredMessage | None:
+        """All timers wait a while for a record that may cancel one of them."""
         try:
-            message = await self._queue.read(offset)
+            message = await (self._patience.read(partial(self._queue.message, offset)) if may_cancel else self._queue.read(offset))
         except Unreadable as error:
             owe(self._pending, offset, error)
             return None
@@ -196,7 +199,7 @@ class Worker:
             self._oldest = await self._look_at(offset)
             if size >= BATCH_BYTES or self._rolls_in_s(*self._oldest) > 0:
                 break
-            last, message = offset, await self._read(offset)
+            last, message = offset, await self._read(offset, may_cancel=True)
             if message is not None and (offset in timers or TIMER_DEL_UNIQKEY in message.properties):
                 messages.append(message)
                 size += message.size

@@ -9,6 +9,7 @@ from functools import partial
 import trio
 
 from trmq.broker.offsets import OffsetTable
+from trmq.broker.patience import Patience
 from trmq.broker.queue_cursor import unit_at
 from trmq.errors import Unreadable
 from trmq.log import Store
@@ -68,54 +69,61 @@ class Position:
 
     async def save(self, offset: int) -> None:
         """Raises one of `UNUSABLE`."""
-        first_op = await loaded(self._store.disk, partial(self.first_op, offset))
+        self._commit(offset, await loaded(self._store.disk, partial(self.first_op, offset)))
+
+    def _commit(self, offset: int, first_op: int) -> None:
         self._offsets.commit(TRANSACTION_GROUP, OP_HALF_TOPIC, 0, first_op, hand_back=False)
         self._offsets.commit(TRANSACTION_GROUP, HALF_TOPIC, 0, offset, hand_back=False)
 
     async def end_with(self, at: int) -> None:
-        """The log is about to end at `at`: the transactions that ended after it are open again."""
+        """The log is about to end at `at`: the transactions that ended after it are open again.
+
+        An op record that cannot be used may name any half message. The next master then reads both queues from their beginning.
+        """
         if (saved := self._offsets.query(TRANSACTION_GROUP, HALF_TOPIC, 0)) is None:
             return
-        with suppress(*UNUSABLE):
+        try:
             if (ops := self._store.queue(OP_HALF_TOPIC, 0)) is not None:
-                async for op in _messages(self._store, ops, ops.find(at)):
-                    saved = min([saved, *half.named_by(op)])
+                async for op in _messages(self._store, Patience(self._store.disk), ops, ops.find(at)):
+                    saved = 0 if op is None else min([saved, *half.named_by(op)])
                 await self.save(saved)
+        except UNUSABLE:
+            self._commit(0, 0)
 
 
-async def _messages(store: Store, queue: QueueIndex, start: int) -> AsyncIterator[StoredMessage]:
-    """Leaves out what the disk cannot read."""
+async def _messages(store: Store, patience: Patience, queue: QueueIndex, start: int) -> AsyncIterator[StoredMessage | None]:
+    """None stands for a record that is damaged, or that the disk cannot read."""
     for offset in range(start, queue.max_offset):
-        if (message := await _read(store, queue, offset)) is not None:
-            yield message
+        yield await _read(store, patience, queue, offset)
         if not offset % READS_A_STEP:
             await trio.lowlevel.checkpoint()
 
 
-async def _read(store: Store, queue: QueueIndex, offset: int) -> StoredMessage | None:
+async def _read(store: Store, patience: Patience, queue: QueueIndex, offset: int) -> StoredMessage | None:
     with suppress(Unreadable):
-        return await loaded(store.disk, partial(half.read, store, queue, offset))
+        return await patience.read(partial(half.read, store, queue, offset))
     return None
 
 
 async def recover(store: Store, position: Position) -> tuple[Ledger, list[int]]:
     """Returns the ledger, and the half messages that have ended but lack their op record. Raises one of `UNUSABLE`."""
-    halves = await loaded(store.disk, partial(store.queue, HALF_TOPIC, 0))
+    patience = Patience(store.disk)
+    halves = await patience.read(partial(store.queue, HALF_TOPIC, 0))
     if halves is None:
         return Ledger(0), []
     ledger, lacking = Ledger(start := position.start(halves)), list[int]()
     ledger.arrived(halves.max_offset, trio.current_time())
-    if (ops := await loaded(store.disk, partial(store.queue, OP_HALF_TOPIC, 0))) is not None:
-        async for op in _messages(store, ops, await loaded(store.disk, partial(position.first_op, start))):
-            for offset in half.named_by(op):
+    if (ops := await patience.read(partial(store.queue, OP_HALF_TOPIC, 0))) is not None:
+        async for op in _messages(store, patience, ops, await patience.read(partial(position.first_op, start))):
+            for offset in () if op is None else half.named_by(op):
                 if offset < ledger.end:
                     ledger.mark(offset, State.ENDED)
     offset = start - 1
     while (offset := ledger.next_open(offset + 1)) < ledger.end:
         await trio.lowlevel.checkpoint()
-        if (message := await _read(store, halves, offset)) is None:
+        if (message := await _read(store, patience, halves, offset)) is None:
             continue
-        if (state := await _state(store, message)) != State.OPEN:
+        if (state := await _state(store, patience, message)) != State.OPEN:
             ledger.mark(offset, state)
             lacking.append(offset)
         elif half.is_copy(message):
@@ -123,7 +131,7 @@ async def recover(store: Store, position: Position) -> tuple[Ledger, list[int]]:
     return ledger, lacking
 
 
-async def _state(store: Store, message: StoredMessage) -> State:
+async def _state(store: Store, patience: Patience, message: StoredMessage) -> State:
     """The state of a half message without an op record. The key index finds what a commit, a check or a discard has stored.
 
     Apache's broker may copy a half message after its commit (ref:features#T6). So for a copy, an earlier commit counts too.
@@ -131,7 +139,7 @@ async def _state(store: Store, message: StoredMessage) -> State:
     for topic in *_committed_into(message), HALF_TOPIC, CHECK_MAX_TOPIC:
         search = _search(store, topic, message)
         with suppress(Unreadable):
-            while not await loaded(store.disk, search.step):
+            while not await patience.read(search.step):
                 await trio.lowlevel.checkpoint()
         for found in _of_transaction(search, message):
             is_later = found.phy_offset > message.phy_offset
