@@ -11,7 +11,6 @@ import trio
 import trmq
 from trmq.wire.codes import RequestCode
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PullMessage
-from trmq_lab.elections.plan import UNREADABLE
 from trmq_lab.features.play import Feature, Run
 from trmq_specs import filters
 from trmq_specs.filters import Condition
@@ -87,4 +86,4 @@ async def story(run: Run) -> None:
     run.note(filters.FilteringEnded(trio.current_time()))
 
 
-FEATURE = Feature(story, page=filters, config={"enable_property_filter": True}, without=(UNREADABLE,))
+FEATURE = Feature(story, page=filters, config={"enable_property_filter": True})
