@@ -19,7 +19,9 @@ import pytest
 import trio
 
 import trmq
+import trmq.sync
 import trmq.testing
+from process.server import wait_until
 from trmq.client.access import Access
 from trmq.client.admin import Admin
 from trmq.client.elections import Elections
@@ -133,13 +135,14 @@ def test_the_programs_of_the_tutorial_print_what_it_shows(tmp_path: Path) -> Non
     programs = [(kind.split('"')[1], code, blocks[at + 1 :]) for at, (kind, code) in enumerate(blocks) if kind.startswith("python")]
     environment = dict(os.environ, PYTHONPATH=str(SOURCE), PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
     assert len(programs) == 5
-    with trmq.testing.broker() as broker:
+    with trmq.testing.broker() as broker, trmq.sync.connect(broker.namesrv) as mq:
         for name, code, later in programs:
             (tmp_path / name).write_text(code.replace("127.0.0.1:9876", broker.namesrv).replace("timeout=2", "timeout=5"))
             runner = ["-m", "pytest", "-p", "trmq.pytest_plugin"] if name.startswith("test_") else []
             done = subprocess.run([sys.executable, *runner, name], cwd=tmp_path, env=environment, capture_output=True, text=True)
             assert done.returncode == 0, done.stdout + done.stderr
             assert runner or (done.stdout, done.stderr) == (later[0][1], "")
+            wait_until(lambda: "orders" in mq.admin.topics(), "the topic of the first send has a route")
 
 
 def programs_of_how_to_pages() -> list[Any]:

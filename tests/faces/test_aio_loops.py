@@ -121,8 +121,10 @@ def test_a_cancellation_does_not_undo_a_decision(names: str, decision: str) -> N
 def test_a_plain_method_is_refused_in_another_thread_and_a_handle_outlives_its_client(names: str) -> None:
     async def main() -> None:
         async with trmq.aio.connect(names) as mq, mq.producer() as producer:
+            await mq.admin.create_topic("Plain")
             await producer.send("Plain", "x")
             async with mq.consumer("Plain", group="Plain") as consumer:
+                await consumer.assigned()
                 consumer.pause()
                 with pytest.raises(trmq.ConfigError, match=r"resume\(\) was called outside the thread"):
                     await asyncio.to_thread(consumer.resume)

@@ -307,6 +307,7 @@ def test_a_handle_tells_its_result_after_the_client_has_closed(names: str) -> No
 
 
 def test_a_dropped_client_warns_sends_its_buffer_and_ends(names: str, mq: trmq.sync.Client) -> None:
+    mq.admin.create_topic("Dropped")
     before = set(threading.enumerate())
     producer = trmq.sync.connect(names).producer(linger=60)
     (thread,) = [each for each in set(threading.enumerate()) - before if each.name == "trmq"]

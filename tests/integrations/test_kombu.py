@@ -103,6 +103,7 @@ def test_a_rejected_message_comes_again_or_is_a_dead_letter(connection: Connecti
     assert (again.payload, again.delivery_info["redelivered"]) == ("again", True)
     again.ack()
     inbox.consumer.cancel()
+    wait_until(lambda: mq.admin.dead_letters(TOPIC), "the dead-letter topic has a route")
     assert (mq.admin.dead_letters(TOPIC), JOBS(connection).queue_declare(passive=True).message_count) == (3, 0)
 
 

@@ -12,6 +12,9 @@ import org.apache.rocketmq.client.utils.MessageUtil;
 import org.apache.rocketmq.common.UtilAll;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.*;
+import org.apache.rocketmq.remoting.RPCHook;
+import org.apache.rocketmq.remoting.protocol.RemotingCommand;
+import org.apache.rocketmq.remoting.protocol.header.PullMessageRequestHeader;
 
 /** Filters, lite pull, flow control, partial acks, starting points, requests, namespaces and traces. Prints "=case what it saw". */
 public class Consumption {
@@ -86,7 +89,11 @@ public class Consumption {
     }
 
     static DefaultLitePullConsumer lite(String group) {
-        DefaultLitePullConsumer consumer = configured(new DefaultLitePullConsumer(group));
+        return lite(group, null);
+    }
+
+    static DefaultLitePullConsumer lite(String group, RPCHook hook) {
+        DefaultLitePullConsumer consumer = configured(new DefaultLitePullConsumer(group, hook));
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.setAutoCommit(false);
         return consumer;
@@ -140,14 +147,34 @@ public class Consumption {
         return List.of(first, poll(next, 2), next.committed(queue));
     }
 
+    /** Java's seek cancels the pull task, which may still use up the new offset. A task that waits in a long poll cannot do that. */
+    static class Pulls implements RPCHook {
+        final BlockingQueue<String> offsets = new LinkedBlockingQueue<>();
+
+        public void doBeforeRequest(String address, RemotingCommand request) {
+            if (request.readCustomHeader() instanceof PullMessageRequestHeader)
+                offsets.add(String.valueOf(((PullMessageRequestHeader) request.readCustomHeader()).getQueueOffset()));
+        }
+
+        public void doAfterResponse(String address, RemotingCommand request, RemotingCommand response) {}
+
+        void awaitLongPoll(int end) throws Exception {
+            while (!take(offsets, 1).contains(String.valueOf(end))) continue;
+        }
+    }
+
     static Object liteAssign() throws Exception {
         MessageQueue queue = fill("assigned", 0, 4);
-        DefaultLitePullConsumer consumer = lite("assigned");
+        Pulls pulls = new Pulls();
+        DefaultLitePullConsumer consumer = lite("assigned", pulls);
+        consumer.setInstanceName("assigned");  // the shared instance would ignore the hook
         consumer.start();
         consumer.assign(consumer.fetchMessageQueues("assigned"));
         List<Object> seen = new ArrayList<>(List.of(poll(consumer, 4)));
+        pulls.awaitLongPoll(4);
         consumer.seek(queue, 2);
         seen.add(poll(consumer, 2));
+        pulls.awaitLongPoll(4);
         consumer.pause(List.of(queue));
         consumer.seekToBegin(queue);
         seen.add(consumer.poll(300));
@@ -155,6 +182,7 @@ public class Consumption {
         seen.add(poll(consumer, 4));
         consumer.commit(Map.of(queue, 3L), true);
         seen.add(eventually(() -> consumer.getOffsetStore().readOffset(queue, ReadOffsetType.READ_FROM_STORE), 3L));
+        pulls.awaitLongPoll(4);
         consumer.seekToEnd(queue);
         fill("assigned", 4, 5);
         seen.add(poll(consumer, 1));
