@@ -9,7 +9,9 @@ import trio
 from trio.testing import MockClock
 
 import trmq
-from client.lab import running
+from client.lab import pair, running
+from trmq.client.lite_requests import SYNC_S, LiteRequests
+from trmq.record import HEAD_V4
 
 
 async def prepare(mq: trmq.Client, **attributes: str) -> None:
@@ -114,3 +116,65 @@ async def test_a_resent_dead_letter_goes_to_the_queue_of_its_lite_topic(autojump
             for _ in queues:
                 async with await anext(consumer) as message:
                     assert (message.queue, message.offset) == (queues[str(message.lite_topic)], 1)
+
+
+async def test_a_consumer_gets_messages_while_its_subscriptions_change_all_the_time(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """No change is lost either, although it could overtake the slow list."""
+    ask, lists = LiteRequests._ask, []
+
+    async def slow(self: LiteRequests, *request: Any) -> Any:
+        if b"COMPLETE_ADD" in request[4]:
+            lists.append(request)
+            await trio.sleep(0.5)
+        return await ask(self, *request)
+
+    async def sessions(consumer: trmq.LiteConsumer) -> None:
+        for number in range(50):
+            nursery.start_soon(consumer.subscribe, f"s{number}")
+            await trio.sleep(0.2)
+
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await prepare(mq)
+        async with mq.lite_consumer("T", "a", group="g") as consumer:
+            await producer.send("T", b"x", lite_topic="a")
+            await trio.sleep(SYNC_S + 1)
+            monkeypatch.setattr(LiteRequests, "_ask", slow)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(sessions, consumer)
+                assert [message.body for message in await consumer.receive(timeout=5)] == [b"x"]
+            (known,) = lab.brokers["a"].lite.subscribers.table.values()
+            assert (len(known.names), len(lists)) == (51, 1)
+
+
+async def test_a_damaged_body_holds_up_only_its_lite_topic(autojump_clock: MockClock) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await prepare(mq)
+        for body in "a0", "a1", "b0", "b1":
+            await producer.send("T", body, lite_topic=body[0])
+        index = lab.brokers["a"].lite.index
+        first = index.message("T", "a", index.head("T", "a"), 0)
+        lab.world.host("broker-a").disk.flip(f"commitlog/{0:020d}", first.phy + HEAD_V4.size)
+        async with mq.lite_consumer("T", ["a", "b"], group="g", invisible=1) as consumer:
+            seen = []
+            for _ in range(4):
+                messages = await consumer.receive(8, timeout=0)
+                seen += [(message.body, message.reconsume_times) for message in messages]
+                await consumer.ack(*messages)
+                await trio.sleep(2)
+        assert seen == [(b"b0", 0), (b"b1", 0)]
+
+
+async def test_an_ack_is_not_confirmed_before_the_slave_has_it(autojump_clock: MockClock) -> None:
+    async with pair(broker_role="SYNC_MASTER", slave_timeout=200) as lab, lab.connect() as mq, mq.producer() as producer:
+        await prepare(mq)
+        await trio.sleep(5)
+        await producer.send("T", b"x", lite_topic="a")
+        async with mq.lite_consumer("T", "a", group="g") as consumer:
+            (message,) = await consumer.receive()
+            lab.world.net.cut("broker-a", "broker-a1")
+            with pytest.raises(trmq.RemoteRefused, match="FLUSH_SLAVE_TIMEOUT"):
+                await consumer.ack(message, timeout=1)
+            lab.world.net.heal()
+            await consumer.ack(message)

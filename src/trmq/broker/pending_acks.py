@@ -28,7 +28,7 @@ from trmq.config import BrokerConfig
 from trmq.remoting import Deferred
 from trmq.replica.quorum import EVERYTHING, MASTER_ONLY, Quorum
 from trmq.wire.codes import ResponseCode
-from trmq.wire.command import Command, send_ok
+from trmq.wire.command import Command, encode_response, send_ok
 
 T = TypeVar("T")
 ANSWERED_AT_ONCE = 100
@@ -66,6 +66,17 @@ class SendAnswer(Stored, gc=False, eq=False):
         if self.answer is None:
             return None
         return self.encode(self.request, code, self.message_id, self.queue_id, self.queue_offset, self.unique, more=self.more)
+
+
+class AckAnswer(Stored, gc=False, eq=False):
+    """The answer to the ack of a popped message."""
+
+    def late(self, code: int) -> bytes | None:
+        """A master that has no slave goes on alone. Otherwise each ack would fail until the slave returns."""
+        if self.answer is None or code == ResponseCode.SLAVE_NOT_AVAILABLE:
+            return self.answer
+        remark = f"the ack is in effect, but a fault may undo it ({ResponseCode(code).name}): repeat the request"
+        return encode_response(self.request, ResponseCode.SYSTEM_ERROR, remark=remark)
 
 
 class AnswerSink(Protocol):

@@ -72,13 +72,12 @@ class LiteConsumer(SimpleConsumer):
             raise ConfigError(f"from_where={from_where!r}: give 'first', 'last' or an offset")
         wanted, new = self._wanted, [name for name in names if name not in self._wanted.names]
         wanted.names.update(dict.fromkeys(new))  # first, or a complete list could remove them again
-        wanted.changes += 1
         try:
             await self._tell_all(lambda broker: self._lite.control(broker, "PARTIAL_ADD", names, option), must_answer=option is not None)
         except TrmqError:
             for name in new:
                 wanted.names.pop(name, None)
-            wanted.changes += 1
+            wanted.losses += 1
             raise
 
     async def unsubscribe(self, /, *lite_topics: str) -> None:
@@ -87,7 +86,6 @@ class LiteConsumer(SimpleConsumer):
         names = checked(lite_topics)
         for name in names:
             self._wanted.names.pop(name, None)
-        self._wanted.changes += 1
         await self._tell_all(lambda broker: self._lite.control(broker, "PARTIAL_REMOVE", names))
 
     async def _tell_all(self, tell: Callable[[str], Awaitable[None]], *, must_answer: bool = False) -> None:

@@ -8,14 +8,18 @@ Source: ref:features#lite; `MQClientAPIImpl#processPopLiteResponse`.
 
 from __future__ import annotations
 
+import logging
+from collections import defaultdict
+from contextlib import suppress
 from typing import Any
 
 import attrs
 import trio
 from msgspec.structs import replace
 
-from trmq.errors import RemoteProtocolError, TrmqError
-from trmq.message import LITE_OFFSET
+from trmq.errors import CorruptRecord, RemoteProtocolError, TrmqError
+from trmq.message import LITE_OFFSET, LITE_TOPIC
+from trmq.record import decode_record
 from trmq.remoting import Connection
 from trmq.wire.bodies import encode_body
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -31,7 +35,11 @@ from .messages import decode_intact, set_namespace
 from .parallel import ask_each
 from .pop_requests import PopRequests
 
+logger = logging.getLogger("trmq.client")
+
 SYNC_S = 30.0
+LISTS_MAX = 3
+"""Complete lists before one pop."""
 
 
 @attrs.define(eq=False)
@@ -40,7 +48,10 @@ class Wanted:
 
     topic: str
     names: dict[str, None] = attrs.Factory(dict)
-    changes: int = 0
+    losses: int = 0
+    """Counts takeovers and refusals. They remove names, and no request tells the brokers."""
+    listing: defaultdict[str, trio.Lock] = attrs.Factory(lambda: defaultdict(trio.Lock))
+    """For each broker group, held while a complete list is under way."""
     sent: dict[str, tuple[Connection | None, float]] = attrs.Factory(dict)
     """For each broker group, the connection and the time of the last complete list."""
     ended: bool = False
@@ -57,7 +68,7 @@ class Takeovers:
         header = command.header(NotifyUnsubscribeLite)
         if (wanted := self.by_group.get(header.consumer_group)) is not None:
             wanted.names.pop(header.lite_topic, None)
-            wanted.changes += 1
+            wanted.losses += 1
 
 
 @attrs.frozen
@@ -70,6 +81,12 @@ class LiteRequests(PopRequests):
         return f"{self.instance.client_id}@{self.group}"
 
     async def control(self, broker: str, action: Any, names: list[str], option: OffsetOption | None = None) -> None:
+        """Send a change. It must not overtake an older complete list, which would undo it."""
+        async with self.wanted.listing[broker]:
+            pass
+        await self._send(broker, action, names, option)
+
+    async def _send(self, broker: str, action: Any, names: list[str], option: OffsetOption | None = None) -> None:
         entry = LiteSubscription(action, self._client_id, self.group, self.wanted.topic, names, option)
         await self._ask(
             self.wanted.topic, broker, RequestCode.LITE_SUBSCRIPTION_CTL, None, encode_body(LiteSubscriptions([entry])), API_TIMEOUT
@@ -81,13 +98,19 @@ class LiteRequests(PopRequests):
             connection = None if address is None else await self.instance.remoting.connection(address)
         except TrmqError:
             connection = None  # the request below fails too, and makes the client look for a new master
-        known, at = wanted.sent.pop(broker, (None, 0.0))
-        if connection is None or known is not connection or trio.current_time() > at + SYNC_S:
-            changes, at = -1, trio.current_time()
-            while changes != wanted.changes and not wanted.ended:  # a change may have overtaken the list
-                changes = wanted.changes
-                await self.control(broker, "COMPLETE_ADD", list(wanted.names))
-        wanted.sent[broker] = connection, at
+        known, at = wanted.sent.get(broker, (None, 0.0))
+        if connection is not None and known is connection and trio.current_time() <= at + SYNC_S:
+            return
+        wanted.sent.pop(broker, None)
+        for _ in range(LISTS_MAX):
+            async with wanted.listing[broker]:
+                if wanted.ended:
+                    return
+                losses, at = wanted.losses, trio.current_time()
+                await self._send(broker, "COMPLETE_ADD", list(wanted.names))
+            if losses == wanted.losses:
+                wanted.sent[broker] = connection, at
+                return
 
     async def pop(self, broker: str, asked: PopMessage) -> tuple[list[Delivery], bool]:
         await self.synchronize(broker)
@@ -96,13 +119,13 @@ class LiteRequests(PopRequests):
         answer = await self._ask(asked.topic, broker, RequestCode.POP_LITE_MESSAGE, fields, b"", API_TIMEOUT + asked.poll_time / 1000)
         if answer.code != ResponseCode.SUCCESS:
             return [], False
-        head, (messages, problem) = answer.header(PopMessageResponse), decode_intact(bytes(answer.body), broker, self.kind)
-        if problem is not None and not messages:
-            raise problem
+        head, found = answer.header(PopMessageResponse), self._sound(bytes(answer.body), broker)
+        messages = list(found.values())
         set_namespace(messages, self.instance.namespace)
         counts, starts = (head.order_count_info or "").split(";"), dict[str | None, int]()
         try:
-            for message, count in zip(messages, counts if len(counts) >= len(messages) else ["0"] * len(messages), strict=False):
+            for number, message in found.items():
+                count = counts[number] if len(counts) > max(found) else "0"
                 message.offset, message.reconsume_times = int(message.properties[LITE_OFFSET]), int(count.rpartition(" ")[2] or 0)
                 start = starts.setdefault(message.lite_topic, message.offset)
                 message.handle = Handle(start, head.pop_time, head.invisible_time, ORDERLY, PLAIN, broker, 0, message.offset)
@@ -110,6 +133,26 @@ class LiteRequests(PopRequests):
         except (KeyError, ValueError):
             raise RemoteProtocolError(f"broker {broker} has answered a pop without valid offsets or counts of its lite topics") from None
         return messages, len(messages) == asked.max_msg_nums
+
+    def _sound(self, data: bytes, broker: str) -> dict[int, Delivery]:
+        """The messages by their place in the answer. A damaged body stops only its lite topic: the others would come with it each time."""
+        messages, problem = decode_intact(data, broker, self.kind)
+        if problem is None:
+            return dict(enumerate(messages))
+        found, stopped, number, at = dict[int, Delivery](), set[str | None](), 0, 0
+        with suppress(CorruptRecord):
+            while at < len(data):
+                record = decode_record(data, at, check_crc=False)
+                name, (one, _) = record.properties.get(LITE_TOPIC), decode_intact(data[at : at + record.size], broker, self.kind)
+                if one and name not in stopped:
+                    found[number] = one[0]
+                else:
+                    stopped.add(name)
+                number, at = number + 1, at + record.size
+        if not found:
+            raise problem
+        logger.warning("group %s has popped a damaged record at broker %s: %s", self.group, broker, problem)
+        return found
 
     async def ack(self, messages: list[Delivery], timeout: float) -> None:
         """Lite topics have no batch of acks."""

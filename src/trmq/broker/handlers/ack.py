@@ -19,7 +19,7 @@ from itertools import islice
 import trio
 from msgspec.structs import replace
 
-from trmq.broker.pending_acks import Stored
+from trmq.broker.pending_acks import AckAnswer, Stored
 from trmq.broker.pop.journal import UNWRITABLE, Span, span
 from trmq.broker.pop.progress import Place, Progress
 from trmq.broker.state import BrokerState
@@ -38,15 +38,6 @@ from .pop import check_invisible_time, leases_max
 ACKS_A_STEP = 32
 """Entries of a batch."""
 _NOT_ZERO = re.compile(rb"[^\0]")
-
-
-class AckAnswer(Stored, gc=False, eq=False):
-    def late(self, code: int) -> bytes | None:
-        """A master that has no slave goes on alone. Otherwise each ack would fail until the slave returns."""
-        if self.answer is None or code == ResponseCode.SLAVE_NOT_AVAILABLE:
-            return self.answer
-        remark = f"the ack is in effect, but a fault may undo it ({ResponseCode(code).name}): repeat the request"
-        return encode_response(self.request, ResponseCode.SYSTEM_ERROR, remark=remark)
 
 
 def ack_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:

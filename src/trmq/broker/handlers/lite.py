@@ -1,6 +1,8 @@
 """Subscriptions to lite topics, their pop, and the ack and the change of invisible time that name a lite topic. See `broker.lite`.
 
 Source: ref:features#lite; `LiteSubscriptionCtlProcessor`, `PopLiteMessageProcessor`, `AckMessageProcessor#ackLite`.
+
+Upholds P-LITE-1, P-LITE-2, P-LITE-3.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from trmq.broker.holds import Hold, QueueKey
 from trmq.broker.lite.search import LiteSearch
 from trmq.broker.lite.service import A_STEP, loan_place
 from trmq.broker.lite.subscribers import Subscriber, hold_key
-from trmq.broker.pending_acks import Stored
+from trmq.broker.pending_acks import AckAnswer
 from trmq.broker.pop.progress import Progress
 from trmq.broker.state import BrokerState
 from trmq.errors import DiskFailed, RemoteProtocolError
@@ -282,7 +284,7 @@ class LitePoll:
 # --- ack and change
 
 
-def ack_lite(broker: BrokerState, command: Command, header: AckMessage, name: str) -> Stored:
+def ack_lite(broker: BrokerState, command: Command, header: AckMessage, name: str) -> AckAnswer:
     """An ack of a finished message succeeds, so that a client can repeat it. The answer waits for the position's record."""
     lite, (group, topic, offset) = broker.lite, (header.consumer_group, header.topic, header.offset)
     loan, position = _named(broker, header, name)
@@ -294,7 +296,7 @@ def ack_lite(broker: BrokerState, command: Command, header: AckMessage, name: st
         lite.finish(loan, offset)
         if not loan.locked:
             lite.wake(group, topic, name)
-    return Stored(command, None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS), end, waits=True)
+    return AckAnswer(command, None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS), end, waits=True)
 
 
 def change_lite(broker: BrokerState, command: Command, header: ChangeInvisibleTime, name: str) -> bytes:
