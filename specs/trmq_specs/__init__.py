@@ -21,6 +21,7 @@ from . import (
     flush,
     ha_transfer,
     key_index,
+    lite,
     log_format,
     loss,
     once,
@@ -61,7 +62,7 @@ CLUSTER_PAGES = (
     bad_input,
 )
 """The pages about brokers, name servers and clients together."""
-FEATURE_PAGES: tuple[ModuleType, ...] = (access, transactions, pop, filters, timer, special_topics)
+FEATURE_PAGES: tuple[ModuleType, ...] = (access, transactions, pop, filters, timer, special_topics, lite)
 """Each of these pages has its own events and its own story."""
 PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections, raft, controller, *FEATURE_PAGES)
 STORE = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in STORE_PAGES})
