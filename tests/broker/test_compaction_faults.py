@@ -11,7 +11,7 @@ from broker.harness import BrokerRig, Client, running
 from broker.pair import pair
 from broker.test_compaction import SEGMENT, SMALL, create, expire, fill, read, send
 from trmq.broker.compaction import service, writer
-from trmq.broker.compaction.snapshots import OFFSET_AT
+from trmq.broker.compaction.snapshots import OFFSET_AT, SEALS
 from trmq.broker.loading import COMPACTION_LOGS
 from trmq.broker.service import Broker
 from trmq.message import COMPACTED_TOPIC, KEYS
@@ -231,3 +231,36 @@ async def test_a_topic_that_became_an_ordinary_one_meanwhile_gets_no_snapshot(au
         go_on.set()
         await expire(client, lab.broker)
         assert not lab.broker.compaction.snapshots.topics()
+
+
+async def test_a_bad_sector_in_the_queue_of_the_seals_fails_no_pull(autojump_clock):
+    async with running(**SMALL) as lab:
+        client = await lab.client()
+        await create(client)
+        await send(client, "aab")
+        await expire(client, lab.broker)
+        await send(client, "c")
+        await lab.broker.store_service.flush()
+        await trio.sleep(60)
+        lab.disk.spoil(f"consumequeue/{COMPACTED_TOPIC}/{SEALS}/{0:020}", 0)
+        assert await read(client) == "1a 2b 3c"
+
+
+@pytest.mark.parametrize("fault", ["spoil", "flip"])
+async def test_a_damaged_seal_fails_only_the_pulls_that_need_a_snapshot(autojump_clock, fault):
+    world = World(7)
+    async with running(world, **SMALL) as lab:
+        client = await lab.client()
+        await create(client)
+        await send(client, "aab")
+        await expire(client, lab.broker)
+        seals = lab.broker.store.queue(COMPACTED_TOPIC, SEALS)
+        assert seals is not None
+        at = seals.end_phy - 50
+        await fill(client)
+        await send(client, "c")
+    getattr(lab.disk, fault)(f"commitlog/{at - at % SEGMENT:020}", at % SEGMENT)
+    async with running(world, **SMALL) as lab:
+        client = await lab.client()
+        assert await read(client, 3) == "3c"
+        assert (await client.pull("S", 0)).code == ResponseCode.SYSTEM_ERROR

@@ -91,7 +91,8 @@ class Compaction:
 
     def pull(self, topic: str, queue_id: int, offset: int, max_messages: int, max_bytes: int, wanted: Filter | None, unpacks: bool) -> Pull:
         """`Store.pull`, with the messages that only a snapshot has."""
-        if (found := self._snapshot_of(topic, queue_id)) is not None and offset < found[1].min_offset:
+        found = self._snapshot_of(topic, queue_id, offset)
+        if found is not None and offset < found[1].min_offset:
             seal, index = found
             if (kept := reading.pull(self.snapshots, seal, index, max(offset, 0), max_messages, max_bytes, wanted)) is not None:
                 return kept
@@ -112,8 +113,12 @@ class Compaction:
         offset = min(reading.first_since(self.snapshots, found[0], since), found[1].min_offset)
         return max(0, offset - (boundary == "UPPER"))
 
-    def _snapshot_of(self, topic: str, queue_id: int) -> tuple[Seal, QueueIndex] | None:
+    def _snapshot_of(self, topic: str, queue_id: int, offset: int = -1) -> tuple[Seal, QueueIndex] | None:
+        """None also if the queue itself serves `offset`. So a damaged seal fails only the reads that may need a snapshot."""
         if not self.used or not is_compacted(self._topics.get(topic)):
+            return None
+        index = self._index(topic, queue_id)
+        if index is not None and index.min_offset <= offset and index.min_offset < index.max_offset:  # a seal may move an empty queue
             return None
         self._read_some_seals()
         index = self._index(topic, queue_id)

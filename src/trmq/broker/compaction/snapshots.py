@@ -102,7 +102,10 @@ class Snapshots:
         """Whether the last seal that was read has left its queue. A master whose log has no seal numbers the next ones from 0."""
         if self._seals is None or self._next <= self._seals.index.min_offset:
             return False
-        unit = self._seals.index.unit(self._next - 1)
+        index = self._seals.index
+        if (index.max_offset, index.end_phy) == (self._next, self._read_to):  # it is still the last one, so no file is read
+            return False
+        unit = index.unit(self._next - 1)
         return unit is None or unit[0] + unit[1] != self._read_to
 
     def _continue_queue(self, seal: Seal) -> None:
