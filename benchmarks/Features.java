@@ -16,8 +16,7 @@ import org.apache.rocketmq.remoting.protocol.route.BrokerData;
 
 /**
  * The loads of features.py, as the scenario "features" of Bench. A round handles a fixed count of messages, and checks that count.
- * Each load repeats its round for --warm seconds, and then reports --runs rounds.
- *   --loads sql:COUNT,orderly:COUNT,timers:COUNT,transactions:COUNT,pop:COUNT
+ * Each line of the standard input asks for one round: "sql COUNT", or orderly, timers, transactions or pop.
  */
 public class Features {
     static final int QUEUES = 8, THREADS = 32, WAIT_MS = 120_000, DELAY_MS = 2000, INVISIBLE_MS = 10_000;
@@ -49,7 +48,7 @@ public class Features {
             Bench.ensureTopic(producer, "probe");
             api = producer.getDefaultMQProducerImpl().getMqClientFactory().getMQClientAPIImpl();
             broker = api.getBrokerClusterInfo(WAIT_MS).getBrokerAddrTable().values().iterator().next();
-            for (String load : Bench.s("loads", "").split(",")) measure(load.split(":")[0], Integer.parseInt(load.split(":")[1]));
+            for (Scanner in = new Scanner(System.in); in.hasNext(); ) measure(in.next(), in.nextInt());
         } catch (Throwable error) {
             error.printStackTrace();
             Runtime.getRuntime().halt(1);
@@ -57,14 +56,9 @@ public class Features {
     }
 
     static void measure(String load, int count) throws Exception {
-        String topic = topic(load, count);
-        long warmEnd = System.nanoTime() + Bench.i("warm", 3) * 1_000_000_000L;
-        while (System.nanoTime() < warmEnd) round(load, topic, count);
-        for (int run = 1; run <= Bench.i("runs", 3); run++) {
-            Round r = round(load, topic, count);
-            double seconds = (r.end.t - r.begin.t) / 1e9 - r.idleMs / 1e3;
-            Bench.report(load, run, r.begin, r.end, r.messages, null, ",\"rate\":" + Bench.f(r.messages / seconds));
-        }
+        Round r = round(load, topic(load, count), count);
+        double seconds = (r.end.t - r.begin.t) / 1e9 - r.idleMs / 1e3;
+        Bench.report(load, 1, r.begin, r.end, r.messages, null, ",\"rate\":" + Bench.f(r.messages / seconds));
     }
 
     static Round round(String load, String topic, int count) throws Exception {

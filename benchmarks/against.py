@@ -11,14 +11,12 @@ the geometric mean over all pairs of turns, and twice its standard error. A brok
 from __future__ import annotations
 
 import argparse
-import math
 import os
-import statistics
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from compare import ROOT, SCENARIOS, Scenario, bench, pids, running, running_pair
+from compare import ROOT, SCENARIOS, Scenario, bench, mean_ratio, pids, running, running_pair
 
 SIDES = ("other", "this")
 Window = dict[str, Any]
@@ -60,11 +58,12 @@ def figures(pair: tuple[Window, Window], side: int) -> list[float]:
 
 def change(pairs: list[tuple[Window, Window]], figure: int) -> str:
     values = [(figures(pair, 0)[figure], figures(pair, 1)[figure]) for pair in pairs]
-    logs = [math.log(this / other) for other, this in values if other > 0 and this > 0]
-    if len(logs) < 2:
+    ratios = [this / other for other, this in values if other > 0 and this > 0]
+    if len(ratios) < 2:
         return ""
-    text = f"{100 * math.expm1(statistics.mean(logs)):+.0f} ± {200 * statistics.stdev(logs) / math.sqrt(len(logs)):.0f}"
-    return text if len(logs) == len(pairs) else f"{text} (without {len(pairs) - len(logs)} pairs in which one stood still)"
+    ratio, error = mean_ratio(ratios)
+    text = f"{100 * (ratio - 1):+.0f} ± {100 * error:.0f}"
+    return text if len(ratios) == len(pairs) else f"{text} (without {len(pairs) - len(ratios)} pairs in which one stood still)"
 
 
 def main() -> None:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import math
 import os
 import platform
 import statistics
@@ -103,9 +104,9 @@ def pids(cluster: Group | Pair) -> str:
     return "broker=" + "+".join(str(broker.process.pid) for broker in cluster.brokers if broker.process is not None)
 
 
-def bench(cluster: Group | Pair, *options: str) -> list[dict[str, Any]]:
-    """Run the generator; one dictionary per measured window."""
-    command = [
+def generator(cluster: Group | Pair, *options: str) -> list[str]:
+    """The command that loads this cluster."""
+    return [
         "java",
         "-Xms256m",
         "-Xmx1g",
@@ -123,7 +124,11 @@ def bench(cluster: Group | Pair, *options: str) -> list[dict[str, Any]]:
         "--scenario",
         *options,
     ]
-    done = subprocess.run(command, capture_output=True, text=True)
+
+
+def bench(cluster: Group | Pair, *options: str) -> list[dict[str, Any]]:
+    """Run the generator; one dictionary per measured window."""
+    done = subprocess.run(generator(cluster, *options), capture_output=True, text=True)
     lines = [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
     if not lines or done.returncode:
         raise RuntimeError(f"no complete result from {options}: {done.stderr[-2000:]}")
@@ -281,6 +286,12 @@ def row(text: str, unit: str, ours: float, theirs: float, asked: tuple[str, floa
         verdict = "met" if met else "**missed**"
     wanted = "" if asked is None else f"{'≥' if asked[0] == '>=' else '≤'} {asked[1]:.3g}×"
     return f"| {text} | {unit} | {number(ours)} | {number(theirs)} | {ratio:.2f}× | {wanted} | {verdict} |"
+
+
+def mean_ratio(ratios: list[float]) -> tuple[float, float]:
+    """The geometric mean, and twice its standard error as a share of it."""
+    logs = [math.log(ratio) for ratio in ratios]
+    return math.exp(statistics.mean(logs)), 2 * statistics.stdev(logs) / math.sqrt(len(logs))
 
 
 def number(x: float) -> str:

@@ -1,10 +1,10 @@
 """Transactions, pop, timers, SQL92 filters and orderly consumption: trmq and Apache RocketMQ in turn, as a table of ratios.
 
-    python benchmarks/features.py [--only pop,timers] [--kinds trmq,apache] [--scale 1] [--markdown FILE] [--json FILE]
+    python benchmarks/features.py [--only pop,timers] [--pairs 20] [--scale 1] [--markdown FILE] [--json FILE]
 
-One broker and one official Java client run all loads, with 1 KiB bodies. A round handles a fixed count of messages, and fails unless
-it finds that count. Each load repeats its round as a warm-up; the table has the medians of the next rounds. `Features.java` says where
-each round begins and ends. Needs a JDK and Maven.
+Each broker has its own official Java client, and the two sides take turns of one round. The other side is stopped meanwhile, so both meet
+the same machine, and work that a broker puts off falls into its own turns. A round handles a fixed count of messages with 1 KiB bodies, and
+fails unless it finds that count. `Features.java` says where each round begins and ends. Needs a JDK and Maven.
 """
 
 from __future__ import annotations
@@ -13,12 +13,17 @@ import argparse
 import json
 import os
 import platform
+import signal
+import subprocess
+import sys
+import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from statistics import median
-from typing import Any
+from statistics import geometric_mean
+from typing import Any, Protocol
 
-from compare import bench, row, running
+from compare import generator, mean_ratio, number, running
 
 from interop import jvm
 
@@ -30,51 +35,88 @@ LOADS = {
     "pop": ("pop 32 and ack each, 8 workers", 32_000),
 }
 """Name -> text, and the messages of a round. Pop is last, because Apache's broker works on its acks long after them."""
-KINDS = ("trmq", "apache")
-Results = dict[str, list[dict[str, Any]]]
+Round = dict[str, Any]
+Pairs = list[tuple[Round, Round]]
+"""trmq's round comes first in each."""
 
 
-def measure(kind: str, loads: list[str], options: argparse.Namespace) -> list[dict[str, Any]]:
-    counts = ",".join(f"{name}:{max(16, round(LOADS[name][1] * options.scale))}" for name in loads)
+class Side(Protocol):
+    def __call__(self, load: str, count: int) -> Round: ...
+
+
+@contextmanager
+def side(kind: str) -> Iterator[Side]:
+    """A broker and its client. They run only during a call, which is one round."""
     with running(kind, {"enablePropertyFilter": "true"}) as cluster:
-        repeats = "--warm", str(options.warm), "--runs", str(options.runs)
-        rounds = bench(cluster, "features", "--loads", counts, *repeats, "--timeout", "60000")
-    for one in rounds:
-        shown = {name: one[name] for name in ("msgs", "secs", "rate", "cpu_us_per_msg_broker", "cpu_s_client", "cpu_s_other")}
-        print(f"{one['scenario']:12} {kind:6} {shown}", flush=True)
-    return rounds
+        command = generator(cluster, "features", "--timeout", "60000")
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
+
+            def one_round(load: str, count: int) -> Round:
+                assert client.stdout is not None
+                cluster.broker.resume()
+                client.send_signal(signal.SIGCONT)
+                print(load, count, file=client.stdin, flush=True)
+                if (line := next((line for line in client.stdout if line.startswith("{")), None)) is None:
+                    raise SystemExit(f"the load {load} has failed against {kind}")
+                client.send_signal(signal.SIGSTOP)
+                cluster.broker.pause()
+                return dict(json.loads(line))
+
+            try:
+                yield one_round
+            finally:
+                client.kill()
 
 
-def table(loads: list[str], results: Results) -> Iterator[str]:
+def measure(ours: Side, theirs: Side, load: str, options: argparse.Namespace) -> Pairs:
+    count = max(16, round(LOADS[load][1] * options.scale))
+    warm = {ours: 0.0, theirs: 0.0}
+    while warm[colder := min(warm, key=warm.__getitem__)] < options.warm:
+        began = time.monotonic()
+        colder(load, count)
+        warm[colder] += time.monotonic() - began
+    pairs = []
+    for _ in range(options.pairs):
+        pairs.append((ours(load, count), theirs(load, count)))
+        print(f"{load:12}", *(f"{one['rate']:9,.0f}/s {one['cpu_us_per_msg_broker']:6.1f} µs" for one in pairs[-1]), flush=True)
+    return pairs
+
+
+def table(results: dict[str, Pairs]) -> Iterator[str]:
+    """A ratio is the geometric mean over the pairs, with twice its standard error. It is "level" if 1 lies within that."""
     yield f"| scenario | figure | trmq | Apache {jvm.VERSION} | ratio | asked | |\n| --- | --- | ---: | ---: | ---: | ---: | --- |"
-    for load in loads:
-        for figure, unit, asked in (("rate", "msg/s", (">=", 1.0)), ("cpu_us_per_msg_broker", "broker CPU µs/msg", None)):
-            ours, theirs = (median(one[figure] for one in results[kind] if one["scenario"] == load) for kind in KINDS)
-            yield row(LOADS[load][0], unit, ours, theirs, asked)
+    for load, pairs in results.items():
+        for figure, unit in ("rate", "msg/s"), ("cpu_us_per_msg_broker", "broker CPU µs/msg"):
+            if not all(one[figure] for pair in pairs for one in pair):
+                continue  # the rounds were shorter than a tick of the CPU clock
+            ratio, error = mean_ratio([ours[figure] / theirs[figure] for ours, theirs in pairs])
+            means = [number(geometric_mean(one[figure] for one in rounds)) for rounds in zip(*pairs, strict=True)]
+            verdict = "level" if abs(ratio - 1) <= ratio * error else "met" if ratio > 1 else "**missed**"
+            asked = ["≥ 1×", verdict] if figure == "rate" else ["", ""]
+            yield "| " + " | ".join([LOADS[load][0], unit, *means, f"{ratio:.2f}× ± {ratio * error:.2f}", *asked]) + " |"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", default=",".join(LOADS), help="default: %(default)s")
-    parser.add_argument("--kinds", default=",".join(KINDS))
     parser.add_argument("--scale", type=float, default=1, help="factor for the messages of a round")
-    parser.add_argument("--warm", type=int, default=35, help="seconds before the measured rounds, for the client's JVM too")
-    parser.add_argument("--runs", type=int, default=7, help="measured rounds of each load")
+    parser.add_argument("--warm", type=int, default=45, help="seconds that each side runs a load first, for the client's JVM too")
+    parser.add_argument("--pairs", type=int, default=20, help="measured rounds of each side and load")
     parser.add_argument("--markdown", type=Path)
     parser.add_argument("--json", type=Path)
     options = parser.parse_args()
-    wanted, kinds = options.only.split(","), options.kinds.split(",")
-    if unknown := (set(wanted) - set(LOADS)) | (set(kinds) - set(KINDS)):
-        parser.error(f"unknown: {', '.join(sorted(unknown))}; the loads are {', '.join(LOADS)}, and the kinds {', '.join(KINDS)}")
-    loads = [name for name in LOADS if name in wanted]
-    results = {kind: measure(kind, loads, options) for kind in kinds}
-    machine = f"{os.cpu_count()} cores, {platform.system()} {platform.machine()}, Python {platform.python_version()}"
+    if unknown := set(wanted := options.only.split(",")) - set(LOADS):
+        parser.error(f"unknown: {', '.join(sorted(unknown))}; the loads are {', '.join(LOADS)}")
+    if options.pairs < 2:
+        parser.error("--pairs must be at least 2")
+    with side("trmq") as ours, side("apache") as theirs:
+        results = {load: measure(ours, theirs, load, options) for load in LOADS if load in wanted}
+    machine = f"{os.cpu_count()} cores, {platform.system()} {platform.machine()}, Python {sys.version}"
     if options.json:
         options.json.write_text(json.dumps({"machine": machine, "results": results}, indent=1))
-    if len(results) == 2:
-        print(text := "\n".join([f"Machine: {machine}.", "", *table(loads, results)]))
-        if options.markdown:
-            options.markdown.write_text(text + "\n")
+    print(text := "\n".join([f"Machine: {machine}.", "", *table(results)]))
+    if options.markdown:
+        options.markdown.write_text(text + "\n")
 
 
 if __name__ == "__main__":
