@@ -81,3 +81,15 @@ async def test_a_truncation_opens_a_transaction_whose_op_record_is_unusable(auto
         getattr(lab.disk, fault)(LOG, stored(lab, OP_HALF_TOPIC)[0].phy_offset + 8)
         await (lab.broker.transactions.position.end_with(at) if fault == "spoil" else end_tables(lab.broker, at))
         assert lab.broker.offsets.query(TRANSACTION_GROUP, HALF_TOPIC, 0) == 0
+
+
+async def test_one_bad_sector_does_not_end_the_patience_with_later_recalls(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        for key, heals in (b"lost", False), (b"held", True):
+            handle = await later(client := await lab.client(key.decode()), 2, key)
+            recall_at = lab.broker.store.max_phy
+            assert (await recall(client, handle)).code == 0
+            lab.disk.spoil(LOG, recall_at)
+            await trio.sleep(0 if heals else 2 * PATIENCE_S)
+            await heal_soon(lab)
+            assert await after(lab.broker, 100) == [b"lost"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from typing import TypeVar
 
 import trio
@@ -12,14 +13,14 @@ from trmq.host import Disk
 from trmq.log.cold_reads import loaded
 
 T = TypeVar("T")
-PATIENCE_S, AGAIN_S = 10.0, 0.5
+PATIENCE_S, AGAIN_S, SPENT_S = 10.0, 0.5, 60.0
 
 
 class Patience:
-    """Repeats a failed read for `PATIENCE_S`. If that did not help, it repeats no later read: a bad sector may have many records."""
+    """Repeats a failed read for `PATIENCE_S`. If that does not help, it repeats none for `SPENT_S`: a bad sector may have many records."""
 
     def __init__(self, disk: Disk) -> None:
-        self._disk, self._spent = disk, False
+        self._disk, self._spent_until = disk, -inf
 
     async def read(self, read: Callable[[], T]) -> T:
         """Like `loaded`. Raises `Unreadable`."""
@@ -28,7 +29,8 @@ class Patience:
             try:
                 return await loaded(self._disk, read)
             except Unreadable:
-                self._spent |= trio.current_time() >= until
-                if self._spent:
+                if (now := trio.current_time()) >= until:
+                    self._spent_until = now + SPENT_S
+                if now < self._spent_until:
                     raise
             await trio.sleep(AGAIN_S)
