@@ -178,3 +178,17 @@ async def test_an_ack_is_not_confirmed_before_the_slave_has_it(autojump_clock: M
                 await consumer.ack(message, timeout=1)
             lab.world.net.heal()
             await consumer.ack(message)
+
+
+async def test_a_cancelled_change_reaches_the_broker_before_the_next_pop(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await prepare(mq)
+        await producer.send("T", b"x", lite_topic="b")
+        async with mq.lite_consumer("T", "a", group="g") as consumer:
+            with monkeypatch.context() as patch, trio.move_on_after(1):
+                patch.setattr(LiteRequests, "control", lambda *change: trio.sleep_forever())
+                await consumer.subscribe("b")
+            assert consumer.lite_topics == ("a", "b")
+            assert [message.body for message in await consumer.receive(timeout=5)] == [b"x"]

@@ -13,11 +13,12 @@ from trio.testing import MockClock
 import trmq
 from broker.secured import DENIED, ROOT, SECURED, member, user
 from client.lab import NAMES, ClusterRig, pair, running, take
-from client.static_rig import QUEUE, Operator, created, send, three_parts
+from client.static_rig import QUEUE, QUEUES, Operator, created, send, three_parts
 from failover.group import Group, until
 from trmq.client.pull_source import plain_pull
 from trmq.errors import SendFailed
 from trmq.wire.batch import encode_batch
+from trmq.wire.bodies.mapping import Part
 from trmq.wire.codes import RequestCode as Code
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
@@ -328,3 +329,60 @@ async def test_a_retry_in_the_group_does_not_follow_a_queue_after_it_was_stored(
             await trio.sleep(2)
             await operator.move("b")
         assert await operator.offset("b", Code.GET_MAX_OFFSET) == 10_000
+
+
+async def at_two_leaders(lab: ClusterRig) -> Operator:
+    """Queue 0 is at a, queue 1 at b."""
+    operator = Operator(lab)
+    operator.parts[1] = [Part("b", 0, 0)]
+    await operator.publish("a", "b")
+    return operator
+
+
+async def test_a_queue_whose_former_leader_is_down_does_not_hold_back_other_commits(autojump_clock: MockClock) -> None:
+    """Its stored offset cannot be checked."""
+    async with running("a", "b") as lab, lab.connect() as mq, mq.producer() as producer:
+        operator = await at_two_leaders(lab)
+        async with mq.consumer("S", group="g") as consumer:
+            await send(producer)
+            await take(consumer, 2)
+            await operator.move("b")
+            await trio.sleep(40)
+            lab.crash("a")
+            await trio.sleep(10)
+            await producer.send("S", b"m", queue=QUEUES[1])
+            await take(consumer, 1)
+            await until(lambda: lab.brokers["b"].offsets.query("g", "S", 0) == 1, 30)
+
+
+@pytest.mark.parametrize("silent", [False, True])
+@pytest.mark.parametrize("orderly", [False, True])
+async def test_a_consumer_hands_over_its_queues_at_one_leader_while_another_is_down(
+    autojump_clock: MockClock, orderly: bool, silent: bool
+) -> None:
+    async with running("a", "b") as lab, lab.connect() as mq, mq.producer() as producer:
+        await at_two_leaders(lab)
+        async with mq.consumer("S", group="g", orderly=orderly) as consumer:
+            await send(producer)
+            await take(consumer, 2)
+            if silent:
+                lab.world.net.cut("broker-a", "client")
+            else:
+                lab.crash("a")
+            await trio.sleep(12)
+            await producer.send("S", b"m", queue=QUEUES[1])
+            await take(consumer, 1)
+        assert lab.brokers["b"].offsets.query("g", "S", 0) == 1
+        assert lab.brokers["b"].locks.lock("g", QUEUES[1:], "another", lab.brokers["b"].clock_ms())
+
+
+async def test_a_consumer_that_closes_before_its_retry_topic_has_a_route_leaves_an_offset_there(autojump_clock: MockClock) -> None:
+    """A resend of dead letters looks for it."""
+    async with running("a", "b") as lab, lab.connect() as mq, mq.producer() as producer:
+        await created(lab)
+        await send(producer, 1)
+        for name in "ab":
+            lab.world.net.cut(f"broker-{name}", "names")
+        async with mq.consumer("S", group="g") as consumer:
+            await (await anext(consumer)).nack(delay_level=-1)
+        assert lab.brokers["a"].offsets.query("g", "%RETRY%g", 0) == 0

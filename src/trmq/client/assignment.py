@@ -29,8 +29,8 @@ from .filters import Subscription
 from .instance import Instance
 from .offsets import Offsets
 from .options import ConsumerOptions
-from .parallel import ask_each, ask_together, log_level
-from .process_queue import Lease, ProcessQueue, caches_by_broker
+from .parallel import NO_ANSWER, ask_each, ask_together, log_level
+from .process_queue import Lease, ProcessQueue, by_broker, caches_by_broker
 from .queue_locks import QueueLocks
 from .stall_warnings import StallWarnings
 from .start_offsets import CLOCKS_APART_MS, StartOffsets
@@ -117,7 +117,7 @@ class Assignment:
                 nursery.start_soon(self._release_orderly, cache)
                 self.leaving[cache.queue] = cache
             return
-        some = caches_by_broker(caches)
+        some = caches_by_broker(caches, self._instance.home)
 
         async def give_up(name: str) -> None:
             await self.commit(some[name], confirmed=True)
@@ -170,7 +170,7 @@ class Assignment:
     async def resume_at(self, cache: ProcessQueue[Delivery], offset: int) -> bool:
         """Store the group's new offset, then let the queue be taken again. Returns whether the offset was stored."""
         with self._until_gone(cache):
-            async with self._committing[cache.queue.broker_name]:
+            async with self._committing[self._instance.home(cache.queue)]:
                 stored = await self._offsets.commit({cache.queue: offset}, confirmed=True)
             await _idle(cache)
         return cache.queue in stored
@@ -231,7 +231,7 @@ class Assignment:
         if not self._options.orderly:
             await self._commit(caches, confirmed=confirmed)
             return
-        some = caches_by_broker(caches)
+        some = caches_by_broker(caches, self._instance.home)
 
         async def commit(name: str) -> None:
             async with self._committing[name]:
@@ -245,8 +245,18 @@ class Assignment:
             changed = [
                 cache for cache in changed if self.is_ours(cache) or self.can_ask(cache.queue.topic, self._instance.home(cache.queue))
             ]
+
+        async def check(cache: ProcessQueue[Delivery]) -> None:
+            try:
+                await self.check_stored_offset(cache)
+            except NO_ANSWER:
+                raise
+            except TrmqError as error:  # it may concern this queue alone: a former leader of a static topic's queue is down
+                logger.info("the offset of %s is not committed now: %s", cache.queue, error)
+                changed.remove(cache)
+
         try:
-            await ask_together([cache for cache in changed if not self.is_ours(cache)], self.check_stored_offset)
+            await ask_together([cache for cache in changed if not self.is_ours(cache)], check)
         except TrmqError as error:
             logger.log(log_level(error), "offsets are not committed now: %s", error)
             return
@@ -263,7 +273,7 @@ class Assignment:
 
     async def commit_chosen(self, caches: Sequence[ProcessQueue[Delivery]]) -> set[MessageQueue]:
         """Store offsets that the application chose, and return the queues that succeeded. The next commit repeats them."""
-        some = caches_by_broker(caches)
+        some = caches_by_broker(caches, self._instance.home)
 
         async def commit(name: str) -> set[MessageQueue]:
             async with self._committing[name]:
@@ -285,9 +295,15 @@ class Assignment:
         """Commit and unlock all queues of this broker, when closing. With `at_work`, a queue whose handler still runs stays locked."""
         self.locks.frozen = True
         kept = {cache.queue for cache in self.held() if at_work and cache.busy}
-        await self.commit([cache for cache in self.held() if cache.queue.broker_name == broker_name], confirmed=True)
-        if self._options.orderly:
-            await self.locks.give_back([queue for queue in self.locks.asked if queue.broker_name == broker_name and queue not in kept])
+        queues = [queue for queue in (*self.caches, *self.leaving, *self.locks.asked) if queue.broker_name == broker_name]
+        some = by_broker(queues, self._instance.home)  # a static topic's queues have one broker name, and several leaders
+
+        async def hand_over_at(name: str) -> None:
+            here = set(some[name])
+            await self.commit([cache for cache in self.held() if cache.queue in here], confirmed=True)
+            await self.locks.give_back([queue for queue in self.locks.asked if queue in here and queue not in kept])
+
+        await ask_each(some, hand_over_at)
 
     @property
     def brokers(self) -> set[str]:

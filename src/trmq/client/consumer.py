@@ -148,10 +148,11 @@ class Consumer(Controls, Generic[V]):
 
     async def _mark_retry_topic(self, broker_name: str) -> None:
         """Give the group an offset in its retry topic, which is too new to have a route. A resend of dead letters looks for that offset."""
-        instance, retries = self.instance, MessageQueue(self.options.retry_topic, broker_name, 0)
+        instance = self.instance
         for subscription in self.options.subscriptions:
-            if (master := instance.master(subscription.topic, broker_name)) is not None and not instance.health.is_lost(master):
-                await BrokerOffsets(instance, self.group).store_first(master, retries)
+            name = instance.home(MessageQueue(subscription.topic, broker_name, 0))  # an offset at any one broker is enough
+            if (master := instance.master(subscription.topic, name)) is not None and not instance.health.is_lost(master):
+                await BrokerOffsets(instance, self.group).store_first(master, MessageQueue(self.options.retry_topic, name, 0))
                 return
 
     def detach(self) -> None:

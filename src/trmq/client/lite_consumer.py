@@ -91,7 +91,11 @@ class LiteConsumer(SimpleConsumer):
     async def _tell_all(self, tell: Callable[[str], Awaitable[None]], *, must_answer: bool = False) -> None:
         """A broker that has missed a change gets the complete list before the next pop."""
         route = self.instance.known_route(self._wanted.topic)
-        _, failures = await ask_each(dict.fromkeys(queue.broker_name for queue in route.subscribe) if route else (), tell)
+        try:
+            _, failures = await ask_each(dict.fromkeys(queue.broker_name for queue in route.subscribe) if route else (), tell)
+        except BaseException:  # cancelled
+            self._wanted.sent.clear()
+            raise
         if failures:
             self._wanted.sent.clear()
         for error in failures.values():

@@ -207,9 +207,7 @@ def by_broker(queues: Iterable[MessageQueue], home: Callable[[MessageQueue], str
     return found
 
 
-def caches_by_broker(
-    caches: Iterable[ProcessQueue[D]], home: Callable[[MessageQueue], str] = attrgetter("broker_name")
-) -> dict[str, list[ProcessQueue[D]]]:
+def caches_by_broker(caches: Iterable[ProcessQueue[D]], home: Callable[[MessageQueue], str]) -> dict[str, list[ProcessQueue[D]]]:
     found: dict[str, list[ProcessQueue[D]]] = {}
     for cache in caches:
         found.setdefault(home(cache.queue), []).append(cache)
