@@ -154,7 +154,10 @@ async def test_a_damaged_body_holds_up_only_its_lite_topic(autojump_clock: MockC
         for body in "a0", "a1", "b0", "b1":
             await producer.send("T", body, lite_topic=body[0])
         index = lab.brokers["a"].lite.index
-        first = index.message("T", "a", index.head("T", "a"), 0)
+        head = index.head("T", "a")
+        assert head is not None
+        first = index.message("T", "a", head, 0)
+        assert first is not None
         lab.world.host("broker-a").disk.flip(f"commitlog/{0:020d}", first.phy + HEAD_V4.size)
         async with mq.lite_consumer("T", ["a", "b"], group="g", invisible=1) as consumer:
             seen = []
