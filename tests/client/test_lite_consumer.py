@@ -195,3 +195,28 @@ async def test_a_cancelled_change_reaches_the_broker_before_the_next_pop(
                 await consumer.subscribe("b")
             assert consumer.lite_topics == ("a", "b")
             assert [message.body for message in await consumer.receive(timeout=5)] == [b"x"]
+
+
+async def test_a_change_that_is_cancelled_behind_a_complete_list_is_sent_too(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    send, began = LiteRequests._send, trio.Event()
+
+    async def slow(*change: Any) -> None:
+        began.set()
+        await trio.sleep(2)
+        await send(*change)
+
+    async def give_up() -> None:
+        await began.wait()
+        with trio.move_on_after(1):
+            await consumer.subscribe("b")
+
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await prepare(mq)
+        await producer.send("T", b"x", lite_topic="b")
+        async with mq.lite_consumer("T", "a", group="g") as consumer:
+            await trio.sleep(SYNC_S + 1)
+            monkeypatch.setattr(LiteRequests, "_send", slow)
+            lab.nursery.start_soon(give_up)
+            assert [message.body for message in await consumer.receive(timeout=10)] == [b"x"]

@@ -15,6 +15,7 @@ from broker.secured import DENIED, ROOT, SECURED, member, user
 from client.lab import NAMES, ClusterRig, pair, running, take
 from client.static_rig import QUEUE, QUEUES, Operator, created, send, three_parts
 from failover.group import Group, until
+from trmq.client.offsets import BrokerOffsets
 from trmq.client.pull_source import plain_pull
 from trmq.errors import SendFailed
 from trmq.wire.batch import encode_batch
@@ -386,3 +387,31 @@ async def test_a_consumer_that_closes_before_its_retry_topic_has_a_route_leaves_
         async with mq.consumer("S", group="g") as consumer:
             await (await anext(consumer)).nack(delay_level=-1)
         assert lab.brokers["a"].offsets.query("g", "%RETRY%g", 0) == 0
+
+
+async def test_a_commit_that_follows_its_queue_does_not_undo_a_later_seek(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, began, ended = BrokerOffsets.store, trio.Event(), trio.Event()
+
+    async def slow(offsets: BrokerOffsets, queue: trmq.MessageQueue, offset: int, trail: Any = None) -> None:
+        if offset != 2:
+            await store(offsets, queue, offset, trail)
+            return
+        began.set()
+        await trio.sleep(2)
+        await store(offsets, queue, offset, trail)
+        ended.set()
+
+    monkeypatch.setattr(BrokerOffsets, "store", slow)
+    async with running("a", "b") as lab, lab.connect() as mq, mq.producer() as producer:
+        operator = await created(lab)
+        async with mq.consumer("S", group="g", orderly=True) as consumer:
+            await send(producer)
+            await take(consumer, 2)
+            await began.wait()
+            await operator.move("b")
+            await consumer.instance.refresh("S")
+            await consumer.seek(QUEUE, 0)
+            await ended.wait()
+            assert await operator.offset("b", Code.QUERY_CONSUMER_OFFSET) == 0

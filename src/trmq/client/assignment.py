@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from typing import Protocol
 
 import trio
@@ -77,7 +77,7 @@ class Assignment:
         """The queues whose lock was lost while they repeated messages after a seek."""
         self._broker_changes = 0
         self._quiet_until: dict[str, float] = {}
-        self._committing: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
+        self._committing: defaultdict[str | MessageQueue, trio.Lock] = defaultdict(trio.Lock)
 
     def held(self) -> list[ProcessQueue[Delivery]]:
         """All queues of this consumer, including the leaving ones."""
@@ -170,7 +170,7 @@ class Assignment:
     async def resume_at(self, cache: ProcessQueue[Delivery], offset: int) -> bool:
         """Store the group's new offset, then let the queue be taken again. Returns whether the offset was stored."""
         with self._until_gone(cache):
-            async with self._committing[self._instance.home(cache.queue)]:
+            async with self._turn(self._instance.home(cache.queue), [cache]):
                 stored = await self._offsets.commit({cache.queue: offset}, confirmed=True)
             await _idle(cache)
         return cache.queue in stored
@@ -234,10 +234,18 @@ class Assignment:
         some = caches_by_broker(caches, self._instance.home)
 
         async def commit(name: str) -> None:
-            async with self._committing[name]:
+            async with self._turn(name, some[name]):
                 await self._commit(some[name], confirmed=True)
 
         await ask_each(some, commit)
+
+    @asynccontextmanager
+    async def _turn(self, name: str, caches: Sequence[ProcessQueue[Delivery]]) -> AsyncIterator[None]:
+        """One commit at a time at this broker. A static topic's queue also waits for its own commit, which may follow it from elsewhere."""
+        async with self._committing[name], AsyncExitStack() as held:
+            for queue in sorted({cache.queue for cache in caches if cache.queue.broker_name != name}):
+                await held.enter_async_context(self._committing[queue])
+            yield
 
     async def _commit(self, caches: Sequence[ProcessQueue[Delivery]], *, confirmed: bool) -> None:
         changed = [cache for cache in caches if not cache.dropped and cache.commit_offset != cache.committed]
@@ -276,7 +284,7 @@ class Assignment:
         some = caches_by_broker(caches, self._instance.home)
 
         async def commit(name: str) -> set[MessageQueue]:
-            async with self._committing[name]:
+            async with self._turn(name, some[name]):
                 told = {cache.queue: cache.commit_offset for cache in some[name] if not cache.dropped}
                 return await self._offsets.commit(told, confirmed=True)
 

@@ -77,7 +77,7 @@ class LiteConsumer(SimpleConsumer):
         except TrmqError:
             for name in new:
                 wanted.names.pop(name, None)
-            wanted.losses += 1
+            wanted.untold += 1
             raise
 
     async def unsubscribe(self, /, *lite_topics: str) -> None:
@@ -93,8 +93,9 @@ class LiteConsumer(SimpleConsumer):
         route = self.instance.known_route(self._wanted.topic)
         try:
             _, failures = await ask_each(dict.fromkeys(queue.broker_name for queue in route.subscribe) if route else (), tell)
-        except BaseException:  # cancelled
+        except BaseException:  # cancelled, perhaps behind an older complete list
             self._wanted.sent.clear()
+            self._wanted.untold += 1
             raise
         if failures:
             self._wanted.sent.clear()

@@ -48,8 +48,8 @@ class Wanted:
 
     topic: str
     names: dict[str, None] = attrs.Factory(dict)
-    losses: int = 0
-    """Counts takeovers and refusals. They remove names, and no request tells the brokers."""
+    untold: int = 0
+    """Counts takeovers, refusals and cancelled changes. They change `names`, and no request tells the brokers."""
     listing: defaultdict[str, trio.Lock] = attrs.Factory(lambda: defaultdict(trio.Lock))
     """For each broker group, held while a complete list is under way."""
     sent: dict[str, tuple[Connection | None, float]] = attrs.Factory(dict)
@@ -68,7 +68,7 @@ class Takeovers:
         header = command.header(NotifyUnsubscribeLite)
         if (wanted := self.by_group.get(header.consumer_group)) is not None:
             wanted.names.pop(header.lite_topic, None)
-            wanted.losses += 1
+            wanted.untold += 1
 
 
 @attrs.frozen
@@ -106,9 +106,9 @@ class LiteRequests(PopRequests):
             async with wanted.listing[broker]:
                 if wanted.ended:
                     return
-                losses, at = wanted.losses, trio.current_time()
+                untold, at = wanted.untold, trio.current_time()
                 await self._send(broker, "COMPLETE_ADD", list(wanted.names))
-            if losses == wanted.losses:
+            if untold == wanted.untold:
                 wanted.sent[broker] = connection, at
                 return
 
