@@ -98,6 +98,16 @@ async def test_a_spent_message_stays_until_its_dead_letter_is_stored(autojump_cl
         assert (lab.broker.offsets.query("g", "T", 0), (await client.pull("%DLQ%g")).ext["maxOffset"]) == (1, "1")
 
 
+async def test_the_highest_retry_count_fits_into_a_dead_letter(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        lab.broker.groups.update(SubscriptionGroupConfig("g", retry_max_times=0))
+        client, highest = await lab.client(), 2**31 - 1
+        await fill(client, 1, reconsume_times=highest)
+        await pop(client, invisibleTime=500)
+        await trio.sleep(5)
+        assert seen(await pop(client, topic="%DLQ%g")) == [(0, highest)]
+
+
 async def test_a_broken_journal_causes_no_second_dead_letter(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     async with running() as lab:
         lab.broker.groups.update(SubscriptionGroupConfig("g", retry_max_times=0))

@@ -38,6 +38,8 @@ DETOUR_PROPERTIES = frozenset({TRAN_MSG, DELAY, *TIMERS})
 """The properties that ask for a detour. No detour sees a message without one of them, and no message of a batch may have one."""
 TIMED = DETOUR_PROPERTIES - {TRAN_MSG}
 """Those that count for a message that was accepted before. A committed message keeps TRAN_MSG."""
+RECONSUME_TIMES_MAX = (1 << 31) - 1
+"""A record holds no higher retry count. A producer may send this one, and then a copy cannot add to it."""
 
 
 class Draft(msgspec.Struct, frozen=True):
@@ -60,7 +62,8 @@ class Draft(msgspec.Struct, frozen=True):
     def copy_of(cls, message: StoredMessage, topic: str, queue_id: int, properties: Mapping[str, str], **changes: int) -> Draft:
         """A stored message for another queue. It keeps its body, flags, born time and host, and retry count, unless `changes` name them."""
         born = message.born_ms, encode_host(message.born_host)
-        kept = cls(topic, queue_id, message.body, properties, message.flag, message.sys_flag, *born, message.reconsume_times, 0, True)
+        times = min(changes.pop("reconsume_times", message.reconsume_times), RECONSUME_TIMES_MAX)
+        kept = cls(topic, queue_id, message.body, properties, message.flag, message.sys_flag, *born, times, 0, True)
         return replace(kept, **changes) if changes else kept
 
     def via(self, topic: str, queue_id: int, properties: Mapping[str, str]) -> Draft:

@@ -14,6 +14,7 @@ from operator import lt
 import msgspec
 import trio
 
+from trmq.broker.detours import RECONSUME_TIMES_MAX
 from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, Unreadable
 from trmq.host import Buffer, Held, NotInMemory
 from trmq.log import Queue
@@ -216,5 +217,5 @@ def with_reconsume_times(record: bytes, more: int) -> bytes:
     """The record with a retry count that is higher by `more`."""
     sys_flag = int.from_bytes(record[SYS_FLAG_AT : SYS_FLAG_AT + 4])
     at = HEADS[bool(sys_flag & BORN_HOST_V6), bool(sys_flag & STORE_HOST_V6)].size - 16
-    times = min(int.from_bytes(record[at : at + 4], signed=True) + more, (1 << 31) - 1)
+    times = min(int.from_bytes(record[at : at + 4], signed=True) + more, RECONSUME_TIMES_MAX)
     return b"".join((record[:at], times.to_bytes(4, signed=True), record[at + 4 :]))
