@@ -11,6 +11,7 @@ from trio.testing import MockClock
 
 import trmq
 from client.lab import running, take
+from trmq.broker.registration import Link
 from trmq.client import sender
 from trmq.client.redelivery import Redelivery
 from trmq.message import COMPRESSED
@@ -58,6 +59,26 @@ async def test_a_misfit_is_a_dead_letter_with_the_reason(options: dict[str, Any]
         assert (dead.body, dead.tag, dead.keys, dead.properties["colour"]) == (BAD, "new", ("k",), "red")
         assert (dead.properties["DEAD_LETTER_REASON"], dead.properties["RETRY_TOPIC"]) == (REASON, "T")
         assert await lag(mq) == 0
+
+
+@pytest.mark.parametrize(("late", "reason"), [(1, REASON), (20, None)], ids=["soon", "too late"])
+async def test_a_misfit_waits_briefly_for_the_route_of_a_new_retry_topic(
+    late: float, reason: str | None, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    register = Link._register
+
+    async def slowly(link: Link, topics: list[str] | None) -> bool:
+        await trio.sleep(late)
+        return await register(link, topics)
+
+    async with running() as lab, lab.connect() as mq:
+        orders = await fill(mq, BAD)
+        monkeypatch.setattr(Link, "_register", slowly)
+        async with orders.consumer(group="g", from_where="first") as consumer:
+            await take(consumer, 2)
+        assert await lag(mq) == 0, "leaving waits for the dead letter"
+        await trio.sleep(60)
+        assert [dead.properties.get("DEAD_LETTER_REASON") for dead in await dead_letters(mq)] == [reason]
 
 
 @pytest.mark.parametrize("orderly", [False, True])

@@ -11,12 +11,14 @@ Source: `ConsumeMessageConcurrentlyService`, `ConsumeMessageOrderlyService`; ref
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 
 import trio
 
-from trmq.errors import MessageIllegal, TrmqError
+from trmq.errors import MessageIllegal, RouteNotFound, TrmqError
 from trmq.message import DEAD_LETTER_REASON, DELAY, DELAY_LEVELS_MS, DLQ_PREFIX, UNIQ_KEY
 from trmq.wire.codes import RequestCode
 from trmq.wire.retry_policy import BY_POLICY, level_for
@@ -34,6 +36,8 @@ logger = logging.getLogger("trmq.client")
 
 LOCAL_RETRY = 5.0
 ORDERLY_RETRY = 1.0
+ROUTE_S, ROUTE_AGAIN_S = 2.0, 0.1
+"""How long a dead letter with a reason waits for the route of the retry topic, and how often it asks. A leaving consumer waits longer."""
 
 
 class Redelivery:
@@ -48,6 +52,7 @@ class Redelivery:
         self._timers = timers
         self._unconfirmed = Unconfirmed()
         self._policy = GroupPolicy(sender.instance, options.group)
+        self._route_deadline = math.inf
 
     async def give_back(self, message: Delivery, delay_level: int) -> None:
         """Carry out the nack of a concurrent consumer."""
@@ -95,6 +100,8 @@ class Redelivery:
         """Make a dead letter with the reason. Only a copy that the consumer publishes can carry it, so the broker's own copy is made only
         if that one fails, or if the body cannot be sent again."""
         with_reason = [partial(self.republish, reason=reason)] if _can_be_sent(message) else []
+        if with_reason:
+            await self._wait_for_retry_route()
         if not await self._copy(message, -1, *with_reason, self.send_back):
             logger.warning("%r stays in its queue until a broker takes it as a dead letter: %s", message, reason)
             self.offer_later(message, LOCAL_RETRY)
@@ -103,6 +110,17 @@ class Redelivery:
         message.cache.finish(message)
         if message.cache.orderly:
             self._ready.advance(message.cache)
+
+    async def _wait_for_retry_route(self) -> None:
+        """The first heartbeat of a group creates its retry topic, and the name server learns that later. A consumer waits only once."""
+        self._route_deadline = min(self._route_deadline, trio.current_time() + ROUTE_S)
+        with suppress(TrmqError), trio.move_on_at(self._route_deadline):
+            while True:
+                try:
+                    await self._instance.route(self._options.retry_topic)
+                    return
+                except RouteNotFound:
+                    await trio.sleep(ROUTE_AGAIN_S)
 
     async def _copy(self, message: Delivery, delay_level: int, *ways: Callable[[Delivery, int], Awaitable[bool]]) -> bool:
         """Try each way until one stores a safe copy. Returns False if all fail; further tries then pause for a while."""
