@@ -29,8 +29,18 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     assert trmq("store", "check", server.store).code == 0
 
 
+def wait_for_route(server: Server, topic: object) -> None:
+    """A send or a heartbeat creates its topic before the name server knows it."""
+    with connect(server.name_server) as mq:
+        wait_until(lambda: topic in mq.admin.topics(), f"topic {topic} has a route")
+
+
 def cli(server: Server, *words: object, stdin: bytes = b"") -> Finished:
-    return trmq(*words, stdin=stdin, env={"NAMESRV_ADDR": server.name_server})
+    """After a `produce` that succeeds, the next command finds the topic."""
+    done = trmq(*words, stdin=stdin, env={"NAMESRV_ADDR": server.name_server})
+    if words[0] == "produce" and done.code == 0:
+        wait_for_route(server, words[1])
+    return done
 
 
 def rows(server: Server, *words: object, stdin: bytes = b"") -> Any:
@@ -252,6 +262,7 @@ def test_a_closed_pipe_is_no_error(server: Server) -> None:
 def test_a_producer_whose_output_nobody_reads_fails_and_tells_what_was_sent(server: Server) -> None:
     command = f"seq 100000 | {sys.executable} -m trmq produce unread -n {server.name_server} | head -n 1"
     done = subprocess.run(["bash", "-c", command + "; exit ${PIPESTATUS[1]}"], capture_output=True, text=True, env=CLEAN_ENV, timeout=60)
+    wait_for_route(server, "unread")
     stored = sum(row["messages"] for row in rows(server, "topic", "show", "unread"))
     assert done.returncode == 1, f"only {stored} lines are stored"
     assert f"; {stored} lines were sent to unread; not sent: " in done.stderr
@@ -267,6 +278,7 @@ def test_a_consumer_whose_output_nobody_reads_takes_nothing_more(server: Server)
     assert (sorted(done.stdout.split()), done.stderr, done.returncode) == ([b"first", b"second"], b"", 0)
     cli(server, "produce", "headed", "--quiet", stdin=b"third\n")
     assert cli(server, *consume, "--count", 1, "--timeout", 30).out == "third\n"
+    wait_for_route(server, "%RETRY%headed")
     assert [row["messages"] for row in rows(server, "topic", "show", "%RETRY%headed")] == [0]
 
 

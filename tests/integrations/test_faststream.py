@@ -173,6 +173,9 @@ async def test_the_ack_policy_decides_about_a_failed_message(options: Any, error
             await broker.publish("x", "t")
             assert [await seen.get() for _ in tries] == tries
         async with trmq.aio.connect(server.namesrv) as mq:
+            created = {"%RETRY%g", "%DLQ%g"} if dead else {"%RETRY%g"}
+            while not created <= set(await mq.admin.topics()):  # the name server learns of them a moment later
+                await asyncio.sleep(0.02)
             assert await mq.admin.dead_letters("g") == dead
             assert sum(one.max_offset for one in await mq.admin.topic_stats("%RETRY%g")) == len(tries) - 1
         assert await lag(server.namesrv, "g") == 0

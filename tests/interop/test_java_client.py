@@ -12,6 +12,7 @@ import pytest
 
 from .cluster import Cluster
 from .jvm import Driver, DriverError
+from .pair import wait_for
 
 _names = count(1)
 
@@ -71,6 +72,7 @@ def test_a_topic_is_created_by_the_first_send(java: Driver, group: str) -> None:
     name = f"made_by_send_{next(_names)}"
     (result,) = java(do="send", topic=name, messages=numbered(1))
     assert result["status"] == "SEND_OK"
+    wait_for(lambda: java(do="queues", topic=name), "the topic has a route")  # a consumer that finds none asks again after 30 s
     java(do="subscribe", topic=name, group=group, member="m")
     assert keys(java(do="received", member="m", count=1, seconds=30)) == ["key-0"]
     java(do="stop", member="m")

@@ -12,6 +12,7 @@ import trmq.sync
 from . import jvm
 from .client_helpers import PATIENCE
 from .cluster import WITH_TIMERS, Cluster
+from .pair import wait_for
 from .test_transactions import started
 
 EXPECTED = {
@@ -53,20 +54,25 @@ def test_the_java_client_pops(served: tuple[str, str], tmp_path: Path) -> None:
 
 
 def test_the_simple_consumer_pops(served: tuple[str, str]) -> None:
-    """An ack that had no effect would bring its message back before the last one."""
-    with trmq.sync.connect(served[1]) as mq, mq.producer() as producer:
+    """An ack that had no effect would bring its message back before the last one. The time of the last one starts after the other acks.
+
+    trmq takes a late ack unless the message was popped again. Apache does not, so its times are longer."""
+    kind, name_server = served
+    invisible, changed, latest = (6, 1.5, 3) if kind == "trmq" else (15, 15, 25)
+    with trmq.sync.connect(name_server) as mq, mq.producer() as producer:
         mq.admin.create_topic("Jobs", queues=1)
         producer.send_batch("Jobs", ["acked", "again", "dead", "last"])
-        with mq.simple_consumer("Jobs", group="workers", invisible=6) as consumer:
+        with mq.simple_consumer("Jobs", group="workers", invisible=invisible) as consumer:
             acked, again, dead, last = consumer.receive(4, timeout=PATIENCE)
-            consumer.ack(acked)
             dead.nack(delay_level=-1)
-            consumer.change_invisible_time(again, 0.5)
-            consumer.change_invisible_time(last, 3 if served[0] == "trmq" else 16)
-            for body in b"again", b"last":
+            consumer.ack(acked)
+            consumer.change_invisible_time(last, 600)
+            wait_for(lambda: mq.admin.dead_letters("workers"), "the dead-letter topic has a route")
+            for body, waiting, seconds in (b"again", again, 0.5), (b"last", last, latest):
+                consumer.change_invisible_time(waiting, seconds)
                 (message,) = consumer.receive(4, timeout=PATIENCE)
                 assert (message.body, message.topic, message.reconsume_times) == (body, "Jobs", 1)
-                consumer.change_invisible_time(message, 1.5 if served[0] == "trmq" else 3)
+                consumer.change_invisible_time(message, changed)
                 consumer.ack(message)
         with mq.reader("%DLQ%workers") as reader:
             assert [message.body for message in reader.getmany(9)] == [b"dead"]
