@@ -11,9 +11,11 @@ from broker.harness import BrokerRig, Client, running
 from broker.pair import pair
 from broker.test_compaction import SEGMENT, SMALL, create, expire, fill, read, send
 from trmq.broker.compaction import service, writer
-from trmq.broker.compaction.snapshots import OFFSET_AT, SEALS
+from trmq.broker.compaction.snapshots import OFFSET_AT, SEALS, Snapshots
 from trmq.broker.loading import COMPACTION_LOGS
+from trmq.broker.queue_cursor import unit_at
 from trmq.broker.service import Broker
+from trmq.errors import Unreadable
 from trmq.message import COMPACTED_TOPIC, KEYS
 from trmq.record import decode_records
 from trmq.sim.world import World
@@ -264,3 +266,52 @@ async def test_a_damaged_seal_fails_only_the_pulls_that_need_a_snapshot(autojump
         client = await lab.client()
         assert await read(client, 3) == "3c"
         assert (await client.pull("S", 0)).code == ResponseCode.SYSTEM_ERROR
+
+
+async def test_a_pull_skips_no_snapshot_whose_seal_was_unreadable_at_the_start(autojump_clock, monkeypatch):
+    monkeypatch.setattr(service, "A_STEP", 1)
+    world = World(7)
+    async with running(world, **SMALL) as lab:
+        client = await lab.client()
+        await create(client)
+        for topic in "ABC":
+            await create(client, topic=topic)
+            await client.send(topic, b"x", {KEYS: "x"})
+        await send(client, "aab")
+        await expire(client, lab.broker)
+        seals = lab.broker.store.queue(COMPACTED_TOPIC, SEALS)
+        assert seals is not None
+        at = unit_at(seals, 0).phy + 100
+        await fill(client)
+    lab.disk.spoil(f"commitlog/{at - at % SEGMENT:020}", at % SEGMENT)
+    async with running(world, **SMALL) as lab:
+        client = await lab.client()
+        assert (await client.pull("S", 0)).code == ResponseCode.SYSTEM_ERROR
+        lab.disk.heal()
+        assert await read(client) == "1a 2b"
+
+
+async def test_a_master_that_cannot_read_a_seal_at_first_uses_no_offset_again(autojump_clock, monkeypatch):
+    world, record = World(7), Snapshots.record
+    async with running(world, **SMALL) as lab:
+        client = await lab.client()
+        await create(client)
+        await send(client, "aab")
+        await expire(client, lab.broker)
+    disk = world.host("broker").disk
+    for path in *(path for path in disk.paths() if path.startswith("consumequeue/S/")), "consumequeue/S/0", "consumequeue/S":
+        disk.remove(path)  # a new slave has no files for a queue whose messages are all in a snapshot
+    heals = trio.current_time() + 5
+
+    def failing(self: Snapshots, phy: int, size: int) -> memoryview:
+        if trio.current_time() < heals:
+            raise Unreadable("the disk cannot read it")
+        return record(self, phy, size)
+
+    monkeypatch.setattr(Snapshots, "record", failing)
+    async with running(world, **SMALL) as lab:
+        client = await lab.client()
+        await send(client, "c")
+        await trio.sleep(10)
+        await expire(client, lab.broker)
+        assert await read(client) == "1a 2b 3c"

@@ -21,7 +21,6 @@ from trmq.wire.headers.admin import CreateTopic
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PullMessage
 from trmq.wire.headers.send import SendMessageV2
 from trmq_lab.cluster import SEGMENT, root
-from trmq_lab.elections.plan import UNREADABLE
 from trmq_lab.elections.servers import until
 from trmq_lab.features.plan import draw
 from trmq_lab.features.play import Feature, Run, play
@@ -152,10 +151,10 @@ def tell(seed: int, patch: pytest.MonkeyPatch) -> Counter[str]:
     with patch.context() as inner:
         inner.setattr(Cleaner, "_unneeded", below_the_horizon)
         try:
-            played = play(Feature(story.tell, elections, CONFIG), draw(seed, [UNREADABLE]))
+            played = play(Feature(story.tell, elections, CONFIG), draw(seed))
         except BaseExceptionGroup as errors:
-            raise AssertionError(f"{draw(seed, [UNREADABLE])}: {root(errors)!r}") from errors
-    assert played.failures == [], draw(seed, [UNREADABLE])
+            raise AssertionError(f"{draw(seed)}: {root(errors)!r}") from errors
+    assert played.failures == [], draw(seed)
     return story.seen + played.sometimes
 
 

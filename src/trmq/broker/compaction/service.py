@@ -18,6 +18,7 @@ import trio
 from trmq.broker.attributes import is_compacted
 from trmq.broker.deletion import DeletedTopics
 from trmq.broker.detours import Draft
+from trmq.broker.patience import Patience
 from trmq.broker.queue_cursor import unit_at
 from trmq.broker.topics import TopicTable
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, OffsetOutOfRange
@@ -61,7 +62,7 @@ class Compaction:
         self.used = False
         """Whether the log may have a snapshot. If not, all topics are read in the ordinary way."""
         self._store, self._topics, self._put, self._commit, self._unsure = store, topics, put, commit, unsure
-        self._dispatched = Signal()
+        self._dispatched, self._patience = Signal(), Patience(store.disk)
         self._nursery: trio.Nursery | None = None
         self._writing: trio.CancelScope | None = None
         self._wanted = 0
@@ -75,8 +76,8 @@ class Compaction:
     async def read_seals(self) -> bool:
         """Bring `snapshots` up to date. A new master does so before it accepts messages. Returns False if a seal cannot be read."""
         try:
-            self.used |= await loaded(self._store.disk, partial(self._store.find_queue, COMPACTED_TOPIC, SEALS)) is not None
-            while self.used and await loaded(self._store.disk, self._read_some_seals):
+            self.used |= await self._patience.read(partial(self._store.find_queue, COMPACTED_TOPIC, SEALS)) is not None
+            while self.used and await self._patience.read(self._read_some_seals):
                 await trio.lowlevel.checkpoint()
         except FAILURES as error:
             self.used = True
@@ -120,7 +121,8 @@ class Compaction:
         index = self._index(topic, queue_id)
         if index is not None and index.min_offset <= offset and index.min_offset < index.max_offset:  # a seal may move an empty queue
             return None
-        self._read_some_seals()
+        while self.snapshots.read_seal():  # all of them: without its snapshot, a consumer would be moved past the kept messages
+            pass
         index = self._index(topic, queue_id)
         snapshot = self.snapshots.get(topic, queue_id)
         return None if snapshot is None or index is None else (snapshot.seal, index)
