@@ -14,6 +14,7 @@ from broker.harness import running
 from broker.lite_helpers import ack, control, create_group, create_topic, drain, pop, prepared, send
 from failover.group import group
 from trmq.broker.lite import index
+from trmq.broker.patience import PATIENCE_S
 from trmq.errors import DiskFull, Unreadable
 from trmq.message import LITE_TOPIC
 from trmq.sim.world import World
@@ -137,9 +138,11 @@ async def test_a_damaged_lite_topic_is_refused_and_holds_up_no_other(autojump_cl
         client = await lab.client()
         await control(client, "a", "b")
         assert "trmq store check" in str((await client.send("T", b"x", {LITE_TOPIC: "a"})).remark)
-        with pytest.raises(AssertionError, match="trmq store check"):
-            await pop(client)
         assert [got.body for got in await pop(client)] == ["b0"]
+        for _ in range(2):
+            await trio.sleep(index.RETRY_S + 1)
+            with pytest.raises(AssertionError, match="trmq store check"):
+                await pop(client)
 
 
 @pytest.mark.slow
@@ -285,3 +288,47 @@ async def test_a_triggered_dispatch_resumes_a_lite_topic_after_a_read_error(
         assert await pop(client) == []
         assert (await client.ask(RequestCode.TRIGGER_LITE_DISPATCH, {"group": "g"})).code == 0
         assert await drain(client) == ["a0"]
+
+
+@KINDS
+@pytest.mark.parametrize("folder", ["commitlog/", "index/"])
+async def test_a_lite_topic_goes_on_by_itself_after_a_read_error(autojump_clock: MockClock, kind: dict[str, str], folder: str) -> None:
+    world = World(3)
+    async with running(world) as lab:
+        await send(await prepared(await lab.client(), **kind), "a0", "a1")
+    async with running(world) as lab:
+        client = await lab.client()
+        await control(client, "a")
+        for path in lab.disk.paths():
+            if path.startswith(folder):
+                lab.disk.spoil(path, 0, 1 << 40)
+        with pytest.raises(AssertionError, match="cannot read"):
+            await pop(client, pollTime=1000)
+        lab.disk.heal()
+        await trio.sleep(10)
+        assert await drain(client) == ["a0", "a1"]
+        await send(client, "a2")
+
+
+@pytest.mark.parametrize(("heals", "expected"), [(True, ["a1"]), (False, ["a0", "a1"])])
+async def test_an_unreadable_position_is_passed_over_only_after_a_while(
+    autojump_clock: MockClock, heals: bool, expected: list[str]
+) -> None:
+    world = World(3)
+    async with running(world) as lab:
+        client = await prepared(await lab.client())
+        await send(client, "a0")
+        await control(client, "a")
+        position = lab.broker.store.max_phy
+        await drain(client)
+        await send(client, "a1")
+    async with running(world) as lab:
+        lab.disk.spoil(f"commitlog/{0:020d}", position)
+        client = await lab.client()
+        await control(client, "a")
+        with pytest.raises(AssertionError, match="cannot read"):
+            await pop(client)
+        if heals:
+            lab.disk.heal()
+        await trio.sleep(PATIENCE_S)
+        assert await drain(client) == expected

@@ -178,7 +178,7 @@ def group_info(broker: BrokerState, conn: Connection, command: Command) -> Steps
 
 
 def dispatch(broker: BrokerState, conn: Connection, command: Command) -> Steps:
-    """Let the pops of a group or a client look at all their lite topics again. Only a read error makes pops leave one out."""
+    """Let the pops of a group or a client look at all their lite topics again. Only a read error makes pops leave one out for a while."""
     header = command.header(TriggerLiteDispatch)
     bound_group(broker, header.group)
     for number, one in enumerate(list(broker.lite.subscribers.table.values()), 1):

@@ -24,7 +24,8 @@ import msgspec
 import trio
 
 from trmq.broker.deletion import GROUP, DeletedTopics
-from trmq.errors import CorruptRecord
+from trmq.broker.patience import PATIENCE_S
+from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import Held, NotInMemory
 from trmq.log import Put, Store
 from trmq.log.cold_reads import read_in_steps, read_nowait
@@ -36,6 +37,8 @@ from trmq.remoting.service import Wait
 POSITION_QUEUE = 98
 """Of Apache's revive topic. Neither Apache's broker nor a client uses it."""
 CACHED_MAX = 50_000
+RETRY_S = 3.0
+"""The pause before a damaged lite topic is read again. The error may be temporary."""
 Key: TypeAlias = tuple[str, str]
 """Topic and key."""
 
@@ -50,6 +53,14 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
     since: int = 0
 
 
+class Damage(msgspec.Struct, frozen=True, gc=False):
+    """A search has failed, first at `since` and last at `at` (Trio times)."""
+
+    text: str
+    since: float
+    at: float
+
+
 class Unsettled(msgspec.Struct, frozen=True, gc=False):
     keys: tuple[Key, ...]
     entry: Entry
@@ -60,19 +71,28 @@ class Unsettled(msgspec.Struct, frozen=True, gc=False):
 
 
 class _Search:
-    """One search in the key index. `found` is a text if a message is damaged: an older one in its place would repeat an offset.
+    """One search in the key index. `found` is `Damage` if a message is damaged: an older one in its place would repeat an offset.
 
-    A damaged position is passed over, because the one before it only repeats messages."""
+    A damaged position is passed over, because the one before it only repeats messages.
+    So is one that stays unreadable for `PATIENCE_S`."""
 
-    def __init__(self, store: Store, key: Key) -> None:
-        self.found: Entry | str | None = None
+    def __init__(self, store: Store, key: Key, former: Entry | Damage | None) -> None:
+        self.found: Entry | Damage | None = None
+        self._since = former.since if isinstance(former, Damage) else trio.current_time()
         self._store, self._key, self._is_position = store, key, not key[1].startswith("L#")
 
     def steps(self) -> Generator[Wait | None, None, None]:
         """Yields None for a pause, or what it must wait for."""
+        try:
+            yield from self._steps()
+        except CorruptRecord as error:
+            text = f"a record of a lite topic cannot be read ({error}): run `trmq store check`"
+            self.found = Damage(text, self._since, trio.current_time())
+
+    def _steps(self) -> Generator[Wait | None, None, None]:
         store, disk = self._store, self._store.disk
         assert store.index is not None
-        candidates = store.index.candidates(*self._key, 0, 1 << 62)
+        candidates = store.index.candidates(*self._key, 0, 1 << 62, strict=True)
         collisions = 0
         while True:
             phy = yield from read_in_steps(disk, partial(next, candidates, -1))
@@ -86,8 +106,8 @@ class _Search:
                 try:
                     self.found = yield from read_in_steps(disk, partial(self._read, phy))
                 except CorruptRecord as error:
-                    if not self._is_position:
-                        self.found = f"the record of a lite topic at log offset {phy} cannot be read ({error}): run `trmq store check`"
+                    if not self._is_position or (isinstance(error, Unreadable) and trio.current_time() < self._since + PATIENCE_S):
+                        raise CorruptRecord(f"at log offset {phy}, {error}") from error
                 if self.found is not None:
                     return
                 if (collisions := collisions + 1) > 2:
@@ -117,7 +137,7 @@ class LiteIndex:
         self.unsettled: deque[Unsettled] = deque()
         self._store, self._deleted, self._position_topic, self._kept_since = store, deleted, position_topic, kept_since
         self._newest: dict[Key, Entry] = {}  # of the unsettled records
-        self._cache: OrderedDict[Key, Entry | str | None] = OrderedDict()  # of the dispatched records; a text describes damage
+        self._cache: OrderedDict[Key, Entry | Damage | None] = OrderedDict()  # of the dispatched records
         self._searches: dict[Key, _Search] = {}  # that go on in a task; a newer record with the key ends one
 
     # --- reading
@@ -164,20 +184,21 @@ class LiteIndex:
         return entry.phy >= self._store.min_phy and not self._deleted.covers(topic, entry.phy)
 
     def _find(self, key: Key) -> Entry | None:
-        if key in self._cache:
+        known = self._cache.get(key)
+        if key in self._cache and not (isinstance(known, Damage) and trio.current_time() >= known.at + RETRY_S):
             self._cache.move_to_end(key)
         else:
-            search = _Search(self._store, key)
+            search = _Search(self._store, key, known)
             for _ in search.steps():
                 raise Held(partial(self._search_long, key))
             self._remember(key, search.found)
-        if isinstance(found := self._cache[key], str):
-            raise CorruptRecord(found)
+        if isinstance(found := self._cache[key], Damage):
+            raise CorruptRecord(found.text)
         return found
 
     async def _search_long(self, key: Key) -> None:
         """If several tasks search for one key, the first one's result counts."""
-        search = _Search(self._store, key)
+        search = _Search(self._store, key, self._cache.get(key))
         self._searches.setdefault(key, search)
         try:
             for wait in search.steps():
@@ -188,7 +209,7 @@ class LiteIndex:
             if self._searches.get(key) is search:
                 del self._searches[key]
 
-    def _remember(self, key: Key, entry: Entry | str | None) -> None:
+    def _remember(self, key: Key, entry: Entry | Damage | None) -> None:
         self._cache[key] = entry
         self._cache.move_to_end(key)
         if len(self._cache) > CACHED_MAX:

@@ -84,14 +84,13 @@ class LiteSearch:
                     break
                 try:
                     finished = self._look(one.group, one.topic, name)
-                except CorruptRecord:
-                    if not self.records:  # this pop reports it; later ones must get to the other lite topics
-                        del one.ready[name]
-                    raise
+                except CorruptRecord as error:  # it must not hold up the other lite topics
+                    damage, finished = error, False
+                    self.lite.wake_later(one.group, one.topic, name)
                 del one.ready[name]
                 if finished and sweep is not None:
                     self._commit(one, sweep, sweep.close(name))
-        except (Held, CorruptRecord):
+        except Held:
             if not self.records:
                 raise
         if damage is not None and not self.records:

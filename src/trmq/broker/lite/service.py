@@ -30,7 +30,7 @@ from trmq.wire.codes import ResponseCode
 from trmq.wire.lite import EXPIRATION, check_lite_topic, lmq_name
 from trmq.wire.pop import MESSAGES_MAX
 
-from .index import Entry, LiteIndex
+from .index import RETRY_S, Entry, LiteIndex
 from .subscribers import Subscribers
 
 A_STEP = 256
@@ -62,6 +62,8 @@ class LiteTopics:
     _inherited: float = attrs.field(init=False)
     _news: OrderedDict[tuple[str, str, str | None], None] = attrs.field(init=False)
     _wakes: list[tuple[float, Place]] = attrs.field(init=False)
+    _damaged: dict[tuple[str, str, str], None] = attrs.field(init=False)
+    _has_damage: Signal = attrs.field(init=False, factory=Signal)
     _has_news: Signal = attrs.field(init=False, factory=Signal)
     _sooner: Signal = attrs.field(init=False, factory=Signal)
 
@@ -71,7 +73,7 @@ class LiteTopics:
     def _forget(self) -> None:
         self.index = LiteIndex(self.store, self.deleted, self.position_topic, self.kept_since)
         self.subscribers, self.loans, self.leased = Subscribers(), {}, 0
-        self._inherited, self._news, self._wakes = math.inf, OrderedDict(), []
+        self._inherited, self._news, self._wakes, self._damaged = math.inf, OrderedDict(), [], {}
 
     def check(self) -> None:
         """Raises `RemoteProtocolError` unless the key index has the records of all earlier masters."""
@@ -127,6 +129,11 @@ class LiteTopics:
             sweep.ready[name] = None
             self.holds.look_again((topic, ANY_QUEUE))
 
+    def wake_later(self, group: str, topic: str, name: str) -> None:
+        """`wake` after a pause, for a lite topic that cannot be read now."""
+        self._damaged[group, topic, name] = None
+        self._has_damage.set()
+
     def _announce(self, topic: str, name: str, group: str | None) -> None:
         if self.subscribers.of(topic, name):
             self._news[topic, name, group] = None
@@ -175,7 +182,7 @@ class LiteTopics:
         self._inherited = self.store.max_phy
         try:
             async with trio.open_nursery() as nursery:
-                for task in (self._tell, self._end_invisible_times, self._end_subscriptions):
+                for task in (self._tell, self._wake_damaged, self._end_invisible_times, self._end_subscriptions):
                     nursery.start_soon(task)
         finally:
             self._forget()
@@ -202,6 +209,16 @@ class LiteTopics:
                         self.holds.look_again(one.key)
                     if not (told := (told + 1) % A_STEP):
                         await trio.lowlevel.checkpoint()
+
+    async def _wake_damaged(self) -> None:
+        while True:
+            await self._has_damage.wait()
+            await trio.sleep(RETRY_S)
+            damaged, self._damaged = self._damaged, {}
+            for number, key in enumerate(damaged, 1):
+                self.wake(*key)
+                if not number % A_STEP:
+                    await trio.lowlevel.checkpoint()
 
     async def _end_invisible_times(self) -> None:
         """A loan that is visible again keeps its retry counts for a while. It must end some time, because its subscribers may be gone."""
