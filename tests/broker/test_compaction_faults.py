@@ -9,7 +9,7 @@ import trio
 
 from broker.harness import BrokerRig, Client, running
 from broker.pair import pair
-from broker.test_compaction import SEGMENT, SMALL, create, expire, fill, read, send
+from broker.test_compaction import SEGMENT, SMALL, create, expire, fill, late_slave, read, send
 from trmq.broker.compaction import service, writer
 from trmq.broker.compaction.snapshots import OFFSET_AT, SEALS, Snapshots
 from trmq.broker.loading import COMPACTION_LOGS
@@ -291,27 +291,24 @@ async def test_a_pull_skips_no_snapshot_whose_seal_was_unreadable_at_the_start(a
         assert await read(client) == "1a 2b"
 
 
-async def test_a_master_that_cannot_read_a_seal_at_first_uses_no_offset_again(autojump_clock, monkeypatch):
-    world, record = World(7), Snapshots.record
-    async with running(world, **SMALL) as lab:
-        client = await lab.client()
-        await create(client)
-        await send(client, "aab")
-        await expire(client, lab.broker)
-    disk = world.host("broker").disk
-    for path in *(path for path in disk.paths() if path.startswith("consumequeue/S/")), "consumequeue/S/0", "consumequeue/S":
-        disk.remove(path)  # a new slave has no files for a queue whose messages are all in a snapshot
-    heals = trio.current_time() + 5
+async def test_a_new_master_that_cannot_read_a_seal_at_first_uses_no_offset_again(autojump_clock, monkeypatch):
+    record = Snapshots.record
 
     def failing(self: Snapshots, phy: int, size: int) -> memoryview:
         if trio.current_time() < heals:
             raise Unreadable("the disk cannot read it")
         return record(self, phy, size)
 
-    monkeypatch.setattr(Snapshots, "record", failing)
-    async with running(world, **SMALL) as lab:
-        client = await lab.client()
+    async with pair(slaves=0, broker_role="ASYNC_MASTER", **SMALL) as made:
+        await late_slave(made)
+        for name in "broker-a", "broker-a1":
+            made.lab.world.host(name).crash("kill")
+        await trio.sleep(1)
+        heals = trio.current_time() + 5
+        monkeypatch.setattr(Snapshots, "record", failing)
+        master = await made.slave(broker_role="ASYNC_MASTER", broker_id=0, **SMALL)
+        client = await made.client("a1", "other client")
         await send(client, "c")
         await trio.sleep(10)
-        await expire(client, lab.broker)
+        await expire(client, master)
         assert await read(client) == "1a 2b 3c"

@@ -30,7 +30,7 @@ def a_part_ends_one_message_early(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("P-SPT-1")
 def a_batch_has_the_tag_of_its_record(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(unpacking, "_selects", lambda wanted, record, code: code in wanted.codes)
+    patch.setattr(unpacking, "selects", lambda wanted, record, code: code in wanted.codes)
 
 
 @mutant("P-SPT-2")
