@@ -33,6 +33,7 @@ from trmq.host import Held
 from trmq.inner_batch import COUNT_MAX, FLAGS
 from trmq.log.batch import Batch, BatchPart
 from trmq.log.dispatch import REMEMBERED_CHARS_MAX, index_keys
+from trmq.log.limits import SHORT_BYTES, check_message
 from trmq.message import (
     CLUSTER,
     COMPRESSED,
@@ -360,6 +361,11 @@ def _not_in_a_batch(properties: bytes) -> RemoteProtocolError:
     return _not_inner() if INNER_NUM in decode_properties(properties) else RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
 
 
+def _check_part(properties: bytes) -> None:
+    """A message of a batch must fit a record of its own, as a retry or a dead letter. There a byte that is not UTF-8 takes three."""
+    check_message(0, 0, encode_properties(decode_properties(properties)))
+
+
 def _can_be_inner(header: SendMessage) -> bool:
     """The batch needs an id of its own, and flags that mean the same for the record as for its messages."""
     return header.topic[0] != "%" and not header.sys_flag & (COMPRESSED | TRANSACTION_MASK) and bool(_own(header.properties or "")[0])
@@ -373,6 +379,8 @@ def _inner_in_steps(
     for count, (_, _, own) in enumerate(batch_parts(command.body, COUNT_MAX), 1):
         if _own(own.decode("utf-8", "replace"))[1].alone:
             raise _not_in_a_batch(own)
+        if len(own) > SHORT_BYTES:
+            _check_part(own)
         read += len(own)
         if not count % PARTS_A_STEP or read > PROPERTY_BYTES_A_STEP:
             read = 0
@@ -416,8 +424,10 @@ def _batch_in_steps(
         if own.alone:
             raise _not_in_a_batch(properties)
         stored = properties + common if not properties or properties[-1] == 2 else properties + b"\x02" + common
-        if len(stored) > PROPERTIES_BYTES_MAX:
-            raise too_long(stored)
+        if len(stored) > PROPERTIES_BYTES_MAX // 3:
+            if len(stored) > PROPERTIES_BYTES_MAX:
+                raise too_long(stored)
+            _check_part(stored)
         parts.append((flag, body, stored, own.tags_code, (unique, *own.keys) if unique else own.keys))
         keys += len(own.keys)
         if keys > BATCH_KEYS_MAX:
