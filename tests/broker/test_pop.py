@@ -92,6 +92,21 @@ async def test_a_batch_acks_its_valid_handles(autojump_clock: MockClock) -> None
         assert seen(await pop(client)) == [(1, 1), (7, 1), (9, 1)]
 
 
+async def test_a_batch_with_an_illegal_entry_leaves_no_record_uncommitted(autojump_clock: MockClock) -> None:
+    """The next message would get the store time of that record."""
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 1)
+        valid = {"c": "g", "t": "T", "pt": (await pop(client))[0].handle.pop_ms, "b": "AQ=="}
+        assert (
+            await client.ask(RequestCode.BATCH_ACK_MESSAGE, None, json.dumps({"acks": [valid, valid | {"so": -1}]}).encode())
+        ).code == 29
+        await trio.sleep(5)
+        now_ms = lab.broker.now_ms()
+        await fill(client, 1)
+        assert (lab.broker.store.store_time("T", 0, 1) or 0) >= now_ms
+
+
 @pytest.mark.parametrize(
     ("fields", "code"),
     [

@@ -83,8 +83,12 @@ def batch_ack(broker: BrokerState, conn: Connection, command: Command) -> Steps:
         if number and not number % ACKS_A_STEP:
             broker.commits.commit_soon()
             yield
-        place, offsets = Place(one.group, real_topic(one.topic, one.group, one.flag), one.queue_id), _offsets(one)
-        progress = _progress(broker, place)
+        place = Place(one.group, real_topic(one.topic, one.group, one.flag), one.queue_id)
+        try:
+            offsets, progress = _offsets(one), _progress(broker, place)
+        except Exception:
+            broker.commits.commit_soon()  # a refusal does not commit the records of the earlier entries
+            raise
         valid = [] if progress is None else [at for at in offsets if progress.is_finished(at) or _is_lent(progress, at, one.pop_ms)]
         stale += len(offsets) - len(valid)
         if progress is not None and valid:
