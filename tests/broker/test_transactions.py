@@ -229,6 +229,28 @@ async def test_a_result_whose_op_record_was_lost_does_not_come_twice(
         assert len(stored(lab, OP_HALF_TOPIC)) == len(stored(lab, HALF_TOPIC))
 
 
+@pytest.mark.parametrize(("unreadable_s", "copies"), [(3, 1), (15, 2)])
+async def test_a_new_master_waits_a_while_for_an_unreadable_key_index(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, unreadable_s: int, copies: int
+) -> None:
+    world, op_record = World(1), half.op_record
+    monkeypatch.setattr(half, "op_record", lambda *args: replace(op_record(*args), topic="elsewhere"))
+    monkeypatch.setattr(service, "SAVE_S", 1000)
+    async with running(world) as lab:
+        sent = await begin(client := await producer(lab))
+        await end(client, sent)
+    async with running(world) as lab:
+        await lab.broker.change_role("SLAVE", 1)
+        for name in lab.disk.names("index"):
+            lab.disk.spoil(f"index/{name}", 0, 1 << 30)
+        await lab.broker.change_role("ASYNC_MASTER", 0)
+        await trio.sleep(unreadable_s)
+        assert (lab.broker.transactions.ledger is None) == (copies == 1)
+        lab.disk.heal()
+        await end(await producer(lab), sent)
+        assert len(stored(lab)) == copies
+
+
 async def test_a_copy_that_apache_made_after_the_commit_is_not_checked(autojump_clock: MockClock) -> None:
     world = World(1)
     async with running(world) as lab:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from math import inf
 from typing import TypeVar
 
@@ -24,10 +25,14 @@ class Patience:
 
     async def read(self, read: Callable[[], T]) -> T:
         """Like `loaded`. Raises `Unreadable`."""
+        return await self.repeat(partial(loaded, self._disk, read))
+
+    async def repeat(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        """For work that must begin again after a failed read. Raises `Unreadable`."""
         until = trio.current_time() + PATIENCE_S
         while True:
             try:
-                return await loaded(self._disk, read)
+                return await attempt()
             except Unreadable:
                 if (now := trio.current_time()) >= until:
                     self._spent_until = now + SPENT_S

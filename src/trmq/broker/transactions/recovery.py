@@ -137,10 +137,12 @@ async def _state(store: Store, patience: Patience, message: StoredMessage) -> St
     Apache's broker may copy a half message after its commit (ref:features#T6). So for a copy, an earlier commit counts too.
     """
     for topic in *_committed_into(message), HALF_TOPIC, CHECK_MAX_TOPIC:
-        search = _search(store, topic, message)
-        with suppress(Unreadable):
-            while not await patience.read(search.step):
-                await trio.lowlevel.checkpoint()
+        try:
+            search = await patience.repeat(partial(_whole_search, store, topic, message))
+        except Unreadable:  # the readable part may still have the result
+            search = _search(store, topic, message)
+            with suppress(Unreadable):
+                await _finish(store, search)
         for found in _of_transaction(search, message):
             is_later = found.phy_offset > message.phy_offset
             if _is_commit(found) and (is_later or half.is_copy(message)):
@@ -148,6 +150,17 @@ async def _state(store: Store, patience: Patience, message: StoredMessage) -> St
             if is_later and topic in (HALF_TOPIC, CHECK_MAX_TOPIC) and half.is_copy(found):
                 return State.ENDED
     return State.OPEN
+
+
+async def _whole_search(store: Store, topic: str, message: StoredMessage) -> KeySearch:
+    """Raises `Unreadable`."""
+    await _finish(store, search := _search(store, topic, message, strict=True))
+    return search
+
+
+async def _finish(store: Store, search: KeySearch) -> None:
+    while not await loaded(store.disk, search.step):
+        await trio.lowlevel.checkpoint()
 
 
 def shows_commit(store: Store, message: StoredMessage) -> bool:
@@ -166,8 +179,8 @@ def _committed_into(message: StoredMessage) -> tuple[str, ...]:
     return message.properties.get(REAL_TOPIC, HALF_TOPIC), *waits_in
 
 
-def _search(store: Store, topic: str, message: StoredMessage) -> KeySearch:
-    return store.search(topic, message.properties.get(UNIQ_KEY, ""), QUERY_MAX, 0, FOR_EVER)
+def _search(store: Store, topic: str, message: StoredMessage, *, strict: bool = False) -> KeySearch:
+    return store.search(topic, message.properties.get(UNIQ_KEY, ""), QUERY_MAX, 0, FOR_EVER, strict=strict)
 
 
 def _of_transaction(search: KeySearch, message: StoredMessage) -> Iterator[StoredMessage]:
