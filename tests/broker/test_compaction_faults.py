@@ -312,3 +312,24 @@ async def test_a_new_master_that_cannot_read_a_seal_at_first_uses_no_offset_agai
         await trio.sleep(10)
         await expire(client, master)
         assert await read(client) == "1a 2b 3c"
+
+
+async def test_a_master_does_not_leave_its_seals_to_one_request(autojump_clock, monkeypatch):
+    async with running(**SMALL) as lab:
+        client, store = await lab.client(), lab.broker.store
+        for topic in "JKLMNOPQRS":
+            await create(client, topic=topic)
+            await client.send(topic, b"x", {KEYS: "x"})
+        await fill(client)
+        while (seals := store.queue(COMPACTED_TOPIC, SEALS)) is None:
+            await rounds(lab.broker, 1)
+        assert seals.max_offset == 10
+        record, reads = Snapshots.record, []
+
+        def counted(self: Snapshots, phy: int, size: int) -> memoryview:
+            reads.append(phy)
+            return record(self, phy, size)
+
+        monkeypatch.setattr(Snapshots, "record", counted)
+        assert lab.broker.compaction.offset_by_time("S", 0, 0) == 0
+        assert len({unit_at(seals, at).phy for at in range(10)}.intersection(reads)) <= 1

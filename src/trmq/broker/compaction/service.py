@@ -235,6 +235,7 @@ class Compaction:
             if wanted and (queue := self._store.find_queue(topic, queue_id)) is not None:
                 writer = SnapshotWriter(self.snapshots, queue, self._put, self._commit, self._dispatched)
                 await writer.write(None if former is None else former.seal)
+                await self.read_seals()  # else one pull may have to read the seals of all queues in one step
         except OffsetOutOfRange:
             pass
         except FAILURES as error:
