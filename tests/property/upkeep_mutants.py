@@ -172,8 +172,8 @@ def gives_without_end(patch: Patch) -> None:
 
 @mutant("P-IDX-1", scenarios=("asked_by_key",))
 def oldest_come_first(patch: Patch) -> None:
-    def candidates(original: Any, self: KeyIndex, *args: Any) -> Iterator[int]:
-        return iter(sorted(original(self, *args)))
+    def candidates(original: Any, self: KeyIndex, *args: Any, strict: bool = False) -> Iterator[int]:
+        return iter(sorted(original(self, *args, strict=strict)))
 
     wrap(patch, KeyIndex, "candidates", candidates)
 
@@ -196,9 +196,9 @@ def index_is_not_rebuilt(patch: Patch) -> None:
 def one_file_is_asked(patch: Patch) -> None:
     """A query searches only the newest index file."""
 
-    def candidates(original: Any, self: KeyIndex, *args: Any) -> Iterator[int]:
+    def candidates(original: Any, self: KeyIndex, *args: Any, strict: bool = False) -> Iterator[int]:
         files, self._files = self._files, self._files[-1:]
-        found = list(original(self, *args))
+        found = list(original(self, *args, strict=strict))
         self._files = files
         return iter(found)
 

@@ -61,7 +61,7 @@ ANSWER_ONLY = {
     ),
     "switchTimerEngine": "trmq has one engine, so there is nothing to switch: it accepts `-e F`, and refuses RocksDB",
     "triggerLiteDispatch": (
-        "both brokers have dispatched the client's messages already. On trmq it resumes lite topics after a read error; "
+        "both brokers have dispatched the client's messages already. On trmq it ends the pause after a read error of a lite topic; "
         "`tests/broker/test_lite_faults.py` shows that"
     ),
 }
