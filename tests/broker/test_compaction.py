@@ -9,7 +9,7 @@ import pytest
 import trio
 
 import trmq
-from broker.harness import Client, running
+from broker.harness import BrokerRig, Client, running
 from broker.pair import pair
 from client.lab import take
 from trmq.broker.compaction import writer
@@ -54,6 +54,15 @@ async def expire(client: Client, *brokers: Broker) -> None:
                 await broker.store_service.clean_expired(broker.now_ms(), at_once=True)
                 await trio.sleep(1)
         assert broker.store.min_phy >= end
+
+
+async def with_snapshot(lab: BrokerRig) -> Client:
+    """A new client. The messages "1a 2b" of its topic are only in a snapshot."""
+    client = await lab.client()
+    await create(client)
+    await send(client, "aab")
+    await expire(client, lab.broker)
+    return client
 
 
 async def read(client: Client, offset: int = 0, **header: Any) -> str:
@@ -222,10 +231,7 @@ async def test_a_new_slave_keeps_chunks_whose_seal_has_not_come_yet(autojump_clo
 async def test_a_store_without_queue_files_and_topic_table_finds_its_snapshots(autojump_clock):
     world = World(7)
     async with running(world, **SMALL) as lab:
-        client = await lab.client()
-        await create(client)
-        await send(client, "aab")
-        await expire(client, lab.broker)
+        client = await with_snapshot(lab)
     disk = world.host("broker").disk
     for path in disk.paths():
         if path.startswith(("consumequeue/", "config/topics.json")):

@@ -9,7 +9,7 @@ import trio
 
 from broker.harness import BrokerRig, Client, running
 from broker.pair import pair
-from broker.test_compaction import SEGMENT, SMALL, create, expire, fill, late_slave, read, send
+from broker.test_compaction import SEGMENT, SMALL, create, expire, fill, late_slave, read, send, with_snapshot
 from trmq.broker.compaction import service, writer
 from trmq.broker.compaction.snapshots import OFFSET_AT, SEALS, Snapshots
 from trmq.broker.loading import COMPACTION_LOGS
@@ -237,10 +237,7 @@ async def test_a_topic_that_became_an_ordinary_one_meanwhile_gets_no_snapshot(au
 
 async def test_a_bad_sector_in_the_queue_of_the_seals_fails_no_pull(autojump_clock):
     async with running(**SMALL) as lab:
-        client = await lab.client()
-        await create(client)
-        await send(client, "aab")
-        await expire(client, lab.broker)
+        client = await with_snapshot(lab)
         await send(client, "c")
         await lab.broker.store_service.flush()
         await trio.sleep(60)
@@ -252,10 +249,7 @@ async def test_a_bad_sector_in_the_queue_of_the_seals_fails_no_pull(autojump_clo
 async def test_a_damaged_seal_fails_only_the_pulls_that_need_a_snapshot(autojump_clock, fault):
     world = World(7)
     async with running(world, **SMALL) as lab:
-        client = await lab.client()
-        await create(client)
-        await send(client, "aab")
-        await expire(client, lab.broker)
+        client = await with_snapshot(lab)
         seals = lab.broker.store.queue(COMPACTED_TOPIC, SEALS)
         assert seals is not None
         at = seals.end_phy - 50

@@ -2,7 +2,7 @@
 
 A seed decides the deployment and the faults (`plan`). Four seeds in a row cover a single master, a master with a synchronous slave that an
 operator promotes, a group that votes, and a group under a controller. No fault may lose a message that was answered SEND_OK.
-With `without=()`, reads of a disk also fail for some seconds in one run of five. `--fault unreadable` gives that to every run.
+Reads of a disk also fail for some seconds in one run of five. `--fault unreadable` gives that to every run.
 
 A feature is the module `NAME.py` of this package, with one `play.Feature` in it:
 

@@ -22,6 +22,7 @@ from trmq.wire.headers import Header
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
 from trmq.wire.headers.send import SendMessageV2
 from trmq.wire.signature import NONCE, Signer
+from trmq_lab.elections.plan import UNREADABLE
 from trmq_lab.features.play import Feature, Run
 from trmq_lab.network_tap import PORT
 from trmq_specs import access
@@ -165,4 +166,4 @@ async def story(run: Run) -> None:
     await told.inspect()
 
 
-FEATURE = Feature(story, page=access, config=CONFIG, credentials=ROOT)
+FEATURE = Feature(story, page=access, config=CONFIG, without=(UNREADABLE,), credentials=ROOT)

@@ -86,4 +86,4 @@ async def story(run: Run) -> None:
     run.note(filters.FilteringEnded(trio.current_time()))
 
 
-FEATURE = Feature(story, page=filters, config={"enable_property_filter": True}, without=())
+FEATURE = Feature(story, page=filters, config={"enable_property_filter": True})

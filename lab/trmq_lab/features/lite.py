@@ -72,4 +72,4 @@ async def story(run: Run) -> None:
             run.note(lite.LinesEnded(trio.current_time(), group))
 
 
-FEATURE = Feature(story, page=lite, without=())
+FEATURE = Feature(story, page=lite)

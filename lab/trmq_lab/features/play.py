@@ -19,7 +19,6 @@ from trmq.wire.headers.admin import CreateTopic
 from trmq_lab.cluster import NAMES
 from trmq_lab.elections.clients import Clients
 from trmq_lab.elections.faults import Faults
-from trmq_lab.elections.plan import UNREADABLE
 from trmq_lab.elections.play import END_S, Played
 from trmq_lab.elections.servers import Servers
 from trmq_lab.features.manual import ManualServers, PairFaults
@@ -86,7 +85,7 @@ class Feature:
     story: Callable[[Run], Awaitable[None]]
     page: ModuleType
     config: Mapping[str, Any] = attrs.Factory(dict)
-    without: tuple[str, ...] = (UNREADABLE,)
+    without: tuple[str, ...] = ()
     credentials: Credentials | None = None
     """The user of `Run.ask` and of the faults."""
 

@@ -89,4 +89,4 @@ async def story(run: Run) -> None:
         run.note(pop.JobsEnded(trio.current_time(), group, group == "orderly", retries, await told.dead_letters(group)))
 
 
-FEATURE = Feature(story, page=pop, without=())
+FEATURE = Feature(story, page=pop)

@@ -171,4 +171,4 @@ async def story(run: Run) -> None:
     other.crash()
 
 
-FEATURE = Feature(story, page=special_topics, config=KEYS, without=())
+FEATURE = Feature(story, page=special_topics, config=KEYS)

@@ -77,4 +77,4 @@ async def story(run: Run) -> None:
     await trio.sleep(QUIET_S)  # a transaction that is open by mistake gets its check
 
 
-FEATURE = Feature(story, transactions, CONFIG, without=())
+FEATURE = Feature(story, transactions, CONFIG)
