@@ -16,10 +16,11 @@ import org.apache.rocketmq.remoting.protocol.route.BrokerData;
 
 /**
  * The loads of features.py, as the scenario "features" of Bench. A round handles a fixed count of messages, and checks that count.
- * Each line of the standard input asks for one round: "sql COUNT", or orderly, timers, transactions or pop.
+ * Each line of the standard input asks for one round: "sql COUNT", or backlog, orderly, timers, transactions or pop.
  */
 public class Features {
-    static final int QUEUES = 8, THREADS = 32, WAIT_MS = 120_000, DELAY_MS = 2000, INVISIBLE_MS = 10_000;
+    static final int QUEUES = 8, THREADS = 32, WAIT_MS = 120_000, DELAY_MS = 2000, INVISIBLE_MS = 10_000, CENTS = 100_000_000;
+    static final String FILTER = "customer NOT IN ('test', 'demo') AND cents >= " + CENTS;
     static final ExecutorService POOL = Executors.newCachedThreadPool();
     static final Set<String> TOPICS = new HashSet<>();
     static DefaultMQProducer producer;
@@ -48,7 +49,7 @@ public class Features {
             Bench.ensureTopic(producer, "probe");
             api = producer.getDefaultMQProducerImpl().getMqClientFactory().getMQClientAPIImpl();
             broker = api.getBrokerClusterInfo(WAIT_MS).getBrokerAddrTable().values().iterator().next();
-            for (Scanner in = new Scanner(System.in); in.hasNext(); ) measure(in.next(), in.nextInt());
+            while (Bench.IN.hasNext()) measure(Bench.IN.next(), Bench.IN.nextInt());
         } catch (Throwable error) {
             error.printStackTrace();
             Runtime.getRuntime().halt(1);
@@ -63,7 +64,7 @@ public class Features {
 
     static Round round(String load, String topic, int count) throws Exception {
         switch (load) {
-            case "sql": case "orderly": return consume(topic, count, load.equals("sql"));
+            case "sql": case "backlog": case "orderly": return consume(topic, count, load);
             case "timers": return timers(topic, count);
             case "transactions": return transactions(topic, count);
             case "pop": return pop(topic, count);
@@ -83,10 +84,10 @@ public class Features {
             List<Message> batch = new ArrayList<>();
             for (int n = queue; n < count; n += QUEUES) {
                 Message message = numbered(topic, n);
-                message.putUserProperty("region", n / QUEUES % 4 == 1 ? "us" : "eu");
-                message.putUserProperty("cents", n / QUEUES % 4 == 3 ? "50" : "500");
+                message.putUserProperty("customer", "c" + n);
+                message.putUserProperty("cents", String.valueOf(selected(n) ? CENTS + n : n));
                 batch.add(message);
-                if (batch.size() == 100 || n + QUEUES >= count) {
+                if (batch.size() == 100 || batch.size() * Bench.filler.length >= 1 << 20 || n + QUEUES >= count) {
                     stored(producer.send(batch, new MessageQueue(topic, broker.getBrokerName(), queue)));
                     batch = new ArrayList<>();
                 }
@@ -102,6 +103,7 @@ public class Features {
             transactional = new TransactionMQProducer("bench_transactions");
             transactional.setNamesrvAddr(Bench.nameServers()[0]);
             transactional.setSendMsgTimeout(WAIT_MS);
+            transactional.setCompressMsgBodyOverHowmuch(Integer.MAX_VALUE);
             transactional.setTransactionListener(new TransactionListener() {
                 public LocalTransactionState executeLocalTransaction(Message m, Object o) { return LocalTransactionState.COMMIT_MESSAGE; }
                 public LocalTransactionState checkLocalTransaction(MessageExt m) { return LocalTransactionState.COMMIT_MESSAGE; }
@@ -179,19 +181,19 @@ public class Features {
     }
 
     /** A new group's push consumer, from its first message to its last. The filter selects every second message, and those count. */
-    static Round consume(String topic, int count, boolean filtered) throws Exception {
-        Tally tally = new Tally(count, n -> !filtered || n / QUEUES % 2 == 0);
+    static Round consume(String topic, int count, String load) throws Exception {
+        boolean filtered = load.equals("sql");
+        Tally tally = new Tally(count, n -> !filtered || selected(n));
         DefaultMQPushConsumer consumer = Bench.consumer("bench_c_" + System.nanoTime());
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
-        if (filtered) {
-            consumer.subscribe(topic, MessageSelector.bySql("region IN ('eu', 'uk') AND cents > 100"));
+        consumer.subscribe(topic, filtered ? MessageSelector.bySql(FILTER) : MessageSelector.byTag("*"));
+        if (!load.equals("orderly")) {
             consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
                 messages.forEach(tally::add);
                 return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
             });
         } else {
             AtomicLongArray next = new AtomicLongArray(QUEUES);
-            consumer.subscribe(topic, "*");
             consumer.registerMessageListener((MessageListenerOrderly) (messages, context) -> {
                 for (MessageExt m : messages) {
                     if (m.getQueueOffset() != next.getAndIncrement(m.getQueueId())) tally.fail("out of order: " + m);
@@ -260,7 +262,13 @@ public class Features {
         }
     }
 
-    static Message numbered(String topic, int n) { return new Message(topic, ByteBuffer.allocate(Bench.i("body", 1024)).putInt(n).array()); }
+    static boolean selected(int n) { return n / QUEUES % 2 == 0; }
+
+    static Message numbered(String topic, int n) {
+        Message message = Bench.message(topic);
+        ByteBuffer.wrap(message.getBody()).putInt(n);
+        return message;
+    }
 
     static void stored(SendResult result) {
         if (result.getSendStatus() != SendStatus.SEND_OK) throw new IllegalStateException(result.toString());

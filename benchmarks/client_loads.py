@@ -2,8 +2,8 @@
 
     python benchmarks/client_loads.py CLIENT LOAD ADDRESS TOPIC COUNT
 
-Each client is used as its own documentation shows. This file imports only the standard library and the chosen client, because it also
-runs in the environments of the official clients.
+Each client is used as its own documentation shows. This file imports only the standard library, `ordinary.py` and the chosen client,
+because it also runs in the environments of the official clients.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ import threading
 import time
 from collections.abc import Callable
 from typing import Any
+
+from ordinary import ORDINARY
 
 BODY = os.urandom(512).hex().encode()
 GROUP = os.environ.get("BENCH_GROUP", "bench")
@@ -80,7 +82,7 @@ async def with_await(connect: Any, spawn: Any, load: str, address: str, topic: s
 
         async def send() -> None:
             while True:
-                await producer.send(topic, BODY)
+                await producer.send(topic, BODY, **ORDINARY.options())
                 meter.tick()
 
         if load == "serve":
@@ -117,7 +119,7 @@ def blocking(load: str, address: str, topic: str, meter: Meter) -> None:
 
     def send() -> None:
         while True:
-            producer.send(topic, BODY)
+            producer.send(topic, BODY, **ORDINARY.options())
             meter.tick()
 
     with trmq.sync.connect(address) as mq, mq.producer(group="bench") as producer:
@@ -144,8 +146,10 @@ def over_grpc(load: str, address: str, topic: str, meter: Meter) -> None:
             return rocketmq.ConsumeResult.SUCCESS
 
     def message() -> Any:
-        made = rocketmq.Message()
-        made.topic, made.body = topic, BODY
+        made, own = rocketmq.Message(), ORDINARY.options()
+        made.topic, made.body, made.tag, made.keys = topic, BODY, own["tag"], own["keys"]
+        for name, value in own["properties"].items():
+            made.add_property(name, value)
         return made
 
     def sent(future: Any) -> None:
@@ -171,8 +175,12 @@ def over_cpp(load: str, address: str, topic: str, meter: Meter) -> None:
 
     def send() -> None:
         while True:
-            message = Message(topic)
+            message, own = Message(topic), ORDINARY.options()
             message.set_body(BODY)
+            message.set_tags(own["tag"])
+            message.set_keys(own["keys"])
+            for name, value in own["properties"].items():
+                message.set_property(name, value)
             assert producer.send_sync(message).status == 0
             meter.tick()
 

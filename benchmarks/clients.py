@@ -25,6 +25,7 @@ sys.path[:0] = [str(ROOT / "benchmarks"), str(ROOT / "tests"), str(ROOT / "src")
 
 import client_loads  # noqa: E402
 import trio  # noqa: E402
+from ordinary import ORDINARY  # noqa: E402
 from pairs import JVM_APACHE, SETTINGS, listens  # noqa: E402
 
 import trmq  # noqa: E402
@@ -84,7 +85,7 @@ async def fill(name_server: str) -> None:
         for topic in ("sent", "backlog"):
             await mq.admin.create_topic(topic, queues=4)
         for _ in range((COUNTS["serve"] + client_loads.WARM) // 100 + 20):
-            await producer.send_batch("backlog", [client_loads.BODY] * 100)
+            await producer.send_batch("backlog", [producer.prepare("backlog", client_loads.BODY, **ORDINARY.options()) for _ in range(100)])
 
 
 async def create_group(name_server: str, group: str) -> None:

@@ -24,6 +24,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import flat
+from ordinary import ORDINARY
 
 from interop.cluster import Cluster, call
 from trmq.wire.batch import encode_batch
@@ -65,7 +66,7 @@ class Side:
         pipe = flat.Pipe(self.cluster.port)
         fields = {"a": "p", "b": "one", "c": "TBW102", "d": "4", "e": "0", "f": "0", "g": "0", "h": "0", "m": "true"}
         for first in range(0, count, BATCH):
-            body = encode_batch((0, b"x" * 100, b"UNIQ_KEY\x01F%031X\x02" % number) for number in range(first, min(count, first + BATCH)))
+            body = encode_batch((0, b"x" * 100, ORDINARY.encoded().encode()) for _ in range(first, min(count, first + BATCH)))
             pipe.socket.sendall(flat.request(RequestCode.SEND_BATCH_MESSAGE.value, fields, first, body))
             pipe.answers()
         self.cluster.broker.stop(600)

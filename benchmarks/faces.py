@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 
 import trio
+from ordinary import ORDINARY
 
 import trmq
 import trmq.aio
@@ -40,7 +41,7 @@ async def measure(connect, together, namesrv, group):
 
     async def send(count):
         for _ in range(count):
-            await producer.send("Sent", BODY)
+            await producer.send("Sent", BODY, **ORDINARY.options())
 
     async with connect(namesrv) as mq, mq.producer() as producer:
         await send(20)
@@ -75,10 +76,10 @@ async def measure(connect, together, namesrv, group):
 
 def measure_sync(namesrv, group):
     with trmq.sync.connect(namesrv) as mq, mq.producer() as producer:
-        producer.send("Sent", BODY)
+        producer.send("Sent", BODY, **ORDINARY.options())
         began = time.process_time()
         for _ in range(SINGLE):
-            producer.send("Sent", BODY)
+            producer.send("Sent", BODY, **ORDINARY.options())
         costs = {"send, one at a time": (time.process_time() - began) / SINGLE}
         with mq.consumer("Backlog", group=group, from_where="first") as consumer:
             began = time.process_time()
@@ -116,7 +117,7 @@ def main(rounds):
         try:
             with trmq.sync.connect(server.name_server) as mq, mq.producer() as producer:
                 for _ in range(BACKLOG // 100):
-                    producer.send_batch("Backlog", [BODY] * 100)
+                    producer.send_batch("Backlog", [producer.prepare("Backlog", BODY, **ORDINARY.options()) for _ in range(100)])
             for number in range(rounds):
                 for face, run in faces.items():
                     for case, cost in run(server.name_server, f"{face}-{number}").items():

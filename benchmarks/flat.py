@@ -1,62 +1,50 @@
-"""Cost must not grow with the broker's state: 1 against 5,000 queues, few against many messages, 0 against 1,000 held pulls.
+"""Cost must not grow with the broker's state: 4 against 5,000 queues, few against many messages, 0 against 1,000 held pulls.
 
-    python benchmarks/flat.py [--messages 2000000] [--markdown FILE]
+    python benchmarks/flat.py [--messages 2000000] [--kind trmq|pure|FOLDER] [--markdown FILE]
 
-The load is a raw pipelined sender in this file (no Java needed): 256 requests in flight on one connection, 1 KiB bodies.
-Prints broker CPU per message in each state and its ratio to the plain state.
+Each state has its own broker. They take turns, and the others are stopped meanwhile. The load is a raw pipelined sender in this file (no
+Java needed): 256 requests in flight on one connection. The requests of a turn are built before it, so the sender does not slow the broker.
+Prints the broker's CPU time per message in each state, and its ratio to the plain state with twice the standard error.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
-import os
 import socket
-import statistics
 import struct
 import sys
-import tempfile
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
-ROOT = Path(__file__).parent.parent
-sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "src")]
+from ordinary import ORDINARY, Shape, add_shape_options, shape_of
+from pairs import BATCH, OK, SEND, Connection, messages_in, part, send_fields, wait_until
+from sides import Kind, prepared, touch_memory
+from turns import cells, machine
 
-from interop.cluster import Cluster, call  # noqa: E402
+from interop.cluster import Cluster, call
 
-BODY = b"x" * 1024
 IN_FLIGHT = 256
+FEW, TURN = 200_000, 40_000
+"""The messages in a small store, and those of a turn."""
 
 
 def request(code: int, fields: dict[str, str], opaque: int, body: bytes = b"") -> bytes:
-    header = json.dumps(
-        {"code": code, "language": "JAVA", "version": 493, "opaque": opaque, "flag": 0, "extFields": fields}, separators=(",", ":")
-    ).encode()
+    head = {"code": code, "language": "JAVA", "version": 493, "opaque": opaque, "flag": 0, "extFields": fields}
+    header = json.dumps(head, separators=(",", ":"), ensure_ascii=False).encode("utf-8", "backslashreplace")
     return struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body
 
 
-def send_request(topic: str, queue: int, opaque: int) -> bytes:
-    fields = {
-        "a": "flat",
-        "b": topic,
-        "c": "TBW102",
-        "d": "4",
-        "e": str(queue),
-        "f": "0",
-        "g": str(int(time.time() * 1000)),
-        "h": "0",
-        "i": f"UNIQ_KEY\x01{opaque:032X}\x02WAIT\x01true\x02",
-        "j": "0",
-        "k": "false",
-        "m": "false",
-    }
-    return request(310, fields, opaque, BODY)
+def send_request(topic: str, queue: int, opaque: int, shape: Shape = ORDINARY) -> bytes:
+    return request(SEND, send_fields(topic, queue, shape.encoded()), opaque, (b"%d" % opaque).ljust(shape.body, b"x"))
 
 
 class Pipe:
     """One connection with many requests in flight; counts answers by their frames."""
 
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int, shape: Shape = ORDINARY) -> None:
+        self.shape = shape
         self.socket = socket.create_connection(("127.0.0.1", port))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.buffer = b""
@@ -80,35 +68,69 @@ class Pipe:
             self.buffer = self.buffer[at:]
         return count
 
-    def send(self, count: int, topic: str, queues: int) -> None:
+    def build(self, count: int, topic: str, queues: int) -> list[bytes]:
+        self.opaque += count
+        return [send_request(topic, opaque % queues, opaque, self.shape) for opaque in range(self.opaque - count, self.opaque)]
+
+    def pump(self, frames: list[bytes]) -> None:
         sent = done = 0
-        while done < count:
-            room = min(IN_FLIGHT - (sent - done), count - sent)
-            if room:
-                frames = []
-                for _ in range(room):
-                    self.opaque += 1
-                    frames.append(send_request(topic, self.opaque % queues, self.opaque))
-                self.socket.sendall(b"".join(frames))
-                sent += room
+        while done < len(frames):
+            if more := frames[sent : done + IN_FLIGHT]:
+                self.socket.sendall(b"".join(more))
+                sent += len(more)
             done += self.answers()
 
-
-def cpu(pid: int) -> float:
-    """Processor seconds of a process so far."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    def send(self, count: int, topic: str, queues: int) -> None:
+        for first in range(0, count, TURN):
+            self.pump(self.build(min(TURN, count - first), topic, queues))
 
 
-def cost(cluster: Cluster, pipe: Pipe, topic: str, queues: int, count: int = 40_000) -> float:
-    """Median broker CPU in µs per message over three runs of `count` sends."""
-    assert cluster.broker.process is not None
-    pid, found = cluster.broker.process.pid, []
-    for _ in range(3):
-        before = cpu(pid)
-        pipe.send(count, topic, queues)
-        found.append((cpu(pid) - before) / count * 1e6)
-    return statistics.median(found)
+class State:
+    """A broker that holds about `stored` messages in the middle of its turns."""
+
+    def __init__(self, stack: ExitStack, options: argparse.Namespace, queues: int, stored: int, held: int = 0) -> None:
+        self.text = f"{queues:,} queues, {stored:,} messages stored" + (f", {held:,} held pulls" if held else "")
+        print(f"filling: {self.text}", file=sys.stderr, flush=True)
+        cluster = stack.enter_context(prepared(Kind(options.kind, options.python), "single", {"serverChannelMaxIdleTimeSeconds": 3600}))
+        assert isinstance(cluster, Cluster)
+        self.broker, self.queues, self.count = cluster.start().broker, queues, 0
+        self.pipe = Pipe(cluster.port, shape_of(options))
+        create(cluster.port, "sent", queues)
+        self.fill(stored - TURN - options.pairs * TURN // 2)
+        for connection in hold(cluster.port, held) if held else ():
+            stack.enter_context(connection)
+        self.turn()  # not measured: it opens all files
+
+    def fill(self, count: int) -> None:
+        shape = self.pipe.shape
+        body, size = b"x" * shape.body, max(1, min(500, (1 << 20) // shape.body, count // self.queues))
+        with Connection(self.broker.port) as connection:
+            for number in range(count // size):
+                batch = b"".join(part(shape.encoded().encode(), body) for _ in range(size))
+                code, answer, _ = connection.call(BATCH, send_fields("sent", number % self.queues, "WAIT\x01true\x02", batch=True), batch)
+                assert code == OK, answer
+                self.count += size
+
+    def cpu_s(self) -> float:
+        """The CPU time of all threads of the broker, from Linux's clock for a process."""
+        assert self.broker.process is not None
+        return time.clock_gettime(~self.broker.process.pid << 3 | 2)
+
+    def turn(self) -> float:
+        """Returns the µs of CPU per message."""
+        frames = self.pipe.build(TURN, "sent", self.queues)
+        touch_memory(3 * TURN * len(frames[0]))
+        before = self.cpu_s()
+        self.broker.resume()
+        self.pipe.pump(frames)
+        self.broker.pause()
+        self.count += TURN
+        return (self.cpu_s() - before) / TURN * 1e6
+
+    def check(self) -> None:
+        self.broker.resume()
+        with Connection(self.broker.port) as connection:
+            wait_until(lambda: messages_in(connection, "sent", self.queues) == self.count, "all messages are stored", 30, 0.5)
 
 
 def create(port: int, topic: str, queues: int) -> None:
@@ -139,7 +161,7 @@ def hold(port: int, count: int) -> list[socket.socket]:
             "maxMsgNums": "32",
             "sysFlag": "6",
             "commitOffset": "0",
-            "suspendTimeoutMillis": "30000",
+            "suspendTimeoutMillis": "3600000",
             "subscription": "*",
             "subVersion": "0",
             "expressionType": "TAG",
@@ -152,40 +174,33 @@ def hold(port: int, count: int) -> list[socket.socket]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--messages", type=int, default=2_000_000, help="how many are stored in the large state")
+    parser.add_argument("--pairs", type=int, default=6, help="turns of each state")
+    parser.add_argument("--kind", default="trmq", help="trmq, pure, or the folder of another checkout")
+    parser.add_argument("--python", default=sys.executable, help="the Python of the brokers")
     parser.add_argument("--markdown", type=Path)
+    add_shape_options(parser)
     options = parser.parse_args()
-    rows = ["| state | broker CPU µs/msg | against plain |", "| --- | ---: | ---: |"]
-    with tempfile.TemporaryDirectory(prefix="flat-") as folder:
-        cluster = Cluster("trmq", Path(folder), mappedFileSizeCommitLog=256 << 20).start()
-        try:
-            pipe = Pipe(cluster.port)
-            create(cluster.port, "one", 1)
-            create(cluster.port, "many", 5000)
-            pipe.send(10_000, "one", 1)
-            plain = cost(cluster, pipe, "one", 1)
-
-            def add(state: str, figure: float) -> None:
-                rows.append(f"| {state} | {figure:.1f} | {figure / plain:.2f}× |")
-                print(rows[-1], flush=True)
-
-            add("1 queue, 10,000 messages stored", plain)
-            holders = hold(cluster.port, 1000)
-            add("the same with 1,000 held pulls", cost(cluster, pipe, "one", 1))
-            assert cluster.broker.process is not None
-            before = cpu(cluster.broker.process.pid)
-            time.sleep(5)
-            idle = (cpu(cluster.broker.process.pid) - before) / 5 * 100
-            rows.append(f"| idle with 1,000 held pulls | {idle:.2f} % of a core | |")
-            print(rows[-1], flush=True)
-            for connection in holders:
-                connection.close()
-            pipe.send(10_000, "many", 5000)
-            add("5,000 queues, round robin", cost(cluster, pipe, "many", 5000))
-            pipe.send(options.messages, "one", 1)
-            add(f"1 queue, {options.messages:,} messages stored", cost(cluster, pipe, "one", 1))
-        finally:
-            cluster.broker.kill()
-            cluster.ns.kill()
+    if not 2 <= options.pairs <= 8:
+        parser.error(f"--pairs must be 2 to 8; more turns would fill the store of {FEW:,} messages further")
+    if options.kind == "apache" or not (Kind(options.kind).tree / "src" / "trmq").is_dir():
+        parser.error(f"{options.kind} is not trmq, pure, or a checkout of trmq")
+    rows = [f"Machine: {machine(options.python)}. Messages: {shape_of(options)}.", ""]
+    rows += ["| state | broker CPU µs/msg | against the first |", "| --- | ---: | ---: |"]
+    with ExitStack() as stack:
+        states = [State(stack, options, *state) for state in ((4, FEW), (5000, FEW), (4, options.messages), (4, FEW, 1000))]
+        costs: dict[State, list[float | None]] = {state: [] for state in states}
+        for turn in range(options.pairs):
+            for state in states[:: -1 if turn % 2 else 1]:
+                costs[state].append(state.turn())
+            print(f"turn {turn + 1}:", *(f"{found[-1]:6.1f} µs" for found in costs.values()), file=sys.stderr, flush=True)
+        for state in states:
+            cost, _, ratio = cells([costs[state], costs[states[0]]])
+            rows.append(f"| {state.text} | {cost} | {'' if state is states[0] else ratio} |")
+            state.check()
+        time.sleep(1)  # the last flush
+        before = states[-1].cpu_s()
+        time.sleep(5)
+        rows.append(f"| idle with 1,000 held pulls | {(states[-1].cpu_s() - before) / 5 * 100:.2f} % of a core | |")
     print(*rows, sep="\n")
     if options.markdown:
         options.markdown.write_text("Command: `python benchmarks/flat.py " + " ".join(sys.argv[1:]) + "`\n\n" + "\n".join(rows) + "\n")

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 
 import trio
+from ordinary import ORDINARY
 
 import trmq
 import trmq.sync
@@ -22,7 +23,7 @@ SERVER = "import sys, trmq.testing\nwith trmq.testing.broker() as b:\n print(b.n
 async def many_tasks(namesrv: str, linger: float | None, count: int) -> None:
     async def work() -> None:
         for _ in range(count // 250):
-            await producer.send("T", BODY)
+            await producer.send("T", BODY, **ORDINARY.options())
 
     async with trmq.connect(namesrv) as mq, mq.producer(linger=linger) as producer, trio.open_nursery() as nursery:
         for _ in range(250):
@@ -32,13 +33,13 @@ async def many_tasks(namesrv: str, linger: float | None, count: int) -> None:
 async def one_task(namesrv: str, count: int) -> None:
     async with trmq.connect(namesrv) as mq, mq.producer(linger=0.005) as producer:
         for _ in range(count):
-            await producer.enqueue("T", BODY)
+            await producer.enqueue("T", BODY, **ORDINARY.options())
 
 
 def one_thread(namesrv: str, call: str, linger: float | None, count: int) -> None:
     with trmq.sync.connect(namesrv) as mq, mq.producer(linger=linger) as producer:
         for _ in range(count):
-            getattr(producer, call)("T", BODY)
+            getattr(producer, call)("T", BODY, **ORDINARY.options())
 
 
 def cpu_of(pid: int) -> float:

@@ -19,6 +19,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from ordinary import ORDINARY
+
 ROOT = Path(__file__).parent.parent
 sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "src")]
 
@@ -71,12 +73,6 @@ class Pair:
     @property
     def nodes(self) -> tuple[ServerProcess, ServerProcess, ServerProcess]:
         return self.ns, self.master, self.slave
-
-    def pids(self) -> str:
-        """The process ids of both brokers, in the load generator's format."""
-        assert self.master.process is not None
-        assert self.slave.process is not None
-        return f"master={self.master.process.pid},slave={self.slave.process.pid}"
 
     def start(self) -> Pair:
         """Start the three processes in turn; returns when a send was acknowledged by both brokers."""
@@ -226,7 +222,7 @@ def send_fields(topic: str, queue: int, properties: str, batch: bool = False) ->
 
 
 def send(connection: Connection, topic: str, queue: int = 0, body: bytes = b"x" * 128) -> int:
-    return connection.call(SEND, send_fields(topic, queue, "WAIT\x01true\x02"), body)[0]
+    return connection.call(SEND, send_fields(topic, queue, ORDINARY.encoded()), body)[0]
 
 
 def create_topic(connection: Connection, topic: str, queues: int = 4) -> None:
@@ -291,7 +287,7 @@ def fill(port: int, topic: str, until: Callable[[int, int], bool], per_batch: in
     sent = 0
     with Connection(port) as connection:
         while not until(sent, log_end(connection)):
-            parts = [part(f"UNIQ_KEY\x01{sent + n:032X}\x02WAIT\x01false\x02".encode(), body) for n in range(per_batch)]
+            parts = [part(ORDINARY.encoded(wait=False).encode(), body) for _ in range(per_batch)]
             fields = send_fields(topic, sent // per_batch % 4, "WAIT\x01false\x02", batch=True)
             code, answer, _ = connection.call(BATCH, fields, b"".join(parts))
             if code == OK:

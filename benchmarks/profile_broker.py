@@ -21,6 +21,7 @@ from pathlib import Path
 sys.path[:0] = [str(Path(__file__).parent), str(Path(__file__).parent.parent / "tests")]
 
 import flat  # noqa: E402
+from ordinary import Shape, add_shape_options, shape_of  # noqa: E402
 from pairs import Connection, Pair, create_topic, fill, log_end, wait_until  # noqa: E402
 
 from interop.cluster import call, free_ports, is_free  # noqa: E402
@@ -33,6 +34,7 @@ def main() -> None:
     parser.add_argument("--catch-up", type=int, default=0, metavar="MIB", help="copy a log of this size to an empty slave")
     parser.add_argument("--lines", type=int, default=30)
     parser.add_argument("--one-at-a-time", action="store_true", help="one request in flight instead of 256")
+    add_shape_options(parser)
     options = parser.parse_args()
     if options.catch_up and options.role == "single":
         parser.error("--catch-up needs --role master or --role slave")
@@ -41,15 +43,15 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="profile-") as folder:
         stats = Path(folder, "stats")
         if options.role == "single":
-            profile_single(Path(folder), stats, options.messages)
+            profile_single(Path(folder), stats, options.messages, shape_of(options))
         elif options.catch_up:
             profile_catch_up(Path(folder), stats, options.role, options.catch_up << 20)
         else:
-            profile_pair(Path(folder), stats, options.role, options.messages)
+            profile_pair(Path(folder), stats, options.role, options.messages, shape_of(options))
         pstats.Stats(str(stats)).sort_stats("tottime").print_stats(options.lines)
 
 
-def profile_single(folder: Path, stats: Path, messages: int) -> None:
+def profile_single(folder: Path, stats: Path, messages: int, shape: Shape) -> None:
     ns_port, port = free_ports(2)
     command = [
         sys.executable,
@@ -73,20 +75,20 @@ def profile_single(folder: Path, stats: Path, messages: int) -> None:
             pass
         call(port, 28)
         flat.create(port, "one", 4)
-        flat.Pipe(port).send(messages, "one", 4)
+        flat.Pipe(port, shape).send(messages, "one", 4)
     finally:
         process.terminate()
         process.wait()
 
 
-def profile_pair(folder: Path, stats: Path, role: str, messages: int) -> None:
+def profile_pair(folder: Path, stats: Path, role: str, messages: int, shape: Shape) -> None:
     """Sends that both brokers have to write before they are answered."""
     nodes = Pair("trmq", folder, profile=(role, stats))
     try:
         nodes.start()
         flat.create(nodes.port, "one", 4)
         begin = time.perf_counter()
-        flat.Pipe(nodes.port).send(messages, "one", 4)
+        flat.Pipe(nodes.port, shape).send(messages, "one", 4)
         print(f"{messages} messages in {time.perf_counter() - begin:.2f} s, with the {role} under the profiler")
     finally:
         stop(nodes)

@@ -36,8 +36,8 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-import compare
 import takeover
+import turns
 from pairs import FOUND, OK, Connection, Pair, create_topic, fill, listens, log_end, messages_in, pair, pull, reported, send, wait_until
 
 from interop.cluster import ServerProcess
@@ -249,7 +249,7 @@ def both(found: Rounds, figure: str, what: str = "") -> tuple[list[float], list[
 
 
 def cell(values: list[float]) -> str:
-    return " / ".join(compare.number(x) for x in (values[0], statistics.median(values), values[-1])) if values else ""
+    return " / ".join(turns.number(x) for x in (values[0], statistics.median(values), values[-1])) if values else ""
 
 
 def verdict(met: bool) -> str:

@@ -22,6 +22,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import trio
+from ordinary import ORDINARY
 
 import trmq
 from trmq.broker.refusals import while_leaving
@@ -59,7 +60,7 @@ class Group:
                     nursery.start_soon(self.send_and_commit, conn, *divmod(number, self.options.queues_per_topic))
 
     async def send_and_commit(self, conn: Connection, topic: int, queue_id: int) -> None:
-        header = SendMessageV2("p", f"T{topic}", "TBW102", self.options.queues_per_topic, queue_id, 0, 0, 0)
+        header = SendMessageV2("p", f"T{topic}", "TBW102", self.options.queues_per_topic, queue_id, 0, 0, 0, ORDINARY.encoded())
         answer = await conn.request(RequestCode.SEND_MESSAGE_V2, header, bytes(200), timeout=60)
         assert answer.code == 0, answer.remark
         conn.oneway(

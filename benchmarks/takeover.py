@@ -12,8 +12,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-import compare
 from pairs import FOUND, Connection, Pair, create_topic, fill, pair, pull, wait_until
+from sides import classes
 
 from interop import jvm
 
@@ -64,7 +64,7 @@ class Trace:
                 f"-Duser.home={nodes.folder}",
                 "-Drocketmq.log.level=error",
                 "-cp",
-                f"{compare.classes()}:{jvm.jars()}/*",
+                f"{classes()}:{jvm.jars()}/*",
                 "Bench",
                 "--ns",
                 nodes.name_server,

@@ -119,6 +119,7 @@ def test_an_unknown_verb(words: list[str], near: str) -> None:
         (["consume", "T", "--count", "many"], "many"),
         (["consume", "T", "--count", "0"], "--count 0"),
         (["bench", "--size", "0"], "--size"),
+        (["bench", "--properties=-1"], "--properties"),
         (["topic", "list", "-o", "xml"], "xml"),
         (["serve", "--role", "emperor"], "emperor"),
         (["group", "reset", "g", "T", "noon"], "noon"),

@@ -2,6 +2,8 @@
 
 By default, each sender sends again as soon as it has an answer (closed loop). With `--rate` (open loop), latency counts from the time at
 which a message was *due*. So a stall shows in the result, although the senders waited for it.
+
+Each message has one of four tags, a key of its own, and user properties with values of their own, as an application's messages do.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ import attrs
 import trio
 
 from trmq.client import Client, Consumer, FromWhere, Producer, SendStatus
+from trmq.client.messages import Message, MessageOptions
 from trmq.errors import ConfigError, TrmqError
 
 from .options import Format, NameServer
@@ -22,6 +25,29 @@ from .output import Output, show_one
 from .session import addresses, with_client
 
 now = trio.current_time
+TAGS = ("created", "paid", "shipped", "closed")
+CHINESE_TAGS = ("已创建", "已支付", "已发货", "已完成")
+
+
+@attrs.define
+class Load:
+    """The messages of one run."""
+
+    topic: str
+    body: bytes
+    properties: int
+    tags: tuple[str, ...]
+    number: int = 0
+
+    def options(self) -> MessageOptions:
+        """The tag, key and properties of the next message."""
+        self.number += 1
+        mixed = self.number * 0x9E3779B97F4A7C15 % 2**64  # number % 4 would give each queue one tag
+        properties = {f"field{n}" if n else "trace": f"{mixed + n:x}" for n in range(self.properties)}
+        return {"tag": self.tags[mixed >> 62], "keys": f"order-{self.number}", "properties": properties}
+
+    def batch(self, producer: Producer, count: int) -> list[Message]:
+        return [producer.prepare(self.topic, self.body, **self.options()) for _ in range(count)]
 
 
 @attrs.define
@@ -67,6 +93,8 @@ def bench(
     topic: str | None = None,
     concurrency: int = 64,
     size: int = 1024,
+    properties: int = 1,
+    chinese: bool = False,
     batch: int = 32,
     rate: float | None = None,
     seconds: float = 5.0,
@@ -90,6 +118,10 @@ def bench(
         Number of concurrent senders.
     size
         Bytes per message body.
+    properties
+        User properties per message, besides its tag and its key.
+    chinese
+        Use Chinese tags.
     batch
         Messages per batch.
     rate
@@ -101,23 +133,24 @@ def bench(
     """
     if min(concurrency, size, batch, count) < 1 or seconds <= 0 or warm < 0 or (rate is not None and rate <= 0):
         raise ConfigError("--concurrency, --size, --batch, --count, --seconds and --rate must be positive, --warm not negative")
+    if properties < 0:
+        raise ConfigError("--properties must not be negative")
     name = topic or f"bench_{scenario}"
-    run = Measurements()
+    run, load = Measurements(), Load(name, b"x" * size, properties, CHINESE_TAGS if chinese else TAGS)
 
     async def work(mq: Client) -> int:
         await ensure(mq, name)
         if scenario == "consume":
-            took = await consume(mq, name, count, size, run)
+            took = await consume(mq, load, count, run)
         else:
             async with mq.producer(group="trmq_bench") as producer:
                 pace = rate or (1000.0 if scenario == "e2e" else None)
                 kinds: dict[str, Any] = {"batch": partial(send_batch, count=batch), "oneway": send_oneway}
                 one = kinds.get(scenario, send)
-                body = b"x" * size
                 if scenario == "e2e":
-                    took = await end_to_end(mq, producer, name, size, float(pace or 0), warm, seconds, run)
+                    took = await end_to_end(mq, producer, load, float(pace or 0), warm, seconds, run)
                 else:
-                    took = await drive(partial(one, producer, name, body, run), concurrency, pace, warm, seconds, run)
+                    took = await drive(partial(one, producer, load, run), concurrency, pace, warm, seconds, run)
         report = {"scenario": scenario, "namesrv": addresses(namesrv), "topic": name, "size": size, "concurrency": concurrency}
         report |= {"rate": rate, **run.report(took)}  # a rate of None means a closed loop
         show_one(report, output) if output is not Output.jsonl else print(json.dumps(report))
@@ -131,21 +164,21 @@ async def ensure(mq: Client, topic: str) -> None:
         await mq.admin.create_topic(topic, queues=4)
 
 
-async def send(producer: Producer, topic: str, body: bytes, run: Measurements, begin: float) -> None:
-    result = await producer.send(topic, body)
+async def send(producer: Producer, load: Load, run: Measurements, begin: float) -> None:
+    result = await producer.send(load.topic, load.body, **load.options())
     if result.status is SendStatus.SEND_OK:
         run.ok(begin)
     else:
         run.failed(result.status.name)
 
 
-async def send_batch(producer: Producer, topic: str, body: bytes, run: Measurements, begin: float, *, count: int) -> None:
-    await producer.send_batch(topic, [body] * count)
+async def send_batch(producer: Producer, load: Load, run: Measurements, begin: float, *, count: int) -> None:
+    await producer.send_batch(load.topic, load.batch(producer, count))
     run.ok(begin, count)
 
 
-async def send_oneway(producer: Producer, topic: str, body: bytes, run: Measurements, begin: float) -> None:
-    await producer.send_oneway(topic, body)
+async def send_oneway(producer: Producer, load: Load, run: Measurements, begin: float) -> None:
+    await producer.send_oneway(load.topic, load.body, **load.options())
     run.ok(begin)
 
 
@@ -179,12 +212,13 @@ async def drive(one: Any, concurrency: int, rate: float | None, warm: float, sec
     return took
 
 
-async def consume(mq: Client, topic: str, count: int, size: int, run: Measurements) -> float:
+async def consume(mq: Client, load: Load, count: int, run: Measurements) -> float:
     """Fill the topic up to `count` messages, then read them with a new group. Returns the seconds from the first message to the last."""
+    topic = load.topic
     missing = count - sum(s.max_offset - s.min_offset for s in await mq.admin.topic_stats(topic))
     async with mq.producer(group="trmq_bench") as producer:
         for at in range(0, max(0, missing), 32):
-            await producer.send_batch(topic, [b"x" * size] * min(32, missing - at))
+            await producer.send_batch(topic, load.batch(producer, min(32, missing - at)))
             if at % 8192 == 0 and sys.stderr.isatty():
                 print(f"\rfilling {topic}: {at:,} of {missing:,}", end="", file=sys.stderr, flush=True)
     run.measuring = True
@@ -200,9 +234,7 @@ async def consume(mq: Client, topic: str, count: int, size: int, run: Measuremen
     return now() - (first or started)
 
 
-async def end_to_end(
-    mq: Client, producer: Producer, topic: str, size: int, rate: float, warm: float, seconds: float, run: Measurements
-) -> float:
+async def end_to_end(mq: Client, producer: Producer, load: Load, rate: float, warm: float, seconds: float, run: Measurements) -> float:
     """Send at a fixed rate and receive in the same process. Latency is the time from when a message is due until it arrives."""
 
     async def receive(consumer: Consumer) -> None:
@@ -212,10 +244,10 @@ async def end_to_end(
                 run.ok(float(text))
 
     async def one(begin: float) -> None:
-        await producer.send(topic, (b"%f " % begin).ljust(size, b"x"))
+        await producer.send(load.topic, (b"%f " % begin).ljust(len(load.body), b"x"), **load.options())
 
     async with (
-        mq.consumer(topic, group=f"bench_{int(now() * 1000)}", from_where=FromWhere.LAST) as consumer,
+        mq.consumer(load.topic, group=f"bench_{int(now() * 1000)}", from_where=FromWhere.LAST) as consumer,
         trio.open_nursery() as nursery,
     ):
         await consumer.assigned()
