@@ -1,0 +1,8 @@
+//! The work that a broker does for each message: bytes in, bytes out. No policy, no I/O, and no state between two calls.
+//!
+//! The Python code is the meaning. A function here gives the same bytes, or `None` for input that it does not know. Python then takes that
+//! frame or record, and also words every error.
+
+pub mod bytes;
+#[cfg(feature = "python")]
+mod python;

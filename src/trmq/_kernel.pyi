@@ -1,0 +1,1 @@
+"""The functions of the kernel. See `trmq.kernel`."""
