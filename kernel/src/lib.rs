@@ -3,6 +3,16 @@
 //! The Python code is the meaning. A function here gives the same bytes, or `None` for input that it does not know. Python then takes that
 //! frame or record, and also words every error.
 
+pub mod answer;
+pub mod append;
 pub mod bytes;
+pub mod gathered;
+mod header;
+mod json;
+pub mod key_index;
+pub mod properties;
 #[cfg(feature = "python")]
 mod python;
+pub mod record;
+pub mod sends;
+pub mod walk;

@@ -1,1 +1,83 @@
 """The functions of the kernel. See `trmq.kernel`."""
+
+from array import array
+from collections.abc import Callable, Sequence
+from typing import Protocol, TypeAlias, TypeVar
+
+class _Queue(Protocol):
+    @property
+    def next_offset(self) -> int: ...
+
+_Q = TypeVar("_Q", bound=_Queue)
+
+class SendCutter:
+    def __init__(self, frame_bytes_max: int, header_bytes_max: int, rare: Sequence[bytes]) -> None:
+        """A send with one of the `rare` properties is not plain."""
+
+    def cut(self, data: bytes, at: int) -> Sends | None:
+        """The whole, plain sends from `at` on. Python would decode each of their frames without an error."""
+
+class Stamp:
+    """What a broker adds to each message and answer, and its limits."""
+
+    def __init__(
+        self,
+        store_host: bytes,
+        suffix: bytes,
+        body_bytes_max: int,
+        batch_bytes_max: int,
+        id_prefix: bytes,
+        fields: Sequence[tuple[bytes, bytes, bytes]],
+        version: int,
+    ) -> None:
+        """`suffix`: encoded properties. `fields`: of each answer, as name, value, and value in JSON without its quotes."""
+
+class Sends:
+    """Consecutive sends of one read. They are all one-way or none is, and they agree on `waits`."""
+
+    end: int
+    count: int
+    waits: bool
+
+    def frame(self, number: int) -> bytes: ...
+    def append(
+        self,
+        first: int,
+        stamp: Stamp,
+        born_host: bytes,
+        phy: int,
+        room: int,
+        store_ms: int,
+        find_queue: Callable[[str, int], _Q | None],
+        admit: Callable[[int, str, str | None, int], str | None],
+        ask_each: bool,
+    ) -> tuple[bytes, list[int], list[tuple[_Q, int, int, int, bytes]], bytes, list[int], bytes]:
+        """Encode the sends from number `first` on, for the log from `phy` up to `room`. It stops before a send that breaks a limit, has no
+        queue, or is not admitted. `admit(number, topic, first UNIQ_KEY, log offset)` returns that key, or a new one in place of None, and
+        the send is then taken. Without `ask_each` it is called only for new keys.
+
+        Returns records, checksums, `QueueUnits`, packed keys, the end of each send in the log, and the answers."""
+
+_Units: TypeAlias = tuple[bytes, int, int, int, int, bytes]
+"""Topic, queue id, first queue offset, start and end in the log, units."""
+
+class Walker:
+    def __init__(self, topics: Sequence[bytes], properties: Sequence[bytes]) -> None:
+        """A walk stops before a record with one of these topics or properties."""
+
+    def gather(
+        self, data: bytes, base: int, room: int, checked_from: int, phy: int, stop: int, count_max: int
+    ) -> tuple[int, int, list[int], list[_Units], bytes] | None:
+        """Walk like `sound_end` over at most `count_max` records that begin below `stop`. None if the first is not an ordinary one.
+
+        Returns their end, the last store time, checksums, units and packed keys."""
+
+def sound_end(data: bytes, base: int, room: int, checked_from: int, phy: int) -> int:
+    """The end of the whole, undamaged records from `phy` on. `data` begins at log offset `base`, and no record ends after `room`. Bodies
+    below `checked_from` are compared with their CRC. It may stop before any record."""
+
+def link_keys(
+    keys: bytes, first: int, begin_ms: int, slots: int, pages: dict[int, array[int]], dirty: set[int], load: Callable[[int], array[int]]
+) -> tuple[bytes, int]:
+    """Point the slots at the packed keys, which get the entries from `first` on. Returns these entries, and how many slots were empty. If
+    `load` raises, no slot has changed."""

@@ -1,9 +1,17 @@
 //! The module `trmq._kernel`. `src/trmq/_kernel.pyi` describes it.
 
+mod log;
+mod sends;
+
 use pyo3::prelude::*;
 
 #[pymodule]
 fn _kernel(module: &Bound<PyModule>) -> PyResult<()> {
-    let _ = module;
+    module.add_class::<sends::SendCutter>()?;
+    module.add_class::<sends::Sends>()?;
+    module.add_class::<sends::Stamp>()?;
+    module.add_class::<log::Walker>()?;
+    module.add_function(wrap_pyfunction!(log::sound_end, module)?)?;
+    module.add_function(wrap_pyfunction!(log::link_keys, module)?)?;
     Ok(())
 }

@@ -1,0 +1,61 @@
+//! What the indexes get for consecutive records of the log. A master, a slave and recovery gather it alike.
+
+use std::collections::HashMap;
+
+/// Bytes of a packed key: hash 4 | log offset 8 | store time 8.
+pub const KEY_SIZE: usize = 20;
+
+/// Consecutive units of one queue. Their records lie in `phy..end` of the log.
+pub struct UnitRun<'a> {
+    pub topic: &'a [u8],
+    pub queue_id: i32,
+    pub first: i64,
+    pub next: i64,
+    pub phy: i64,
+    pub end: i64,
+    pub units: Vec<u8>,
+}
+
+#[derive(Default)]
+pub struct Gathered<'a> {
+    pub runs: Vec<UnitRun<'a>>,
+    pub checksums: Vec<u32>,
+    pub keys: Vec<u8>,
+    numbers: HashMap<(&'a [u8], i32), usize>,
+}
+
+impl<'a> Gathered<'a> {
+    /// The number of the queue's run. A new one begins at the queue offset that `first` gives. It may stay empty.
+    pub fn run_of(&mut self, topic: &'a [u8], queue_id: i32, first: impl FnOnce() -> Option<i64>) -> Option<usize> {
+        if let Some(number) = self.numbers.get(&(topic, queue_id)) {
+            return Some(*number);
+        }
+        let (first, number) = (first()?, self.runs.len());
+        self.runs.push(UnitRun { topic, queue_id, first, next: first, phy: 0, end: 0, units: Vec::new() });
+        self.numbers.insert((topic, queue_id), number);
+        Some(number)
+    }
+
+    pub fn next_offset(&self, run: usize) -> Option<i64> {
+        Some(self.runs.get(run)?.next)
+    }
+
+    pub fn add_unit(&mut self, run: usize, phy: i64, size: usize, tags_code: i64) {
+        let Some(run) = self.runs.get_mut(run) else { return };
+        if run.units.is_empty() {
+            run.phy = phy;
+        }
+        run.units.extend(phy.to_be_bytes());
+        run.units.extend((size as i32).to_be_bytes());
+        run.units.extend(tags_code.to_be_bytes());
+        (run.next, run.end) = (run.next.saturating_add(1), phy.saturating_add(size as i64));
+    }
+
+    pub fn add_keys(&mut self, hashes: impl Iterator<Item = i32>, phy: i64, store_ms: i64) {
+        for hash in hashes {
+            self.keys.extend(hash.to_be_bytes());
+            self.keys.extend(phy.to_be_bytes());
+            self.keys.extend(store_ms.to_be_bytes());
+        }
+    }
+}

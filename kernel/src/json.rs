@@ -1,0 +1,102 @@
+//! As much JSON as the header of a send has: objects, strings, whole numbers and booleans.
+
+use std::borrow::Cow;
+
+use crate::bytes::{Reader, need};
+
+/// The text must be UTF-8.
+pub struct Json<'a>(pub Reader<'a>);
+
+impl<'a> Json<'a> {
+    fn span(&mut self, holds: impl Fn(u8) -> bool) -> &'a [u8] {
+        let rest = self.0.0;
+        self.0.take(rest.iter().position(|byte| !holds(*byte)).unwrap_or(rest.len())).unwrap_or_default()
+    }
+
+    /// The next byte that is not white space.
+    fn peek(&mut self) -> Option<u8> {
+        self.span(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r'));
+        self.0.0.first().copied()
+    }
+
+    fn token(&mut self) -> Option<u8> {
+        self.peek()?;
+        self.0.u8()
+    }
+
+    pub fn is_at_end(&mut self) -> bool {
+        self.peek().is_none()
+    }
+
+    /// Calls `member` with each name. It must read the value.
+    pub fn object(&mut self, mut member: impl FnMut(&mut Self, &[u8]) -> Option<()>) -> Option<()> {
+        need(self.token()? == b'{')?;
+        loop {
+            let name = self.string()?;
+            need(self.token()? == b':')?;
+            member(self, &name)?;
+            match self.token()? {
+                b',' => continue,
+                last => return need(last == b'}'),
+            }
+        }
+    }
+
+    pub fn int(&mut self) -> Option<i32> {
+        self.peek()?;
+        int(self.span(|byte| byte == b'-' || byte.is_ascii_digit()))
+    }
+
+    pub fn string(&mut self) -> Option<Cow<'a, [u8]>> {
+        let plain = |byte| byte >= b' ' && byte != b'"' && byte != b'\\';
+        need(self.token()? == b'"')?;
+        let first = self.span(plain);
+        let mut next = self.0.u8()?;
+        if next == b'"' {
+            return Some(first.into());
+        }
+        let mut text = Vec::with_capacity(first.len() + self.0.0.len().min(512));
+        text.extend(first);
+        while next == b'\\' {
+            text.extend(self.escaped()?.encode_utf8(&mut [0; 4]).bytes());
+            text.extend(self.span(plain));
+            next = self.0.u8()?;
+        }
+        need(next == b'"').map(|()| text.into())
+    }
+
+    fn escaped(&mut self) -> Option<char> {
+        Some(match self.0.u8()? {
+            byte @ (b'"' | b'\\' | b'/') => byte.into(),
+            b'b' => '\x08',
+            b'f' => '\x0c',
+            b'n' => '\n',
+            b'r' => '\r',
+            b't' => '\t',
+            b'u' => match self.code_unit()? {
+                high @ 0xD800..0xDC00 => {
+                    need(self.0.array()? == *b"\\u")?;
+                    char::decode_utf16([high, self.code_unit()?]).next()?.ok()?
+                }
+                unit => char::from_u32(unit.into())?,
+            },
+            _ => return None,
+        })
+    }
+
+    fn code_unit(&mut self) -> Option<u16> {
+        self.0.array::<4>()?.into_iter().try_fold(0, |unit, digit| Some(unit << 4 | char::from(digit).to_digit(16)? as u16))
+    }
+}
+
+/// A number as Java prints it.
+pub fn long(text: &[u8]) -> Option<i64> {
+    let digits = text.strip_prefix(b"-").unwrap_or(text);
+    need(digits.len() <= 18 && (*digits.first()? != b'0' || text.len() == 1) && digits.iter().all(u8::is_ascii_digit))?;
+    let value = digits.iter().fold(0, |sum, digit| sum * 10 + i64::from(digit - b'0'));
+    Some(if digits.len() < text.len() { -value } else { value })
+}
+
+pub fn int(text: &[u8]) -> Option<i32> {
+    long(text)?.try_into().ok()
+}

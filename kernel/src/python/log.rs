@@ -1,0 +1,78 @@
+//! Stored records and the key index, for Python.
+
+use std::num::NonZeroU32;
+
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PySet};
+
+use crate::key_index;
+use crate::properties::Names;
+use crate::walk::{Unusual, Window};
+
+type Bytes<'py> = Bound<'py, PyBytes>;
+type QueueUnits<'py> = (Bytes<'py>, i32, i64, i64, i64, Bytes<'py>);
+type Walked<'py> = (i64, i64, Vec<u32>, Vec<QueueUnits<'py>>, Bytes<'py>);
+
+const PAGE_SLOTS: u32 = 1024;
+
+#[pyfunction]
+pub fn sound_end(data: &[u8], base: i64, room: i64, checked_from: i64, phy: i64) -> i64 {
+    Window { data, base, room, checked_from }.sound_end(phy)
+}
+
+#[pyclass(frozen)]
+pub struct Walker(Unusual);
+
+#[pymethods]
+impl Walker {
+    #[new]
+    fn new(topics: Vec<Vec<u8>>, properties: Vec<Vec<u8>>) -> Self {
+        Walker(Unusual { topics: Names(topics), properties: Names(properties) })
+    }
+
+    #[allow(clippy::too_many_arguments)]
+    fn gather<'py>(
+        &self,
+        data: Bytes<'py>,
+        base: i64,
+        room: i64,
+        checked_from: i64,
+        phy: i64,
+        stop: i64,
+        count_max: usize,
+    ) -> Option<Walked<'py>> {
+        let walked = Window { data: data.as_bytes(), base, room, checked_from }.gather(phy, stop, count_max, &self.0);
+        let (bytes, found) = (|some: &[u8]| PyBytes::new(data.py(), some), walked.gathered);
+        let runs = found.runs.iter().map(|run| (bytes(run.topic), run.queue_id, run.first, run.phy, run.end, bytes(&run.units)));
+        (walked.end > phy).then(|| (walked.end, walked.store_ms, found.checksums, runs.collect(), bytes(&found.keys)))
+    }
+}
+
+#[pyfunction]
+pub fn link_keys<'py>(
+    keys: &[u8],
+    first: i32,
+    begin_ms: i64,
+    slots: NonZeroU32,
+    pages: Bound<'py, PyDict>,
+    dirty: Bound<'py, PySet>,
+    load: Bound<'py, PyAny>,
+) -> PyResult<(Bytes<'py>, usize)> {
+    let find = |key: key_index::Key| {
+        let slot = key.hash % slots;
+        let number = (slot / PAGE_SLOTS).into_pyobject(pages.py())?;
+        let page = pages.get_item(&number)?.map_or_else(|| load.call1((&number,)), Ok)?;
+        dirty.add(number)?;
+        Ok((page, slot % PAGE_SLOTS))
+    };
+    // No slot changes before all pages are loaded.
+    let places: Vec<_> = key_index::unpack(keys).map(find).collect::<PyResult<_>>()?;
+    let mut previous = Vec::with_capacity(places.len());
+    for ((page, at), index) in places.iter().zip(first..i32::MAX) {
+        let at = at.into_pyobject(pages.py())?;
+        previous.push(page.get_item(&at)?.extract()?);
+        page.set_item(at, index)?;
+    }
+    let used = previous.iter().filter(|index| **index == 0).count();
+    Ok((PyBytes::new(pages.py(), &key_index::entries(keys, begin_ms, &previous)), used))
+}
