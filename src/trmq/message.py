@@ -9,7 +9,6 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Mapping
 from functools import lru_cache
-from operator import mul
 
 import attrs
 import msgspec
@@ -141,40 +140,31 @@ def decode_properties(text: str | bytes | bytearray | memoryview) -> dict[str, s
     return found
 
 
-_UNIQUE = f"{UNIQ_KEY}\x01"
-_SPLIT_MAX = 512
+def property_of(text: str, name: str) -> str:
+    """One value of `decode_properties`, or "". Quicker if the name occurs once."""
+    before, _, after = text.rpartition(f"{name}\x01")
+    value = after.partition("\x02")[0]
+    return value if value and before[-1:] == "\x02" else decode_properties(text).get(name, "")
 
 
-def split_unique(text: str) -> tuple[str, str]:
-    """Returns the UNIQ_KEY and the properties text without it. A producer's messages often differ only in that key, so callers can cache
-    the parsed rest. Returns ("", text) if the key is missing or ambiguous, or the text is too long to cache."""
-    before, _, after = text.partition(_UNIQUE)
-    unique, _, after = after.partition("\x02")
-    if not unique or (before and before[-1] != "\x02") or _UNIQUE in after or len(text) > _SPLIT_MAX:
-        return "", text
-    return unique, before + after
-
-
-_POWERS: list[int] = [pow(31, i, 1 << 32) for i in range(65)]
-_SUFFIX = [list(reversed(_POWERS[:n])) for n in range(65)]  # multipliers of an n-character text, first character first
+_HASHED_AT_ONCE = 64
+_POWERS: list[int] = [pow(31, i, 1 << 32) for i in range(_HASHED_AT_ONCE + 1)]
 
 
 def java_hash_extend(start: int, text: str) -> int:
-    """`String.hashCode` of `prefix + text` (unsigned 32 bit), given that of `prefix`."""
-    units: bytes | list[int]
+    """`String.hashCode` of `prefix + text` (unsigned 32 bit), given that of `prefix`.
+
+    The hash reads a text as a number in base 31. `int` can do that for each hex digit of its characters."""
+    if not 0 < len(text) <= _HASHED_AT_ONCE:
+        for at in range(0, len(text), _HASHED_AT_ONCE):
+            start = java_hash_extend(start, text[at : at + _HASHED_AT_ONCE])
+        return start
     if text.isascii():
-        units = text.encode()
-    else:
-        wide = text.encode("utf-16-be", "surrogatepass")
-        units = [(wide[i] << 8) | wide[i + 1] for i in range(0, len(wide), 2)]
-    n = len(units)
-    if n <= 64:
-        scaled: int = start * _POWERS[n] + sum(map(mul, units, _SUFFIX[n]))
-        return scaled & 0xFFFFFFFF
-    h = start
-    for unit in units:
-        h = (h * 31 + unit) & 0xFFFFFFFF
-    return h
+        digits = text.encode().hex()
+        return start * _POWERS[len(text)] + (int(digits[::2], 31) << 4) + int(digits[1::2], 31) & 0xFFFFFFFF
+    digits = text.encode("utf-16-be", "surrogatepass").hex()
+    high = (int(digits[::4], 31) << 12) + (int(digits[1::4], 31) << 8) + (int(digits[2::4], 31) << 4)
+    return start * pow(31, len(digits) // 4, 1 << 32) + high + int(digits[3::4], 31) & 0xFFFFFFFF
 
 
 def java_hash(text: str) -> int:
@@ -183,7 +173,6 @@ def java_hash(text: str) -> int:
     return h - (1 << 32) if h & 0x80000000 else h
 
 
-@lru_cache(maxsize=256)  # a text may have 32 KB
 def tags_code(tags: str | None) -> int:
     """The filter code of a consume-queue unit: the `hashCode` of the TAGS property, or 0 without tags."""
     return java_hash(tags) if tags else 0

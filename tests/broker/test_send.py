@@ -8,13 +8,10 @@ import pytest
 import trio
 from hypothesis import given
 from hypothesis import strategies as st
-from msgspec.structs import replace
 from trio.testing import MockClock
 
 from broker.harness import BrokerRig, running, send_header
-from trmq.broker.handlers import send
-from trmq.broker.handlers.send import _own, _read
-from trmq.message import decode_message_id
+from trmq.message import decode_message_id, decode_properties, property_of
 from trmq.record import decode_record
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import ResponseCode
@@ -334,19 +331,8 @@ WORDS = st.sampled_from(["UNIQ_KEY", "UNIQ_KEY\x01", "KEYS", "TAGS", "DELAY", "W
 
 
 @given(st.lists(WORDS, max_size=12).map("".join))
-def test_what_is_remembered_of_properties_is_what_they_say(text: str) -> None:
-    unique, own = _own(text)
-    assert (unique, replace(own, unique="")) == (_read(text).unique, replace(_read(text), unique=""))
-
-
-async def test_long_properties_are_not_remembered(autojump_clock: MockClock) -> None:
-    """Four thousand of them would take more than a gigabyte: each key is a separate string."""
-    async with running() as lab:
-        client = await lab.client()
-        send._remembered.cache_clear()
-        for size in (10, 900):
-            assert (await client.send(properties={"UNIQ_KEY": "u" * 32, "KEYS": " ".join(map(str, range(size)))})).code == 0
-        assert send._remembered.cache_info().currsize == 1
+def test_one_property_is_found_as_among_all(text: str) -> None:
+    assert property_of(text, "UNIQ_KEY") == decode_properties(text).get("UNIQ_KEY", "")
 
 
 async def test_messages_of_a_batch_keep_their_own_ids_keys_and_tags(autojump_clock: MockClock) -> None:

@@ -59,7 +59,6 @@ def test_a_shortcut_changes_nothing(monkeypatch: pytest.MonkeyPatch, name: str) 
     assert (send._read("".join(f"{key}\x01{value}\x02" for key, value in properties.items())).shortcut is not None) == is_short
     short = trio.run(outcome, properties, clock=MockClock(autojump_threshold=0))
     monkeypatch.setattr(send, "shortcut_for", lambda *_: None)
-    monkeypatch.setattr(send, "_remembered", send._read)
     assert short == trio.run(outcome, properties, clock=MockClock(autojump_threshold=0))
 
 

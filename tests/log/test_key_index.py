@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import json
-import random
 import shutil
+import struct
 import subprocess
 import time
 from pathlib import Path
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from trmq.errors import DiskFull
 from trmq.log.index_file import HEADER, IndexFile
-from trmq.log.key_index import KEYS_A_STEP, UNIQUE_KEY_SIZES, KeyIndex, _name_of, _next_name, key_hash
+from trmq.log.key_index import KEYS_A_STEP, KeyIndex, _name_of, _next_name, key_hash
 from trmq.sim.disk import SimDisk
 
 GOLDEN = Path(__file__).parent.parent / "golden" / "index"
@@ -127,19 +129,13 @@ def test_colliding_keys_hide_nothing():
     assert 5000 in index.candidates("T", "BB", 0, 1 << 60)
 
 
-def test_hashes_of_unique_keys_are_those_of_any_text():
-    """Compares the fast path for keys of UNIQ_KEY length with the definition of `String.hashCode`."""
-    seed = random.randrange(1 << 32)
-    print(f"seed {seed}")
-    rng = random.Random(seed)
-    for size in [*sorted(UNIQUE_KEY_SIZES) * 200, 31, 33, 55, 57]:
-        key = "".join(rng.choices("0123456789ABCDEF", k=size))
-        for text in (key, *(key[:-2] + other + key[-1] for other in "/:NOa_ ~\xff\u3042")):
-            code = 0
-            for character in f"T#{text}":
-                code = (31 * code + ord(character)) & 0xFFFFFFFF
-            signed = code - (1 << 32) if code >> 31 else code
-            assert key_hash("T", text) == (0 if signed == -1 << 31 else abs(signed)), text
+@given(st.text(max_size=200) | st.text("09AZaz~ \0\x7f", min_size=50, max_size=200))
+def test_a_key_hash_is_that_of_java(key):
+    code = 0
+    for unit in struct.iter_unpack(">H", f"T#{key}".encode("utf-16-be")):
+        code = (31 * code + unit[0]) & 0xFFFFFFFF
+    signed = code - (1 << 32) if code >> 31 else code
+    assert key_hash("T", key) == (0 if signed == -1 << 31 else abs(signed))
 
 
 def test_times_are_kept_to_the_second_and_never_hide_a_record():

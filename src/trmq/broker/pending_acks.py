@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Generic, Protocol, TypeVar
 
 import attrs
@@ -29,6 +29,7 @@ from trmq.remoting import Deferred
 from trmq.replica.quorum import EVERYTHING, MASTER_ONLY, Quorum
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response, send_ok
+from trmq.wire.frame import FrameDecoder
 
 T = TypeVar("T")
 ANSWERED_AT_ONCE = 100
@@ -46,6 +47,11 @@ class Stored(Deferred, gc=False, eq=False):
     answer: bytes | None
     end: int
     waits: bool = False
+    requests = 1
+
+    def singly(self) -> Iterable[Stored]:
+        """One `Stored` for each request."""
+        return (self,)
 
     def late(self, code: int) -> bytes | None:
         """The answer if the record is stored, but not as safely as was asked. `code` says what is missing."""
@@ -66,6 +72,26 @@ class SendAnswer(Stored, gc=False, eq=False):
         if self.answer is None:
             return None
         return self.encode(self.request, code, self.message_id, self.queue_id, self.queue_offset, self.unique, more=self.more)
+
+
+class RunAnswer(Stored, gc=False, eq=False):
+    """The answers to a run of sends, in one piece. `ends` has the end of each send."""
+
+    ends: Sequence[int] = ()
+
+    @property
+    def requests(self) -> int:  # type: ignore[override]  # nobody sets it
+        return len(self.ends)
+
+    def singly(self) -> Iterable[Stored]:
+        """An answer has the opaque and the header form of its request, so it stands for that."""
+        answers = FrameDecoder().feed(self.answer or b"")
+        return [_Recoded(one, encode_response(one, 0, one.ext), end) for one, end in zip(answers, self.ends, strict=bool(answers))]
+
+
+class _Recoded(Stored, gc=False, eq=False):
+    def late(self, code: int) -> bytes | None:
+        return encode_response(self.request, code, self.request.ext)
 
 
 class AckAnswer(Stored, gc=False, eq=False):
@@ -103,10 +129,17 @@ class PendingBatch(msgspec.Struct, eq=False):
     quorum: Quorum
     no_slave: bool = False
 
+    @property
+    def requests(self) -> int:
+        return sum([one.requests for one in self.answers])
+
+    def singly(self) -> list[Stored]:
+        return [one for some in self.answers for one in some.singly()]
+
     def frames(self, flushed: int, held: int) -> list[bytes]:
         """The answers for a log that is flushed up to `flushed`, and that the quorum holds up to `held`."""
-        frames = []
-        for one in self.answers:
+        frames, end = [], self.answers[-1].end
+        for one in self.singly() if end > held or end > flushed or self.no_slave else self.answers:
             if one.end > held:
                 frame = one.late(ResponseCode.FLUSH_SLAVE_TIMEOUT)
             elif one.end > flushed:
@@ -182,8 +215,9 @@ class PendingAcks:
     def add(self, batch: PendingBatch) -> list[bytes]:
         """Take a committed batch. Returns the answers that need not wait. The others are posted later."""
         waits = self._sync_flush or batch.quorum.size > 1
-        ready, waiting, done = [], [], len(batch.answers)
+        ready, waiting, done = [], [], 0
         for one in batch.answers:
+            done += one.requests
             if one.answer is None:
                 continue
             if waits and one.waits:
@@ -194,7 +228,7 @@ class PendingAcks:
         if waiting:
             batch.answers = waiting
             ready += (at_once := self._wait(batch))
-            done -= 0 if at_once else len(waiting)
+            done -= 0 if at_once else batch.requests
         if done:
             self._count(done, (self._clock() - batch.began) * 1000)
         return ready
@@ -275,7 +309,7 @@ class PendingAcks:
             batch.conn.flush_now()  # does nothing the second time
         now = self._clock()
         for batch in batches:
-            self._count(len(batch.answers), (now - batch.began) * 1000)
+            self._count(batch.requests, (now - batch.began) * 1000)
         if self._due:
             self.tick_at = -math.inf
             self._tick_sooner()

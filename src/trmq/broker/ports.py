@@ -10,6 +10,7 @@ from functools import partial
 
 import trio
 
+from trmq import kernel
 from trmq.errors import DiskFailed, DiskFull
 from trmq.host import Address
 from trmq.message import encode_host
@@ -22,6 +23,7 @@ from .declined import not_supported
 from .offset_guard import ConnectionHistory
 from .pending_acks import Stored
 from .requests import REQUESTS
+from .send_runs import SendRuns
 from .settings import remoting_limits
 from .state import BrokerState
 
@@ -33,6 +35,8 @@ class MainPort:
 
     def __init__(self, broker: BrokerState) -> None:
         self.broker = broker
+        limits = remoting_limits(broker.config)
+        self.runs = SendRuns(broker, limits.frame_bytes_max, limits.header_bytes_max) if kernel.compiled else None
 
     def handle(self, conn: Connection, command: Command) -> Answer:
         broker = self.broker
@@ -55,6 +59,8 @@ class MainPort:
         return self.broker.commits.add(conn, batch, self.broker.replication.policy.quorum())
 
     def opened(self, conn: Connection) -> None:
+        if self.runs is not None:
+            conn.decoder.cut_sends, conn.take_sends = self.runs.cut, self.runs.take
         conn.state["born_host"] = encode_host(conn.peer)
         conn.state["history"] = self.broker.departures.histories[conn] = ConnectionHistory()
 
@@ -76,7 +82,7 @@ def _not_supported(command: Command) -> bytes:
 
 def _guarded(port: MainPort) -> Service:
     config = port.broker.config
-    return Gate(port.broker, port, admin_codes(config)) if config.authentication_enabled or config.admin_listen_port else port
+    return Gate(port.broker, port, port.runs, admin_codes(config)) if config.authentication_enabled or config.admin_listen_port else port
 
 
 async def listen(broker: BrokerState, nursery: trio.Nursery) -> None:
@@ -90,5 +96,6 @@ async def listen(broker: BrokerState, nursery: trio.Nursery) -> None:
     if config.listen_port > VIP_PORT_STEP:
         await nursery.start(serve_remoting, broker.host, _guarded(VipPort(broker)), (ip, port - VIP_PORT_STEP), limits, budget)
     if config.admin_listen_port:
-        address, gate = (config.admin_bind_address or ip, config.admin_listen_port), Gate(broker, MainPort(broker), frozenset())
+        admin = MainPort(broker)
+        address, gate = (config.admin_bind_address or ip, config.admin_listen_port), Gate(broker, admin, admin.runs, frozenset())
         await nursery.start(partial(serve_remoting, key="adminListenPort"), broker.host, gate, address, limits, budget)

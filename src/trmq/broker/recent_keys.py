@@ -38,7 +38,7 @@ from trmq.message import (
     TRANSACTION_MASK,
     UNIQ_KEY,
     decode_properties,
-    split_unique,
+    property_of,
 )
 from trmq.record import BLANK_SIZE_MIN, FIXED_SIZE, MAGIC_V1, decode_record
 from trmq.wire.fastjson import Steps
@@ -194,7 +194,7 @@ def _plain_keys(data: bytes, text: str, base: int, at: int, piece: Piece) -> int
             break
         cut = topic_at + data[topic_at - 1]
         topic, properties = text[topic_at:cut], text[cut + 2 : end]
-        unique = split_unique(properties)[0]
+        unique = property_of(properties, UNIQ_KEY)
         if not (unique and unique.isascii() and topic.isascii()) or REAL_TOPIC in properties or "%" in topic:
             break
         hashes.append(key_hash((topic, unique)))
@@ -217,7 +217,7 @@ def _key_of(record: Scanned, view: memoryview, base: int) -> tuple[str, str]:
         if record.topic == HALF_TOPIC or record.sys_flag & TRANSACTION_MASK:
             return "", ""
     if REAL_MARK not in record.properties:
-        return record.topic, split_unique(text)[0] or decode_properties(text).get(UNIQ_KEY, "")
+        return record.topic, property_of(text, UNIQ_KEY)
     properties = decode_properties(text)
     if TIMER_OUT_MS in properties and (record.topic != TIMER_TOPIC or TIMER_ROLL_TIMES in properties):
         return record.topic, ""

@@ -358,10 +358,10 @@ class BrokerState:
 
     def refuse(self, batch: PendingBatch, error: DiskFull) -> list[bytes]:
         """The error answers for a batch that was not stored."""
-        self.stats.put_failed += len(batch.answers)
+        self.stats.put_failed += batch.requests
         self.no_room.refused(error)
         code, remark = ResponseCode.SERVICE_NOT_AVAILABLE, f"service not available now, nothing was stored: {error}"
-        return [encode_response(one.request, code, remark=remark) for one in batch.answers if one.answer is not None]
+        return [encode_response(one.request, code, remark=remark) for one in batch.singly() if one.answer is not None]
 
     def _arrived(self, topic: str, queue_id: int, max_offset: int) -> None:
         """Messages reached a queue (called once per queue and commit, from the middle of it)."""

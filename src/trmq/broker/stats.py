@@ -108,6 +108,8 @@ class BrokerStats:
         self.boot_ms = wall_ms()
         self.topic_puts: defaultdict[str, int] = defaultdict(int)
         """Messages stored per topic since the start. Callers add to it directly."""
+        self.kernel_puts = 0
+        """Those of them that the kernel has encoded."""
         self._of_deleted = 0
         """The number of stored messages whose topics were deleted since."""
         self.put_failed = 0

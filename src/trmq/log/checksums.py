@@ -182,6 +182,11 @@ class GroupCursor:
         self._groups = iter(groups)
         self._next = next(self._groups, None)
 
+    @property
+    def next_start(self) -> int:
+        """The start of the first group at or after the last log offset that `at` got."""
+        return 1 << 62 if self._next is None else self._next[1]
+
     def at(self, phy: int) -> Group | None:
         """The group that starts at this log offset."""
         while self._next is not None and self._next[1] < phy:

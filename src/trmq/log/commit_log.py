@@ -76,7 +76,7 @@ class CommitLog:
         self.checks: list[int] = []
         self._segment: Segment | None = None  # the segment of `next_phy`
         self._start = self.next_phy = self.max_phy
-        self._room = 0  # the largest end of a record in this segment that leaves room for the blank
+        self.room = 0  # the largest end of a record in this segment that leaves room for the blank
 
     def start_at(self, max_phy: int, checksum_position: int | None = None) -> None:
         """The log ends at `max_phy` (recovery decided)."""
@@ -91,12 +91,12 @@ class CommitLog:
         """The physical offset for a record of `size` bytes. It is taken only when the caller moves `next_phy`, so a failed encoding leaves
         no gap. Raises `MessageIllegal` if no segment can hold it, `DiskFull`, or `Held` during an earlier write."""
         phy = self.next_phy
-        return phy if phy + size <= self._room else self._roll(size)
+        return phy if phy + size <= self.room else self._roll(size)
 
     def place_raw(self, data: memoryview) -> None:
         """Gather whole records and blanks of another log, from `next_phy` on. Raises `DiskFull` if a segment cannot be created. The bytes
         before that segment stay gathered."""
-        if self.next_phy + len(data) <= self._room:
+        if self.next_phy + len(data) <= self.room:
             self.parts.append(data)
             self.next_phy += len(data)
             return
@@ -158,7 +158,7 @@ class CommitLog:
     def _enter(self, segment: Segment, at: int) -> None:
         self._segment = segment
         self._start = self.next_phy = at
-        self._room = segment.end - BLANK_SIZE_MIN
+        self.room = segment.end - BLANK_SIZE_MIN
         self.parts = []
         self.checks = []
 
@@ -272,7 +272,7 @@ class CommitLog:
         self.parts = []
         self.checks = []
         self._start = self.next_phy
-        self._room = min(self._room, self.next_phy + HELD_BYTES_MAX)
+        self.room = min(self.room, self.next_phy + HELD_BYTES_MAX)
 
     def _settle(self) -> int:
         """Finish the held group. Raises `Held` while its write is running."""
@@ -287,8 +287,8 @@ class CommitLog:
             self.failed = True
             raise error
         self._end_at(self._held_end)
-        if self._segment is not None and self._room >= 0:
-            self._room = self._segment.end - BLANK_SIZE_MIN
+        if self._segment is not None and self.room >= 0:
+            self.room = self._segment.end - BLANK_SIZE_MIN
         return self.max_phy
 
     def _begin_checks(self) -> None:
@@ -344,7 +344,7 @@ class CommitLog:
         else:  # exactly at the end of the last segment, or no segment at all: the next record makes one
             self._segment = self.segment_at(end - 1) if end > self.min_phy else None
             self._start = self.next_phy = end
-            self._room = -1
+            self.room = -1
             self.parts = []
             self.checks = []
 

@@ -9,8 +9,10 @@ Source: `IndexService#buildIndex`, `CommitLog#checkMessageAndReturnSize`; ref:st
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from functools import lru_cache
+from functools import cache
+from typing import TYPE_CHECKING
 
+from trmq import kernel
 from trmq.log.timer_code import timer_code
 from trmq.message import (
     DELAY,
@@ -28,9 +30,11 @@ from trmq.message import (
     TRANSACTION_ROLLBACK,
     UNIQ_KEY,
     decode_properties,
-    split_unique,
     tags_code,
 )
+
+if TYPE_CHECKING:
+    from trmq._kernel import Walker
 
 UNQUEUED = frozenset({TRANSACTION_PREPARED, TRANSACTION_ROLLBACK})
 """The transaction types of records that consumers never get. They have no queue unit, and queue offset 0."""
@@ -45,8 +49,6 @@ TIMED_TOPICS = frozenset({SCHEDULE_TOPIC, TIMER_TOPIC})
 """Topics whose queue units hold the time of delivery instead of a tags code. `unit_tags` computes it."""
 
 TAGS_KEY_PREFIX = "T#"
-REMEMBERED_CHARS_MAX = 1_000
-"""Only properties up to this length are cached, because the cache holds a few thousand entries."""
 
 
 def index_keys(properties: Mapping[str, str]) -> list[str]:
@@ -57,7 +59,7 @@ def index_keys(properties: Mapping[str, str]) -> list[str]:
         keys.append(unique)
     text = properties.get(KEYS)
     if text:
-        keys.extend(key for key in text.split(KEY_SEPARATOR) if key)
+        keys += filter(None, text.split(KEY_SEPARATOR))
     tags = properties.get(TAGS)
     if tags:
         keys.append(TAGS_KEY_PREFIX + tags)
@@ -101,23 +103,13 @@ def unit_tags(topic: str, properties: Mapping[str, str], store_ms: int, levels_m
     return tags_code(properties.get(TAGS))
 
 
-def tags_and_other_keys(properties: str) -> tuple[int, tuple[str, ...]]:
-    """(tags code, other keys) of a properties text without its UNIQ_KEY. Most messages of a producer share this text."""
-    return _decode_cached(properties) if len(properties) <= REMEMBERED_CHARS_MAX else _decode(properties)
-
-
-def _decode(properties: str) -> tuple[int, tuple[str, ...]]:
-    pairs = decode_properties(properties)
-    return tags_code(pairs.get(TAGS)), tuple(index_keys(pairs))
-
-
-_decode_cached = lru_cache(maxsize=4096)(_decode)
-
-
 def tags_and_keys(topic: str, properties: bytes, store_ms: int, levels_ms: Sequence[int]) -> tuple[int, Sequence[str]]:
     """`unit_tags` and `index_keys` of a stored record."""
-    unique, rest = split_unique(str(properties, "utf-8", "replace"))
-    tags, keys = tags_and_other_keys(rest)
-    if topic in TIMED_TOPICS:
-        tags = unit_tags(topic, decode_properties(properties), store_ms, levels_ms)
-    return tags, (unique, *keys) if unique else keys
+    pairs = decode_properties(properties)
+    return unit_tags(topic, pairs, store_ms, levels_ms), index_keys(pairs)
+
+
+@cache
+def walker() -> Walker:
+    """The kernel's reader of stored records. It leaves out those for which this module has further rules."""
+    return kernel.native.Walker([topic.encode() for topic in TIMED_TOPICS], [LITE_SINCE.encode()])

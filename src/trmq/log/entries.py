@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import TypeAlias
 
 from trmq.log.dispatch import TIMED_TOPICS
+from trmq.log.index_file import PACKED_KEY
+from trmq.log.index_files import UNIT
 from trmq.log.key_index import Indexed
 from trmq.log.queue_index import QueueIndex
 
@@ -30,21 +33,51 @@ class Queue:
 
 
 DISPATCHED_AT_ONCE = 1_000
-"""Entries per dispatch step. They take a few milliseconds."""
-Entry: TypeAlias = tuple[int, Queue | None, int, int, bytes, Sequence[Indexed]]
-"""One record or batch for dispatch: end (exclusive), queue (None: no units), queue offset, log offset, units, key index entries."""
+"""`QueueUnits` per dispatch step. They take a few milliseconds."""
+QueueUnits: TypeAlias = tuple[Queue, int, int, int, bytes]
+"""Consecutive units of a queue: queue, first queue offset, start and end of their records in the log, units."""
+Entry: TypeAlias = tuple[int, int, Sequence[QueueUnits], Sequence[Indexed], Sequence[int]]
+"""A record, a batch or a run of sends, for dispatch: start, end (exclusive), units, keys, and for a run the end of each send."""
+
+
+def weight(entries: Iterable[Entry]) -> int:
+    return sum([len(entry[2]) or 1 for entry in entries])
 
 
 def without(queues: set[Queue], entries: Iterable[Entry]) -> list[Entry]:
-    """Copy the entries, with None in place of these deleted queues."""
-    return [(entry[0], None, *entry[2:]) if entry[1] in queues else entry for entry in entries]
+    """Copy the entries without the units of these deleted queues."""
+    return [(start, end, [one for one in units if one[0] not in queues], keys, ends) for start, end, units, keys, ends in entries]
 
 
-def take_ready(waiting: deque[Entry], offset: int, count_max: int) -> tuple[list[Entry], int]:
-    """Take at most `count_max` entries that end at or below `offset`. Also returns the offset below which no entry is left."""
+def take_ready(waiting: deque[Entry], offset: int, weight_max: int) -> tuple[list[Entry], int]:
+    """Take about `weight_max` of what ends at or below `offset`. Also returns the offset below which nothing is left."""
     ready: list[Entry] = []
-    while waiting and waiting[0][0] <= offset:
-        if len(ready) == count_max:
-            return ready, ready[-1][0]
-        ready.append(waiting.popleft())
+    while waiting:
+        _, end, units, _, ends = waiting[0]
+        if end > offset and not (ends and ends[0] <= offset):
+            break
+        if weight_max <= 0:
+            return ready, ready[-1][1]
+        weight_max -= len(units) or 1
+        if end > offset:
+            first, waiting[0] = _split(waiting[0], bisect_right(ends, offset))
+            ready.append(first)
+        else:
+            ready.append(waiting.popleft())
     return ready, offset
+
+
+def _split(run: Entry, count: int) -> tuple[Entry, Entry]:
+    """The first `count` sends of a run, and the others. A slave may have reported only some."""
+    start, end, all_units, packed, ends = run
+    border, early, late = ends[count - 1], list[QueueUnits](), list[QueueUnits]()
+    for queue, first, phy, last_end, units in all_units:
+        places = [(at, size) for at, size, _ in UNIT.iter_unpack(units)]
+        if cut := bisect_left(places, (border,)):
+            early.append((queue, first, phy, sum(places[cut - 1]), units[: cut * UNIT.size]))
+        if cut < len(places):
+            late.append((queue, first + cut, places[cut][0], last_end, units[cut * UNIT.size :]))
+    keys = b"".join([one for one in packed if isinstance(one, bytes)])
+    cut = PACKED_KEY.size * bisect_left([phy for _, phy, _ in PACKED_KEY.iter_unpack(keys)], border)
+    early_keys, late_keys = ([some] if some else [] for some in (keys[:cut], keys[cut:]))
+    return (start, border, early, early_keys, ends[:count]), (border, end, late, late_keys, ends[count:])

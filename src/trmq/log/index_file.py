@@ -27,6 +27,7 @@ from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing, suppress
 from itertools import compress, groupby
 
+from trmq import kernel
 from trmq.errors import LogError, Unreadable
 from trmq.host import File, NotInMemory
 from trmq.log.index_files import CorruptIndex, FileCache, first_true
@@ -35,6 +36,8 @@ HEADER = struct.Struct(">qqqqii")
 HEADER_SIZE = 40
 ENTRY = struct.Struct(">iqii")
 ENTRY_SIZE = 20
+PACKED_KEY = struct.Struct(">iqq")
+"""Key hash, log offset and store time, as the kernel gives them."""
 PAGE_SLOTS = 1024
 WALK_MAX = 256
 """Entries of a chain that one step reads."""
@@ -97,9 +100,11 @@ class IndexFile:
         """Add one entry per key hash (>= 0) of the record at log offset `phy`. There must be room."""
         self.put_all([(key_hash, phy, store_ms) for key_hash in hashes])
 
-    def put_all(self, entries: Sequence[tuple[int, int, int]]) -> None:
+    def put_all(self, entries: Sequence[tuple[int, int, int]] | bytes) -> None:
         """Add entries of (key hash, log offset, store time), at least one, in log order. There must be room. Raises `LogError` if a page of
         slots cannot be read: then nothing was added."""
+        if isinstance(entries, bytes):
+            return self._put_packed(entries)
         index, before = self.count, len(self._pending)
         if index == 1:
             _, self.begin_phy, self.begin_ms = entries[0]
@@ -132,6 +137,16 @@ class IndexFile:
         self.count = index
         self.slots_used += used
         _, self.end_phy, self.end_ms = entries[-1]
+        return None
+
+    def _put_packed(self, keys: bytes) -> None:
+        if self.count == 1:
+            _, self.begin_phy, self.begin_ms = PACKED_KEY.unpack_from(keys)
+        entries, used = kernel.native.link_keys(keys, self.count, self.begin_ms, self.slots, self._pages, self._dirty, self._page)
+        self._pending += entries
+        self.count += len(entries) // ENTRY_SIZE
+        self.slots_used += used
+        _, self.end_phy, self.end_ms = PACKED_KEY.unpack_from(keys, len(keys) - PACKED_KEY.size)
 
     def _take_back(self, before: int) -> None:
         """Undo the pending entries from byte `before` on, and restore their slots."""

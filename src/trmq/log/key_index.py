@@ -18,16 +18,16 @@ Source: ref:store#3; `IndexService`. Upholds P-IDX-1, P-IDX-2, P-IDX-3.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from functools import lru_cache
-from itertools import chain, islice
+from itertools import groupby, islice
 from operator import itemgetter
+from typing import Any, TypeAlias
 
 from trmq.errors import LogError, Unreadable
 from trmq.host import Disk, File, NotInMemory
-from trmq.log.dispatch import TAGS_KEY_PREFIX
-from trmq.log.index_file import IndexFile
+from trmq.log.index_file import PACKED_KEY, IndexFile
 from trmq.log.index_files import CorruptIndex, FileCache, ToSync
 from trmq.message import java_hash_extend
 
@@ -39,17 +39,19 @@ KEYS_A_STEP = 1500
 """Keys per step, unless one record has more. Each takes one or two microseconds."""
 KEY_CHARS = 64
 """This many characters count as one more key, because each character is hashed."""
+PACKED_SHARE = 8
+"""This many packed keys count as one key."""
 LONE_MAX, LONE_KEYS_MAX = 15, 8
 """Up to `LONE_MAX` single records with at most `LONE_KEYS_MAX` keys are gathered, because one put of all is much cheaper."""
 WAITING_MAX = 50_000
 """With more waiting keys, senders of many keys must wait. Keys can arrive faster than they are indexed."""
 SECOND_MS = 1000
 """The index knows times to the second."""
-UNIQUE_KEY_SIZES = frozenset({32, 56})
-"""Characters of a UNIQ_KEY of a client with an IPv4 or an IPv6 address (`MessageClientIDSetter`)."""
 
-Indexed = tuple[str, Sequence[str], int, int]
+Keys: TypeAlias = tuple[str, Sequence[str], int, int]
 """A record for the index: topic, keys, log offset, store time in ms."""
+Indexed: TypeAlias = Keys | bytes
+"""The kernel gives the keys of consecutive records as bytes: a `PACKED_KEY` for each."""
 
 
 class KeyIndex:
@@ -109,9 +111,10 @@ class KeyIndex:
     def put(self, topic: str, keys: Sequence[str], phy: int, store_ms: int) -> None:
         """Index the record at log offset `phy` under each key. This writes to memory only, so a full disk shows first in `write_back`.
         Slots are read on first use. Records must come in log order. A record that is already indexed is skipped."""
-        if not keys:
-            return
-        hashes = [key_hash(topic, key) for key in keys]
+        if keys:
+            self._put_hashes([key_hash(topic, key) for key in keys], phy, store_ms)
+
+    def _put_hashes(self, hashes: list[int], phy: int, store_ms: int) -> None:
         if phy <= self._end:
             if phy < self._end:
                 return
@@ -135,16 +138,14 @@ class KeyIndex:
 
     def put_all(self, records: Sequence[Indexed]) -> None:
         """Put these records together, which is cheaper. If they have very many or very few keys, some wait for `put_more`."""
-        if len(records) == 1 and len(self._lone) < LONE_MAX and len(records[0][1]) <= LONE_KEYS_MAX and not self.waiting:
+        if len(records) == 1 and len(self._lone) < LONE_MAX and _weight(records[0]) <= LONE_KEYS_MAX and not self.waiting:
             self._lone += records
             return
         if self._lone:
             records, self._lone = [*self._lone, *records], []
-        if not self.waiting and len(records) <= KEYS_A_STEP:
-            keys = list(islice(chain.from_iterable(map(itemgetter(1), records)), KEYS_A_STEP + 1))
-            if len(keys) + sum(map(len, keys)) // KEY_CHARS <= KEYS_A_STEP:
-                self._put_all(records)
-                return
+        if not self.waiting and len(records) <= KEYS_A_STEP and sum(map(_weight, records)) <= KEYS_A_STEP:
+            self._put_all(records)
+            return
         self._let_wait(records)
         self.put_more()
 
@@ -179,20 +180,38 @@ class KeyIndex:
                 return
 
     def _put_all(self, records: Sequence[Indexed]) -> None:
-        file = self._files[-1] if self._files else None
-        if file is not None and records[0][2] > self._end and min(records[0][3], records[-1][3]) >= file.begin_ms - SECOND_MS:
-            entries: list[tuple[int, int, int]] = []
-            for topic, keys, phy, store_ms in records:
-                for key in keys:
-                    entries.append((key_hash(topic, key), phy, store_ms))
-            if file.room >= len(entries):
-                self._put(entries)
-                self._end = records[-1][2]
-                return
-        for record in records:
-            self.put(*record)
+        mixed: Iterable[Any] = records
+        for kind, some in groupby(mixed, type):
+            if kind is bytes:
+                self._put_packed(b"".join(some))
+            else:
+                self._put_keys(list(some))
 
-    def _put(self, entries: list[tuple[int, int, int]]) -> None:
+    def _put_keys(self, records: list[Keys]) -> None:
+        entries = [(key_hash(topic, key), phy, store_ms) for topic, keys, phy, store_ms in records for key in keys]
+        if entries and self._takes(len(entries), entries[0], entries[-1]):
+            self._put(entries)
+            self._end = entries[-1][1]
+        else:
+            for record in records:
+                self.put(*record)
+
+    def _put_packed(self, keys: bytes) -> None:
+        last = PACKED_KEY.unpack_from(keys, len(keys) - PACKED_KEY.size)
+        if self._takes(len(keys) // PACKED_KEY.size, PACKED_KEY.unpack_from(keys), last):
+            self._put(keys)
+            self._end = last[1]
+        else:
+            for (phy, store_ms), entries in groupby(PACKED_KEY.iter_unpack(keys), itemgetter(1, 2)):
+                self._put_hashes([entry[0] for entry in entries], phy, store_ms)
+
+    def _takes(self, count: int, first: tuple[int, ...], last: tuple[int, ...]) -> bool:
+        """Whether all these entries of (hash, log offset, store time) are new, and belong into the newest file."""
+        if not self._files or first[1] <= self._end:
+            return False
+        return self._files[-1].room >= count and min(first[2], last[2]) >= self._files[-1].begin_ms - SECOND_MS
+
+    def _put(self, entries: list[tuple[int, int, int]] | bytes) -> None:
         """Put into the newest file. If its slots are unreadable, begin a new file, which needs no disk access. A stored message must be
         found."""
         try:
@@ -384,50 +403,22 @@ class KeyIndex:
 
 
 def _weight(record: Indexed) -> int:
-    """The cost of indexing a record, counted in keys."""
+    """The cost of indexing, counted in keys that Python hashes."""
+    if isinstance(record, bytes):
+        return 1 + len(record) // (PACKED_KEY.size * PACKED_SHARE)
     return len(record[1]) + len("".join(record[1])) // KEY_CHARS
 
 
 def key_hash(topic: str, key: str) -> int:
     """|String.hashCode| of `topic#key`, with Integer.MIN_VALUE taken as 0 (`IndexFile#indexKeyHashMethod`)."""
-    size = len(key)
-    if size in UNIQUE_KEY_SIZES and key.isascii() and (digits := key.encode().translate(_DIGITS)).isalnum():
-        code = _of_zeros(topic, size) + int(digits, 31) & 0xFFFFFFFF
-    elif size < 64 and key.startswith(TAGS_KEY_PREFIX):
-        code = _of_tags(topic, key)
-    else:
-        code = java_hash_extend(_of_topic(topic), key)
+    code = java_hash_extend(_of_topic(topic), key)
     return code if code < 0x80000000 else 0x100000000 - code & 0x7FFFFFFF
-
-
-_SCALES = [pow(31, size, 1 << 32) for size in range(64)]
-_DIGITS = (b"!" * ord("0") + b"0123456789ABCDEFGHIJKLMNOPQRSTU").ljust(256, b"!")
-"""Java's hash reads a text as a number in base 31, and so can `int`: each character from "0" to "N" becomes its distance from "0"."""
-
-
-@lru_cache(maxsize=4096)
-def _of_zeros(topic: str, size: int) -> int:
-    """The hash of a key that has only the character "0"."""
-    return _of_topic(topic) * _SCALES[size] + _of_part("0" * size) & 0xFFFFFFFF
-
-
-@lru_cache(maxsize=4096)
-def _of_tags(topic: str, key: str) -> int:
-    if key.isascii():
-        return _of_topic(topic) * _SCALES[len(key)] + _of_part(key) & 0xFFFFFFFF
-    return java_hash_extend(_of_topic(topic), key)
 
 
 @lru_cache(maxsize=1 << 16)
 def _of_topic(topic: str) -> int:
     """The cache is large because a start after a kill meets the topics in any order."""
     return java_hash_extend(0, f"{topic}#")
-
-
-@lru_cache(maxsize=1024)
-def _of_part(text: str) -> int:
-    """The hash of a text that keys of many topics share, such as a tag."""
-    return java_hash_extend(0, text)
 
 
 def _name_of(ms: int) -> str:

@@ -45,7 +45,7 @@ from trmq.log.queue_ends import Ends, distance, first_file, read_ends
 from trmq.log.queue_index import QueueIndex
 from trmq.log.queue_table import QueueIndexSet
 from trmq.log.reused_offsets import drop_reused
-from trmq.log.scan import Scan, Scanned, good_after
+from trmq.log.scan import Scan, Scanned, ScannedRun, good_after
 from trmq.log.segment import load_segments
 from trmq.log.slices import Slices, Step
 from trmq.log.store import QUEUE_FOLDER, Store
@@ -284,9 +284,10 @@ class Recovery(Slices):
         rewrite_from = None if self.foreign else marks.flushed
         if queues_from < marks.queues or index_from < marks.index:
             self.rebuilds(index_from)
-        for records in self.sliced(scan):
+        for records in self.sliced(scan.in_runs(None if self.foreign else (queues_from, index_from))):
             if rewrite_from is None:
-                rewrite_from = next((record.phy for record in records if record.store_ms > self.checkpoints.apache.log_ms), None)
+                flushed_ms = self.checkpoints.apache.log_ms
+                rewrite_from = next((one.phy for one in records if isinstance(one, Scanned) and one.store_ms > flushed_ms), None)
             self._dispatch(records, queues_from, index_from)
             yield from self.between(records)
         return rewrite_from
@@ -332,10 +333,16 @@ class Recovery(Slices):
         assert self.index is not None
         return max(self.log.min_phy, self.index.end_phy if self.index.paths else 0)
 
-    def _dispatch(self, records: Sequence[Scanned], queues_from: int, index_from: int) -> None:
+    def _dispatch(self, records: Sequence[Scanned | ScannedRun], queues_from: int, index_from: int) -> None:
         levels_ms = self.config.delay_levels_ms
         indexed: list[Indexed] = []
         for record in records:
+            if isinstance(record, ScannedRun):
+                for topic_bytes, queue_id, first, _, end, units in record.units if record.phy >= queues_from else ():
+                    self._put_units(topic_bytes.decode(), queue_id, first, end, units, queues_from)
+                if record.keys and record.phy >= index_from:
+                    indexed.append(record.keys)
+                continue
             phy, _, topic, _, _, sys_flag, store_ms, properties, _ = record
             transaction = sys_flag & TRANSACTION_MASK
             tags, keys = tags_and_keys(topic, properties, store_ms, levels_ms)
@@ -347,6 +354,15 @@ class Recovery(Slices):
             self.index.put_all(indexed)
             while self.index.put_more():
                 pass
+
+    def _put_units(self, topic: str, queue_id: int, first: int, end: int, units: bytes, queues_from: int) -> None:
+        """Put the units of ordinary records one by one, until the queue ends with one of them. The others then follow at once."""
+        for number, (phy, size, tags) in enumerate(UNIT.iter_unpack(units), 1):
+            self._put_unit(Scanned(phy, size, topic, queue_id, first + number - 1, 0, 0, b"", 0), tags, queues_from)
+            queue, rest = self.queues.get((topic, queue_id)), units[number * UNIT_SIZE :]
+            if rest and queue is not None and (queue.max_offset, queue.end_phy) == (first + number, phy + size):
+                queue.extend(first + number, phy + size, end, rest)
+                return
 
     def _put_unit(self, record: Scanned, tags: int, queues_from: int) -> None:
         phy, _, topic, queue_id, queue_offset, *_ = record

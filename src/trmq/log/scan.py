@@ -12,10 +12,12 @@ from __future__ import annotations
 import struct
 import zlib
 from collections.abc import Generator, Iterator, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
+from trmq import kernel
 from trmq.log.checksums import GroupCursor, read_groups
 from trmq.log.commit_log import CommitLog
+from trmq.log.dispatch import walker
 from trmq.log.segment import BLANK, Segment
 from trmq.message import BORN_HOST_V6, HOSTS_V6, STORE_HOST_V6
 from trmq.record import BLANK_SIZE_MIN, CRC_MASK, FIXED_SIZE, HEAD_V4, HEADS, MAGIC_BLANK, MAGIC_V1, MAGIC_V2
@@ -25,6 +27,7 @@ INDEXED_HEAD = struct.Struct(">IIIi4xqqi16xq20xi")
 """The fields of `HEAD_V4` that the indexes need."""
 assert INDEXED_HEAD.size == HEAD_SIZE
 WINDOW = 4 << 20
+RUN_RECORDS = 500
 _FIRST_BYTES = 8 << 20
 """Larger than any record."""
 _SEARCHED_BYTES = 16 << 20
@@ -45,6 +48,16 @@ class Scanned(NamedTuple):
     store_ms: int
     properties: bytes
     head_check: int
+
+
+class ScannedRun(NamedTuple):
+    """Good, ordinary records from log offset `phy` on, as the kernel gathers them for the indexes."""
+
+    phy: int
+    records: int
+    units: list[tuple[bytes, int, int, int, int, bytes]]
+    """Topic, queue id, first queue offset, start and end in the log, units."""
+    keys: bytes
 
 
 def parse_record(view: memoryview, at: int, room: int, phy: int, *, check_body: bool = True) -> Scanned | str:
@@ -128,12 +141,18 @@ class Scan:
         self._check_body = check_body
         self._position = checksum_position
         self._groups = GroupCursor()
+        self._borders: Sequence[int] | None = None
         self._suspicious_from = proven if proven is not None else 1 << 63
         self.group_position = 0
         self.group_start = 0
         self.group_kept: list[int] = []
 
     def __iter__(self) -> Iterator[Scanned]:
+        return cast("Iterator[Scanned]", self.in_runs(None))
+
+    def in_runs(self, borders: Sequence[int] | None) -> Iterator[Scanned | ScannedRun]:
+        """Like iterating, but the kernel gathers the records that it knows. No run reaches across one of these log offsets."""
+        self._borders = borders if kernel.compiled else None
         log = self._log
         at = self.start
         while True:
@@ -165,9 +184,10 @@ class Scan:
         last = len(text) - (record.phy - base + record.size) % SECTOR
         return "\0" in record.topic or text.endswith(b"\0") or any(text.endswith(LOST_SECTOR, 0, at) for at in range(last, 0, -SECTOR))
 
-    def _segment(self, segment: Segment, at: int) -> Generator[Scanned, None, int | None]:
+    def _segment(self, segment: Segment, at: int) -> Generator[Scanned | ScannedRun, None, int | None]:
         """The records of one segment from `at`; returns the next segment's base, or None if the log ends here."""
         view, low = memoryview(b""), at
+        copied, data = view, b""
         checks: Sequence[int] = ()
         taken = 0
         while True:
@@ -187,11 +207,18 @@ class Scan:
                 return None
             if at - low + size > len(view) and size <= room:
                 view, low = segment.file.read_at(at - segment.base, min(max(WINDOW, size), room)), at
-            found = parse_record(view, at - low, room, at, check_body=self._check_body)
             if taken == len(checks) and (group := self._groups.at(at)) is not None:
                 self.group_position, _, checks = group
                 self.group_start, taken = at, 0
                 self.group_kept = []
+            if self._borders is not None:
+                if copied is not view:
+                    copied, data = view, bytes(view)
+                if (run := self._run(data, low, segment, checks[taken : taken + RUN_RECORDS])) is not None:
+                    at, taken = self.end, min(len(checks), taken + run.records)
+                    yield run
+                    continue
+            found = parse_record(view, at - low, room, at, check_body=self._check_body)
             if not isinstance(found, str) and taken < len(checks) and checks[taken] != found.head_check:
                 found = "header, topic or properties do not match their checksum"
             elif not isinstance(found, str) and taken >= len(checks) and self._looks_torn(found, segment.base):
@@ -207,6 +234,20 @@ class Scan:
             self.last_store_ms = found.store_ms
             self.end = at
             yield found
+
+    def _run(self, data: bytes, low: int, segment: Segment, checks: Sequence[int]) -> ScannedRun | None:
+        """Take the next records if they match `checks`. Without any, take those before the next group. `data` begins at `low`."""
+        at, stop = self.end, segment.end if checks else self._groups.next_start
+        stop = min([stop, *(border for border in self._borders or () if border > at)])
+        checked_from = segment.end if self._check_body else 0
+        found = walker().gather(data, low, segment.end - BLANK_SIZE_MIN, checked_from, at, stop, len(checks) or RUN_RECORDS)
+        if found is None or (checks and found[2] != list(checks[: len(found[2])])):
+            return None
+        self.end, self.last_store_ms, own_checks, units, keys = found
+        self.records += len(own_checks)
+        if checks:
+            self.group_kept += own_checks
+        return ScannedRun(at, len(own_checks), units, keys)
 
 
 def look_torn(phy: int, records: memoryview) -> bool:

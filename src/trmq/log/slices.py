@@ -10,7 +10,7 @@ In a store that Apache left, the queues' ends tell how far they are complete. So
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator, Sequence
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, TypeVar
 
 from msgspec.structs import replace
 
@@ -19,7 +19,7 @@ from trmq.log.checkpoint import Checkpoints, Marks
 from trmq.log.index_files import ToSync
 from trmq.log.key_index import KeyIndex
 from trmq.log.queue_table import QueueIndexSet
-from trmq.log.scan import Scanned
+from trmq.log.scan import Scanned, ScannedRun
 
 SLICE_RECORDS = 500
 SLICE_BYTES = 8 << 20
@@ -29,6 +29,11 @@ GATHER_RECORDS_MAX = 1_000_000
 """Records between two write-backs at any other start. A running broker may leave as many (`StoreConfig.write_back_bytes_max`)."""
 Step: TypeAlias = ToSync | Marks | None
 """Files and folders to sync, marks to save, or a pause."""
+S = TypeVar("S", bound=Scanned | ScannedRun)
+
+
+def _records(found: Scanned | ScannedRun) -> int:
+    return found.records if isinstance(found, ScannedRun) else 1
 
 
 class Slices:
@@ -51,21 +56,22 @@ class Slices:
         self.void = self.void or replace(self.marks, queues=0, index=min(self.marks.index, index_from))
 
     @staticmethod
-    def sliced(scan: Iterable[Scanned]) -> Iterator[list[Scanned]]:
+    def sliced(scan: Iterable[S]) -> Iterator[list[S]]:
         """Split the records of `scan` into slices."""
-        part: list[Scanned] = []
-        end = 0
+        part: list[S] = []
+        end = count = 0
         for record in scan:
             part.append(record)
-            if len(part) >= SLICE_RECORDS or record.phy >= end:
+            count += _records(record)
+            if count >= SLICE_RECORDS or record.phy >= end:
                 yield part
-                part, end = [], record.phy + SLICE_BYTES
+                part, end, count = [], record.phy + SLICE_BYTES, 0
         if part:
             yield part
 
-    def between(self, records: Sequence[Scanned]) -> Generator[Step, None, None]:
+    def between(self, records: Sequence[Scanned | ScannedRun]) -> Generator[Step, None, None]:
         """Called after each slice."""
-        self._gathered += len(records)
+        self._gathered += sum(map(_records, records))
         yield None
         if not self.gathers and self._gathered >= (GATHER_RECORDS_MAX if self.void is None else GATHER_RECORDS):
             try:

@@ -33,8 +33,8 @@ from trmq.log.cold_reads import read_nowait
 from trmq.log.commit_log import CommitLog
 from trmq.log.config import StoreConfig
 from trmq.log.dispatch import INNER_TAGS, UNCOMMON, UNINDEXED, UNQUEUED, unit_tags
-from trmq.log.entries import DISPATCHED_AT_ONCE, Entry, Queue, take_ready, without
-from trmq.log.index_files import UNIT
+from trmq.log.entries import DISPATCHED_AT_ONCE, Entry, Queue, QueueUnits, take_ready, weight, without
+from trmq.log.index_files import UNIT, UNIT_SIZE
 from trmq.log.key_index import WAITING_MAX, Indexed, KeyIndex
 from trmq.log.limits import SHORT_BYTES, check_message
 from trmq.log.queue_table import QueueIndexSet
@@ -95,6 +95,8 @@ class Store(StoreReader):
         self.closed = False
         self._now_ms = now_ms
         self._queues: dict[tuple[str, int], Queue] = {}
+        self.opened_queue = self._queues.get
+        """Finds a queue by (topic, queue id) if it is open."""
         self._opened = 0
         self._batch: list[Entry] = []
         self._touched: dict[Queue, None] = {}
@@ -119,7 +121,7 @@ class Store(StoreReader):
     @property
     def dispatched(self) -> int:
         """The start of the first record that waits for dispatch. `confirm` may lie inside a batch, which is dispatched whole."""
-        return self._waiting[0][3] if self._waiting else self.confirm
+        return self._waiting[0][0] if self._waiting else self.confirm
 
     @property
     def writable(self) -> bool:
@@ -182,12 +184,12 @@ class Store(StoreReader):
             if queue.timed:
                 tags_code = unit_tags(queue.topic, decoded or decode_properties(properties), store_ms, self.config.delay_levels_ms)
             log.parts += (head, body, tail)
-            log.next_phy = phy + size
+            log.next_phy = end = phy + size
             log.checks.append(_crc32(tail, _crc32(head)))
             queue.next_offset = queue_offset + 1
             self._touched[queue] = None
             indexed = ((topic, keys, phy, store_ms),) if keys else ()
-            self._batch.append((phy + size, queue, queue_offset, phy, _pack_unit(phy, size, tags_code), indexed))
+            self._batch.append((phy, end, ((queue, queue_offset, phy, end, _pack_unit(phy, size, tags_code)),), indexed, ()))
             return Put(phy, queue_offset, size)
         return self._append_any(
             queue, body, properties, flag, sys_flag, born_ms, born_host, reconsume_times, tags_code, keys, prepared_offset, store_ms
@@ -241,8 +243,8 @@ class Store(StoreReader):
             if queue.timed:
                 tags_code = unit_tags(queue.topic, decode_properties(properties), store_ms, self.config.delay_levels_ms)
         indexed = ((queue.topic, keys, phy, store_ms),) if keys and transaction not in UNINDEXED else ()
-        units = _pack_unit(phy, size, INNER_TAGS if inner else tags_code) * (inner or 1) if queued else b""
-        self._batch.append((phy + size, queue if queued else None, queue_offset, phy, units, indexed))
+        units = _pack_unit(phy, size, INNER_TAGS if inner else tags_code) * (inner or 1)
+        self._batch.append((phy, phy + size, ((queue, queue_offset, phy, phy + size, units),) if queued else (), indexed, ()))
         return Put(phy, queue_offset, size)
 
     def append_prepared(self, batch: Batch) -> Put:
@@ -250,13 +252,28 @@ class Store(StoreReader):
         size. Raises the errors of `append`."""
         queue = self._queues.get((batch.topic, batch.queue_id)) or self._open_for_append(batch.topic, batch.queue_id)
         queue_offset = queue.next_offset if batch.queued else 0
-        units, indexed = batch.place(self.log, queue_offset, self._group_ms if self._batch else self._begin_group())
+        units, indexed = batch.place(self.log, queue_offset, self.group_ms())
         start, end = batch.offsets[0], self.log.next_phy
-        self._batch.append((end, queue if batch.queued else None, queue_offset, start, units, indexed))
+        self._batch.append((start, end, ((queue, queue_offset, start, end, units),) if batch.queued else (), indexed, ()))
         if batch.queued:
             queue.next_offset += len(batch)
         self._touched[queue] = None
         return Put(start, queue_offset, end - start)
+
+    def group_ms(self) -> int:
+        """The store time of the next record. Raises the errors of `append`."""
+        return self._group_ms if self._batch else self._begin_group()
+
+    def append_run(self, records: bytes, checks: list[int], units: list[QueueUnits], keys: bytes, ends: list[int]) -> None:
+        """Gather sends that the kernel has encoded for `log.next_phy`, `log.room`, `group_ms` and the next offsets of open queues."""
+        log, touched = self.log, self._touched
+        self._batch.append((log.next_phy, ends[-1], units, (keys,) if keys else (), ends))
+        log.parts.append(records)
+        log.checks += checks
+        log.next_phy = ends[-1]
+        for queue, first, _, _, some in units:
+            queue.next_offset = first + len(some) // UNIT_SIZE
+            touched[queue] = None
 
     def _begin_group(self) -> int:
         if self.closed:
@@ -332,7 +349,7 @@ class Store(StoreReader):
                 self._dispatch(batch)
             else:  # dispatch as many entries as arrive, so that the backlog never grows
                 self._waiting += batch
-                self.set_confirm(self.flushed if sync_flush else end, len(batch))
+                self.set_confirm(self.flushed if sync_flush else end, weight(batch))
 
     def rollback(self) -> None:
         """Forget everything appended since the last commit."""
@@ -373,8 +390,8 @@ class Store(StoreReader):
         index = self.index
         touched: dict[Queue, None] = {}
         keyed: list[Indexed] = []
-        for end, queue, queue_offset, phy, units, indexed in entries:
-            if queue is not None:
+        for _, _, all_units, indexed, _ in entries:
+            for queue, queue_offset, phy, end, units in all_units:
                 queue.index.extend(queue_offset, phy, end, units)
                 touched[queue] = None
             keyed += indexed

@@ -2,42 +2,19 @@
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Callable
-from typing import NamedTuple
 
+from trmq import kernel
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.inner_batch import inner_count
-from trmq.log.dispatch import INNER_TAGS, TIMED_TOPICS, UNCOMMON, UNINDEXED, UNQUEUED, index_keys, tags_and_other_keys, unit_tags
-from trmq.log.index_files import UNIT, CorruptIndex
+from trmq.log.dispatch import INNER_TAGS, UNINDEXED, UNQUEUED, tags_and_keys, walker
+from trmq.log.index_files import UNIT, UNIT_SIZE, CorruptIndex
 from trmq.log.key_index import Indexed
-from trmq.log.scan import HEAD_SIZE, INDEXED_HEAD, Scanned, parse_record
+from trmq.log.scan import HEAD_SIZE, Scanned, parse_record
 from trmq.log.segment import BLANK, Segment
 from trmq.log.store import Queue, Store
-from trmq.message import TRANSACTION_MASK, UNIQ_KEY, decode_properties, split_unique
-from trmq.record import CRC_MASK, MAGIC_BLANK, MAGIC_V1
-
-TIMED = frozenset(topic.encode() for topic in TIMED_TOPICS)
-UNIQUE_MARK = f"{UNIQ_KEY}\x01".encode()
-SEPARATOR = 2
-PATTERNS_MAX = 64
-_crc32 = zlib.crc32
-
-
-class _TailPattern(NamedTuple):
-    """The bytes after a record's body without the UNIQ_KEY, and their decoded values. One producer's records usually differ only in that
-    key, so two comparisons replace the decoding."""
-
-    front: bytes  # topic length, topic, properties length, properties up to the unique key
-    key_at: int
-    back: bytes  # the properties after the unique key
-    back_at: int
-    topic: bytes
-    tags: int
-    keys: tuple[str, ...]  # without the unique key
-
-
-_NOTHING = _TailPattern(b"", 0, b"", 0, b"", 0, ())
+from trmq.message import INNER_BATCH, TRANSACTION_MASK
+from trmq.record import BLANK_SIZE_MIN, MAGIC_BLANK
 
 
 class UnitRun:
@@ -61,12 +38,10 @@ class UnitGatherer:
     def __init__(self, store: Store, former: Callable[[str, int], bool]) -> None:
         self.store = store
         self._former = former
-        self.checked_from = 1 << 63
+        self.checked_from = 1 << 62
         """The body CRCs from this log offset on were checked before the records were written."""
         self._runs: dict[tuple[bytes, int], UnitRun] = {}
         self._done: list[UnitRun] = []
-        self._topics: dict[bytes, str] = {}
-        self._patterns: dict[int, _TailPattern] = {}  # by their size
 
     def take_runs(self) -> list[UnitRun]:
         """The runs gathered since the last call. The runs of one queue are in log order."""
@@ -79,84 +54,39 @@ class UnitGatherer:
     ) -> int:
         """Gather the records of `view` up to `stop`, and return the next log offset. `view` starts at `base` and lies in one segment.
         Unless it is `whole`, its last record may be incomplete and is left for the next call."""
-        unpack, pack_unit, runs, patterns, crc32 = INDEXED_HEAD.unpack_from, UNIT.pack, self._runs, self._patterns, _crc32
-        size, at, left = len(view), 0, stop - base
-        last_ms = 0
-        sound = self.checked_from - base
-        while at < left and at < size:
-            if size - at < HEAD_SIZE:
-                if not whole:
-                    break
-                at = self._blank(view, at, base, segment)
-                break
-            total, magic, crc, queue_id, queue_offset, own, sys_flag, store_ms, body_size = unpack(view, at)
-            phy = base + at
-            if magic == MAGIC_BLANK:
-                at = self._blank(view, at, base, segment)
-                break
-            body_at = at + HEAD_SIZE
-            topic_at = body_at + body_size
-            end = at + total
-            if end > size and not whole:
-                break
-            if magic != MAGIC_V1 or sys_flag & UNCOMMON or own != phy or body_size < 0 or end > size or topic_at + 3 > end:
-                at += self._any(view, at, phy, segment, checks, keyed)  # another layout, or damage
+        data = bytes(view) if kernel.compiled else b""
+        phy, end, room = base, base + len(view), segment.end - BLANK_SIZE_MIN
+        while phy < stop and phy < end:
+            if data and (found := walker().gather(data, base, room, self.checked_from, phy, stop, len(data))) is not None:
+                phy, self.store.last_store_ms, more_checks, all_units, keys = found
+                for units in all_units:
+                    self._add_units(*units)
+                checks += more_checks
+                if keys:
+                    keyed.append(keys)
                 continue
-            tail = bytes(view[topic_at:end])  # topic length 1, topic, properties length 2, properties
-            if at < sound and crc32(view[body_at:topic_at]) & CRC_MASK != crc:
-                at += self._any(view, at, phy, segment, checks, keyed)
-                continue
-            front, key_at, back, back_at, topic, tags, keys = patterns.get(len(tail), _NOTHING)
-            if key_at and tail.startswith(front) and tail.endswith(back) and SEPARATOR not in (middle := tail[key_at:back_at]):
-                unique = middle.decode("utf-8", "replace")
-            else:
-                cut = tail[0] + 1
-                if cut + 2 > len(tail) or (tail[cut] << 8 | tail[cut + 1]) != len(tail) - cut - 2:
-                    at += self._any(view, at, phy, segment, checks, keyed)
-                    continue
-                topic, tags, keys, unique = self._read_tail(tail, cut, store_ms)
-            checks.append(crc32(tail, crc32(view[at:body_at])))
-            run = runs.get((topic, queue_id))
-            if run is None or queue_offset != run.next:
-                run = self._begin_run(topic, queue_id, queue_offset, phy)
-            run.units.append(pack_unit(phy, total, tags))
-            run.next = queue_offset + 1
-            run.end = base + end
-            if unique:
-                keyed.append((run.topic, (unique, *keys) if keys else (unique,), phy, store_ms))
-            elif keys:
-                keyed.append((run.topic, keys, phy, store_ms))
-            last_ms = store_ms
-            at = end
-        if last_ms:
-            self.store.last_store_ms = last_ms
-        return base + at
+            size, magic = BLANK.unpack_from(view, phy - base) if end - phy >= HEAD_SIZE else (HEAD_SIZE, None)
+            if magic != MAGIC_BLANK and phy + size > end and not whole:
+                break
+            if magic is None or magic == MAGIC_BLANK:
+                return base + self._blank(view, phy - base, base, segment)
+            record = parse_record(view, phy - base, segment.end - phy, phy, check_body=phy < self.checked_from)
+            if isinstance(record, str):
+                raise CorruptRecord(f"{segment.path}: the data copied to log offset {phy} is no record: {record}")
+            checks.append(record.head_check)
+            self._gather(record, keyed)
+            phy += record.size
+        return phy
 
-    def _read_tail(self, tail: bytes, cut: int, store_ms: int) -> tuple[bytes, int, tuple[str, ...], str]:
-        """(topic, tags code, other keys, unique key) of a `tail` whose topic ends at `cut`. A tail with a unique key is cached as a
-        pattern, except in a timed topic, where each unit has its own time."""
-        topic, properties = tail[1:cut], tail[cut + 2 :]
-        unique, rest = split_unique(str(properties, "utf-8", "replace"))
-        tags, keys = tags_and_other_keys(rest)
-        if topic in TIMED:
-            tags = unit_tags(topic.decode(), decode_properties(properties), store_ms, self.store.config.delay_levels_ms)
-        elif unique:
-            key_at = tail.index(UNIQUE_MARK, cut + 2) + len(UNIQUE_MARK)
-            back_at = tail.find(SEPARATOR, key_at)
-            if back_at < 0:
-                back_at = len(tail)
-            if len(self._patterns) >= PATTERNS_MAX:
-                self._patterns.clear()
-            self._patterns[len(tail)] = _TailPattern(tail[:key_at], key_at, tail[back_at:], back_at, topic, tags, keys)
-        return topic, tags, keys, unique
+    def _add_units(self, topic: bytes, queue_id: int, first: int, phy: int, end: int, units: bytes) -> None:
+        run = self._runs.get((topic, queue_id))
+        if run is None or first != run.next:
+            run = self._begin_run(topic, queue_id, first, phy)
+        run.units.append(units)
+        run.next, run.end = first + len(units) // UNIT_SIZE, end
 
     def _begin_run(self, topic: bytes, queue_id: int, queue_offset: int, phy: int) -> UnitRun:
-        name = self._topics.get(topic)
-        if name is None:
-            try:
-                name = self._topics[topic] = topic.decode()
-            except UnicodeDecodeError:
-                raise CorruptRecord(f"the topic of the record at log offset {phy} is not UTF-8") from None
+        name = topic.decode()
         done = self._runs.get((topic, queue_id))
         if done is not None:
             self._done.append(done)
@@ -175,29 +105,14 @@ class UnitGatherer:
             raise CorruptRecord(f"{segment.path}: neither a record nor the blank that closes the segment at log offset {base + at}")
         return segment.end - base
 
-    def _any(self, view: memoryview, at: int, phy: int, segment: Segment, checks: list[int], keyed: list[Indexed]) -> int:
-        """The general path of `walk`, for one record of any layout. Returns its size. Raises `CorruptRecord`."""
-        found = parse_record(view, at, segment.end - phy, phy)
-        if isinstance(found, str):
-            raise CorruptRecord(f"{segment.path}: the data copied to log offset {phy} is no record: {found}")
-        checks.append(found.head_check)
-        self.store.last_store_ms = found.store_ms
-        self._gather(found, keyed)
-        return found.size
-
     def _gather(self, record: Scanned, keyed: list[Indexed]) -> None:
-        transaction = record.sys_flag & TRANSACTION_MASK
-        properties = decode_properties(record.properties)
-        topic = record.topic.encode()
+        phy, size, topic, queue_id, queue_offset, sys_flag, store_ms, properties, _ = record
+        self.store.last_store_ms = store_ms
+        transaction = sys_flag & TRANSACTION_MASK
+        tags, keys = tags_and_keys(topic, properties, store_ms, self.store.config.delay_levels_ms)
         if transaction not in UNQUEUED:
-            run = self._runs.get((topic, record.queue_id))
-            if run is None or record.queue_offset != run.next:
-                run = self._begin_run(topic, record.queue_id, record.queue_offset, record.phy)
-            tags = unit_tags(record.topic, properties, record.store_ms, self.store.config.delay_levels_ms)
-            inner = inner_count(record.sys_flag, record.queue_offset, record.properties)
-            run.units.append(UNIT.pack(record.phy, record.size, INNER_TAGS if inner else tags) * (inner or 1))
-            run.next = record.queue_offset + (inner or 1)
-            run.end = record.phy + record.size
-        keys = index_keys(properties)
+            inner = sys_flag & INNER_BATCH and inner_count(sys_flag, queue_offset, properties)
+            units = UNIT.pack(phy, size, INNER_TAGS if inner else tags) * (inner or 1)
+            self._add_units(topic.encode(), queue_id, queue_offset, phy, phy + size, units)
         if keys and transaction not in UNINDEXED:
-            keyed.append((record.topic, keys, record.phy, record.store_ms))
+            keyed.append((topic, keys, phy, store_ms))

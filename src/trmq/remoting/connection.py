@@ -25,7 +25,7 @@ from trmq.remoting.limits import Limits
 from trmq.remoting.pending import Pending, catch_up
 from trmq.signals import Broadcast
 from trmq.wire.command import Command, encode_request, fields_of
-from trmq.wire.frame import FrameDecoder
+from trmq.wire.frame import FrameDecoder, SendRun
 from trmq.wire.headers import Header
 from trmq.wire.signature import Signer
 
@@ -54,6 +54,8 @@ class Connection:
     jobs: Jobs = attrs.Factory(Jobs)
     scope: trio.CancelScope = attrs.Factory(trio.CancelScope)  # the reader runs in it
     signer: Signer | None = None
+    take_sends: Callable[[Connection, SendRun], Any] | None = None
+    """A service sets this together with `decoder.cut_sends`. It handles the next sends of the run, and returns one `Deferred` or None."""
     closed: bool = False
     reason: str = ""
     used: bool = True  # since the hub's last idle check

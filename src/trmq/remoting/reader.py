@@ -24,6 +24,7 @@ from trmq.remoting.hub import CHECK_BYTES, CHECK_EVERY, SMALL_READ_BYTES, Hub
 from trmq.remoting.service import Answer, Deferred, Job, Service, Steps, failure
 from trmq.wire.codes import FLAG_ONEWAY, FLAG_RESPONSE, ResponseCode
 from trmq.wire.command import Command, encode_response
+from trmq.wire.frame import SendRun, in_turn
 
 FREE_JOB_BYTES = 8 * 1024
 """The budget ignores this much of a job's request. Else a consumer that always has a pull waiting for the disk would seem stalled."""
@@ -100,15 +101,19 @@ class ConnectionReader:
         conn, hub, handle = self._conn, self._hub, self._service.handle
         ready: list[Buffer] = []
         deferred: list[Deferred] = []
-        size = 0
+        size, after_run = 0, False
         if not self._spoke:
             self._spoke = True
             self._hub.budget.spoke(conn)
-        for number, command in enumerate(commands, 1):
-            if (size > CHECK_BYTES or not number % CHECK_EVERY) and (size > hub.limits.batch_bytes_max or hub.is_late):
+        for number, command in enumerate(in_turn(commands), 1):
+            if (after_run or size > CHECK_BYTES or not number % CHECK_EVERY) and (size > hub.limits.batch_bytes_max or hub.is_late):
                 ready, deferred = await self._deliver(ready, deferred)
                 size = 0
                 await hub.next_round()
+            if after_run := type(command) is SendRun:
+                if (stored := conn.take_sends(conn, command)) is not None:  # type: ignore[misc]  # it is set if there are runs
+                    deferred.append(stored)
+                continue
             if command.flag & FLAG_RESPONSE:
                 conn.answered(command)
                 continue

@@ -22,6 +22,7 @@ import zlib
 from collections.abc import Callable
 from typing import NamedTuple
 
+from trmq import kernel
 from trmq.errors import RemoteProtocolError
 from trmq.host import Buffer
 from trmq.message import BORN_HOST_V6, HOSTS_V6, STORE_HOST_V6
@@ -38,6 +39,8 @@ FRAME_BYTES_MAX = 64 << 20
 """The frame size is configurable, but no master sends more. A larger size shows that the peer speaks another protocol."""
 UNIT_BYTES_MAX = 64 << 20
 """No record or blank is larger. This limits the bytes that a peer can make the slave buffer."""
+COPIED_BYTES_MAX = 64 << 10
+"""The kernel needs a copy of the received bytes. For a larger record that costs more than it saves."""
 SILENCE_SHARE_MIN = 0.9
 """Received bytes move a deadline only if less than this share of the silence limit is left, because moving a timer costs time."""
 _FRONT = struct.Struct(">III16xqi44xi")  # size, magic, body CRC, own offset, flags, body size (where both hosts are IPv4)
@@ -273,7 +276,7 @@ class SlaveEnd:
     def _whole(self, run: memoryview) -> int:
         """The number of leading bytes of `run` that are whole records, or blanks that close a segment. `run` begins at `end`."""
         assert self.end is not None
-        at, size = 0, len(run)
+        at, size, data = 0, len(run), b""
         base, segment_size = self.end, self.segment_size
         edge = base - base % segment_size + segment_size
         unpack, front_size, crc32 = _FRONT.unpack_from, _FRONT.size, _crc32
@@ -285,6 +288,11 @@ class SlaveEnd:
                     self._refuse(base + at, length, magic, own, room)
                 if at + length > size:
                     return at
+                if kernel.compiled and length < COPIED_BYTES_MAX:
+                    data = data or bytes(run)
+                    if (end := kernel.native.sound_end(data, base, edge - BLANK_SIZE_MIN, edge, base + at) - base) > at:
+                        at = end
+                        continue
                 body_at = at + front_size
                 if flags & HOSTS_V6:
                     body_at += 12 * (bool(flags & BORN_HOST_V6) + bool(flags & STORE_HOST_V6))

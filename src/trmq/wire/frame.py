@@ -10,12 +10,17 @@ Source: ref:protocol#1; `NettyDecoder`, `RemotingCommand#decode`.
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from trmq.errors import RemoteProtocolError
 from trmq.host import Buffer
 
 from .codes import JSON, ROCKETMQ, ResponseCode
 from .command import Command, decode_binary_header, decode_header, decode_odd_header
+
+if TYPE_CHECKING:
+    from trmq._kernel import Sends
 
 FRAME_BYTES_MAX = 16 * 1024 * 1024
 """Largest value of the length field, i.e. without its own four bytes; as in Java."""
@@ -45,6 +50,8 @@ class FrameDecoder:
         """The last call stopped at `commands_max`. The next call returns more commands, even without new data."""
         self.frame_bytes_max = frame_bytes_max
         self.header_bytes_max = header_bytes_max
+        self.cut_sends: Callable[[bytes, int], Sends | None] | None = None
+        """If this is set, plain sends come as a `SendRun`."""
         self.failed: RemoteProtocolError | None = None
         self.pending = 0
         """The received bytes of the incomplete frame."""
@@ -116,6 +123,10 @@ class FrameDecoder:
             if end > size:
                 self.size = 4 + length
                 return at
+            if self.cut_sends is not None and (sends := self.cut_sends(data, at)) is not None:
+                commands.append(SendRun(0, 0, sends=sends))
+                at, room = sends.end, room - sends.count + 1
+                continue
             body_at = at + 8 + header_size
             if kind == JSON:
                 header = data[at + 8 : body_at]
@@ -156,3 +167,30 @@ class FrameDecoder:
         else:
             text = f"header length {header_size} exceeds the limit of {self.header_bytes_max} bytes"
         return RemoteProtocolError(text, ResponseCode.SYSTEM_ERROR, fatal=True)
+
+
+class SendRun(Command, gc=False):
+    """Consecutive plain sends that the kernel has decoded. They stand in a read's commands as one. `at` sends are handled."""
+
+    sends: Any = None
+    """A `trmq._kernel.Sends`."""
+    at: int = 0
+    decoded: Command | None = None
+    decoded_at: int = -1
+
+    def command(self, number: int) -> Command:
+        """One send as Python decodes it. The last one is kept, because access control marks a command that it has checked."""
+        if self.decoded is None or self.decoded_at != number:
+            (self.decoded,), self.decoded_at = FrameDecoder(1 << 32).feed(self.sends.frame(number)), number
+        return self.decoded
+
+
+def in_turn(commands: list[Command]) -> Iterator[Command]:
+    """The commands in order. If the receiver of a `SendRun` leaves sends, the next one comes as a command, and then the run again."""
+    for command in commands:
+        yield command
+        while type(command) is SendRun and command.at < command.sends.count:
+            command.at += 1
+            yield command.command(command.at - 1)
+            if command.at < command.sends.count:
+                yield command

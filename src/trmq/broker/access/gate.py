@@ -8,16 +8,18 @@ from __future__ import annotations
 from collections.abc import Generator
 
 from trmq.broker.requests import REQUESTS, Request, in_steps
+from trmq.broker.send_runs import SEND_CODES, SendRuns
 from trmq.broker.state import BrokerState
 from trmq.config import BrokerConfig
 from trmq.config.fields import parse_codes
-from trmq.remoting import Answer, Connection, Service, Steps
+from trmq.remoting import Answer, Connection, Deferred, Service, Steps
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
+from trmq.wire.frame import SendRun
 from trmq.wire.signature import ADMIN_PORT, BROKER_NAME, NONCE
 
-from .guard import Session
+from .guard import Session, allows
 from .rules import rule_of
 
 NEEDS_A_STEP = 200
@@ -40,7 +42,8 @@ def admin_codes(config: BrokerConfig) -> frozenset[int]:
 class Gate:
     """A `remoting.Service` around `port`. It refuses the requests that are served `elsewhere`."""
 
-    def __init__(self, broker: BrokerState, port: Service, elsewhere: frozenset[int]) -> None:
+    def __init__(self, broker: BrokerState, port: Service, runs: SendRuns | None, elsewhere: frozenset[int]) -> None:
+        self._runs = runs
         self._broker, self._guard, self._port, self._elsewhere = broker, broker.guard, port, elsewhere
         self.finish, self.disk_failed = port.finish, port.disk_failed
         self._unsigned = self._guard.unsigned_codes | {code for code, request in REQUESTS.items() if request.resource == "anyone"}
@@ -53,6 +56,10 @@ class Gate:
     def opened(self, conn: Connection) -> None:
         self._guard.sessions[conn] = Session()
         self._port.opened(conn)
+        if not SEND_CODES.isdisjoint(self._elsewhere):
+            conn.decoder.cut_sends = None
+        elif self._guard.authenticates:
+            conn.take_sends = self._take_sends
 
     def closed(self, conn: Connection) -> None:
         del self._guard.sessions[conn]
@@ -73,6 +80,22 @@ class Gate:
                 for need in rule.needs(command.ext):
                     guard.require(conn, command, account, need)
         return self._serve(conn, command)
+
+    def _take_sends(self, conn: Connection, run: SendRun) -> Deferred | None:
+        assert self._runs is not None
+        return self._runs.take(conn, run, lambda number: self._permits(conn, run.command(number)))
+
+    def _permits(self, conn: Connection, command: Command) -> bool:
+        """Whether `handle` would let a send pass. If not, `handle` gets it, and words and counts the refusal."""
+        guard, code = self._guard, command.code
+        if code in self._unsigned:
+            return True
+        account = guard.identify(conn, command)
+        if isinstance(account, str):
+            return False
+        if account.user.is_super or code not in self._rules or code in guard.open_codes:
+            return True
+        return all(allows(account, need, conn) for need in self._rules[code].needs(command.ext))
 
     def _check_body(self, broker: BrokerState, conn: Connection, command: Command) -> Steps:
         rule = self._rules[command.code]

@@ -66,6 +66,14 @@ class Guard:
 
     def authenticate(self, conn: Connection, command: Command) -> Account:
         """Raises `RemoteProtocolError`."""
+        found = self.identify(conn, command)
+        if isinstance(found, str):
+            self._count("Authentication", conn, command, found)
+            raise RemoteProtocolError(NOT_AUTHENTICATED, ResponseCode.NO_PERMISSION)
+        return found
+
+    def identify(self, conn: Connection, command: Command) -> Account | str:
+        """The user who signed the request, or the reason for the log why there is none. A second call gives the same result."""
         fields = command.ext
         name, given = fields.get(ACCESS_KEY, ""), fields.get(SIGNATURE, "")
         account = self._users.account(name)
@@ -80,11 +88,10 @@ class Guard:
         if given and account is None:  # the name may be a password in the wrong place
             sealed = f"{name} was sealed with other innerClientAuthenticationCredentials"
             problem = sealed if name in self._users.table else "its user is unknown"
-        if account is None or problem or not account.user.enabled:
-            self._count("Authentication", conn, command, problem or f"{name} is disabled")
-            raise RemoteProtocolError(NOT_AUTHENTICATED, ResponseCode.NO_PERMISSION)
+        if account is None or problem:
+            return problem or "it is not signed"
         fields[SIGNATURE] = CHECKED
-        return account
+        return account if account.user.enabled else f"{name} is disabled"
 
     def _stamp_problem(self, conn: Connection, command: Command, values: bytes) -> str | None:
         if not is_stamped(values, command.body):
@@ -100,7 +107,7 @@ class Guard:
 
     def require(self, conn: Connection, command: Command, account: Account | None, need: Need, *, hidden: bool = False) -> None:
         """Raises `RemoteProtocolError`. A `hidden` resource is one that the request did not name, so the answer does not either."""
-        if not _allows(account, need, conn):
+        if not allows(account, need, conn):
             resource = "the topic of that message" if hidden else need.resource[:300]
             what = "be a Super user" if need is SUPER else f"have {' or '.join(need.actions)} on {resource}"
             remark = f"User:{account.user.name if account else ''} has no permission from {conn.peer[0]}: the user must {what}"
@@ -121,7 +128,7 @@ class Guard:
         if not self.authorizes:
             return True
         names = self.sessions[conn].subscribers if conn in self.sessions else ()
-        return any(_allows(self._users.account(name), on_topic(actions, topic), conn) for name in names)
+        return any(allows(self._users.account(name), on_topic(actions, topic), conn) for name in names)
 
     def is_of_another_user(self, conn: Connection | None, command: Command) -> bool:
         """Whether `conn` is open, and only other users than that of the request have sent heartbeats on it."""
@@ -148,5 +155,5 @@ class Guard:
         return {f"accessFailed{kind}": str(self._refused[kind]) for kind in ("Authentication", "Authorization") if self.authenticates}
 
 
-def _allows(account: Account | None, need: Need, conn: Connection) -> bool:
+def allows(account: Account | None, need: Need, conn: Connection) -> bool:
     return account is not None and account.user.enabled and (account.user.is_super or account.policy.allows(need, conn.peer[0]))

@@ -23,7 +23,7 @@ def committed_frames(rule: CommitRule, batch: PendingBatch, flushed: int, held: 
     if batch.answers[-1].end <= min(held, rule.copied):
         return batch.frames(flushed, held)
     frames = []
-    for one in batch.answers:
+    for one in batch.singly():
         if one.end > held:
             frames.append(encode_response(one.request, ResponseCode.SYSTEM_ERROR, remark=UNCOMMITTED))
         else:

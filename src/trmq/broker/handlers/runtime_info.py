@@ -90,6 +90,8 @@ def _about_traffic(broker: BrokerState) -> dict[str, str]:
         "getTransferredTps": transferred,
         "getTransferedTps": transferred,  # sic: before 4.9
         "putMessageTimesTotal": str(puts),
+        "trmqKernelPuts": str(stats.kernel_puts),
+        "trmqPythonPuts": str(stats.puts - stats.kernel_puts),
         "putMessageFailedTimes": str(stats.put_failed),
         "putMessageSizeTotal": str(size),
         "putMessageAverageSize": str(size / puts),

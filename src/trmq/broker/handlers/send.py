@@ -1,7 +1,8 @@
 """Sending: one message (10, 310) or a batch (320, or any of them with `batch`), stored and answered.
 
-This is the broker's hot path. Each message costs one typed header, one topic lookup, one pass over the properties, one append and one
-formatted answer. Nothing waits here. `MainPort.finish` commits once per read batch, and the answers are sent after that.
+This is the meaning of a send, and the hot path of a broker without the kernel (`send_runs`). Each message costs one typed header, one topic
+lookup, one pass over the properties, one append and one formatted answer. Nothing waits here. `MainPort.finish` commits once per read
+batch, and the answers are sent after that.
 
 A message is stored as it was sent, plus MSG_REGION, TRACE_ON, CLUSTER and, if it has none, a UNIQ_KEY; POP_CK is removed. A
 DELAY level sends it through the schedule topic, a retry message beyond its limit into the dead-letter topic. With
@@ -15,7 +16,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping, Sequence
-from functools import lru_cache, partial
+from functools import partial
 
 import msgspec
 
@@ -32,7 +33,7 @@ from trmq.errors import RemoteProtocolError
 from trmq.host import Held
 from trmq.inner_batch import COUNT_MAX, FLAGS
 from trmq.log.batch import Batch, BatchPart
-from trmq.log.dispatch import REMEMBERED_CHARS_MAX, index_keys
+from trmq.log.dispatch import index_keys
 from trmq.log.limits import SHORT_BYTES, check_message
 from trmq.message import (
     CLUSTER,
@@ -62,7 +63,6 @@ from trmq.message import (
     WRITE,
     decode_properties,
     encode_properties,
-    split_unique,
     tags_code,
 )
 from trmq.record import FIXED_SIZE
@@ -162,18 +162,6 @@ def _read(text: str) -> PropertySummary:
     )
 
 
-_remembered = lru_cache(maxsize=4096)(_read)
-
-
-def _own(text: str) -> tuple[str, PropertySummary]:
-    """The unique key ("" if none) and a cached summary of the rest. A producer's messages often differ only in that key."""
-    unique, rest = split_unique(text)
-    if not unique:
-        own = _read(text)
-        return own.unique, own
-    return unique, _remembered(rest) if len(rest) <= REMEMBERED_CHARS_MAX else _read(rest)
-
-
 def _send(broker: BrokerState, conn: Connection, command: Command, header: SendMessage, physical: bool = False) -> Answer:
     topic = header.topic
     if topic in broker.topics.mappings and not physical:
@@ -196,7 +184,8 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
         raise RemoteProtocolError("the message has no body: send at least one byte", ResponseCode.MESSAGE_ILLEGAL)
 
     text = header.properties or ""
-    unique, own = _own(text)
+    own = _read(text)
+    unique = own.unique
     if config.attributes and own.keyless:
         _check_keyless(config)
     if own.slow:
@@ -368,7 +357,7 @@ def _check_part(properties: bytes) -> None:
 
 def _can_be_inner(header: SendMessage) -> bool:
     """The batch needs an id of its own, and flags that mean the same for the record as for its messages."""
-    return header.topic[0] != "%" and not header.sys_flag & (COMPRESSED | TRANSACTION_MASK) and bool(_own(header.properties or "")[0])
+    return header.topic[0] != "%" and not header.sys_flag & (COMPRESSED | TRANSACTION_MASK) and bool(_read(header.properties or "").unique)
 
 
 def _inner_in_steps(
@@ -377,7 +366,7 @@ def _inner_in_steps(
     """Store a batch as one record (`trmq.inner_batch`). Only the batch's own keys are indexed."""
     topic, text, count, read = header.topic, header.properties or "", 0, 0
     for count, (_, _, own) in enumerate(batch_parts(command.body, COUNT_MAX), 1):
-        if _own(own.decode("utf-8", "replace"))[1].alone:
+        if _read(own.decode("utf-8", "replace")).alone:
             raise _not_in_a_batch(own)
         if len(own) > SHORT_BYTES:
             _check_part(own)
@@ -385,7 +374,7 @@ def _inner_in_steps(
         if not count % PARTS_A_STEP or read > PROPERTY_BYTES_A_STEP:
             read = 0
             yield
-    summary = _own(text)[1]
+    summary = _read(text)
     if summary.slow:
         wait_for_index(broker)
     if summary.waits:
@@ -418,7 +407,7 @@ def _batch_in_steps(
     parts_max = broker.store.config.batch_bytes_max // (FIXED_SIZE + len(common))
     keys = read = 0
     for flag, body, properties in batch_parts(command.body, parts_max):
-        unique, own = _own(properties.decode("utf-8", "replace"))
+        own = _read(properties.decode("utf-8", "replace"))
         if config.attributes and own.keyless:
             _check_keyless(config)
         if own.alone:
@@ -428,7 +417,7 @@ def _batch_in_steps(
             if len(stored) > PROPERTIES_BYTES_MAX:
                 raise too_long(stored)
             _check_part(stored)
-        parts.append((flag, body, stored, own.tags_code, (unique, *own.keys) if unique else own.keys))
+        parts.append((flag, body, stored, own.tags_code, (own.unique, *own.keys) if own.unique else own.keys))
         keys += len(own.keys)
         if keys > BATCH_KEYS_MAX:
             raise RemoteProtocolError(
