@@ -1,0 +1,183 @@
+"""The kernel and the Python path give the same log, checksums, indexes and answers for the same frames."""
+
+from __future__ import annotations
+
+import errno
+import itertools
+
+import hypothesis
+import pytest
+import trio
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from broker.harness import running
+from broker.secured import ROOT, SECURED, member, user
+from kernel.frames import FORMS, LETTERS, batch, fields, frame, ordinary, sends
+from kernel.paths import RawPeer, files, needs_kernel, on_both_paths
+from trmq.log.scan import Scan
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import encode_request
+from trmq.wire.frame import FrameDecoder
+from trmq.wire.signature import signature, signed_values
+
+pytestmark = [needs_kernel, pytest.mark.slow]
+
+SMALL = {"mapped_file_size_commit_log": 1 << 17, "max_message_size": 2000, "max_hash_slot_num": 1500, "max_index_num": 40}
+CONFIGS = [{}, {"flush_disk_type": "SYNC_FLUSH"}, {"broker_role": "SYNC_MASTER"}, {"duplicate_window_keys": 100}]
+CONFIGS += [{"region_id": '华"东', "trace_on": False}, {"broker_ip1": "::1"}]
+TOPICS = {"T": {}, "U": {"attributes": "+message.type=NORMAL"}, "ReadOnly": {"perm": "4"}, "Multi": {"topicFilterType": "MULTI_TAG"}}
+TOPICS |= {"Compacted": {"attributes": "+cleanup.policy=COMPACTION"}, "Batches": {"attributes": "+queue.type=BatchCQ"}}
+
+
+def topic_frame(name, **more):
+    usual = {"topic": name, "defaultTopic": "TBW102", "readQueueNums": "4", "writeQueueNums": "4", "perm": "6", "order": "false"}
+    return request(RequestCode.UPDATE_AND_CREATE_TOPIC, usual | {"topicFilterType": "SINGLE_TAG"} | more)
+
+
+def request(code, ext, body=b""):
+    return encode_request(code, 0, ext, body)
+
+
+def codes(frames):
+    return [answer.code for answer in FrameDecoder().feed(b"".join(frames))]
+
+
+def plain(first, count, topic="T", **options):
+    return b"".join(frame(number, fields(topic, number % 2, ordinary(number)), **options) for number in range(first, first + count))
+
+
+async def served(config, story, *arguments):
+    """Returns what the story saw, the store's files and counters, and the number of messages that the kernel took."""
+    async with running(**(SMALL | config)) as lab:
+        peer, stats = RawPeer(lab), lab.broker.stats
+        if not config.get("authentication_enabled"):
+            assert codes(await peer.ask(b"".join(topic_frame(name, **more) for name, more in TOPICS.items()))) == [0] * len(TOPICS)
+            await peer.ask(b"".join(plain(1000, 2, name) for name in TOPICS))  # the first send opens a queue
+        before = stats.kernel_puts
+        seen = await story(peer, *arguments)
+        counts = dict(stats.topic_puts), stats.put_failed, sum(stats._fine), lab.broker.guard.report()
+    return (seen, counts, files(lab.world.host("broker").disk)), stats.kernel_puts - before
+
+
+def same_on_both(config, story, *arguments):
+    """Returns what the story saw, and the number of messages that the kernel took."""
+    ((seen, *tuned), taken), ((pure_seen, *pure), none) = on_both_paths(served, config, story, *arguments)
+    assert seen == pure_seen
+    assert tuned[0] == pure[0]
+    assert sorted(tuned[1]) == sorted(pure[1])
+    assert [path for path, data in tuned[1].items() if data != pure[1][path]] == []
+    assert none == 0
+    return seen, taken
+
+
+async def writes(peer, pieces):
+    return [await peer.ask(piece) for piece in pieces]
+
+
+def test_any_frames(seed):
+    taken = []
+
+    @hypothesis.seed(seed)
+    @settings(max_examples=2 * settings.default.max_examples)
+    @given(st.sampled_from(CONFIGS), st.lists(sends(), min_size=4, max_size=12), st.lists(st.integers(0, 4000), max_size=2))
+    def check(config, frames, cuts):
+        data = b"".join(frames)
+        borders = [0, *sorted(cuts), len(data)]
+        taken.append(same_on_both(config, writes, [data[a:b] for a, b in itertools.pairwise(borders) if data[a:b]])[1])
+
+    check()
+    assert sum(taken) > len(taken), "the frames hardly reach the kernel"
+
+
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("config", CONFIGS, ids=str)
+def test_the_kernel_takes_all_ordinary_messages(config, form):
+    singles = [frame(n, fields("TU"[n % 2], n // 2 % 2, ordinary(n, 10)), code=(310, 10)[n % 3 == 0], form=form) for n in range(8)]
+    batches = [batch(n, [ordinary(10 * n + at) for at in range(5)], n % 2, form) for n in (1, 2)]
+    seen, taken = same_on_both(config, writes, [b"".join(singles + batches)])
+    assert codes(seen[0]) == [ResponseCode.SLAVE_NOT_AVAILABLE if "broker_role" in config else 0] * 10
+    assert taken == 18
+
+
+def test_the_kernel_goes_on_behind_what_it_leaves_to_python():
+    others = [frame(0, fields(properties="DELAY\x013\x02")), frame(0, fields("New")), frame(0, fields(), bytes(2001)), request(30, {})]
+    seen, taken = same_on_both({}, writes, [b"".join(plain(3 * at, 3) + other for at, other in enumerate(others)) + plain(50, 3)])
+    assert (len(seen[0]), taken) == (19, 15)
+
+
+def test_runs_cross_segments_and_index_files():
+    seen, taken = same_on_both({}, writes, [plain(100 * at, 100, body=bytes(1000)) for at in range(3)])
+    assert [codes(some) for some in seen] == [[0] * 100] * 3
+    assert 290 < taken < 300
+
+
+@pytest.mark.parametrize(
+    ("change", "code"),
+    [
+        (topic_frame("T", perm="4"), ResponseCode.NO_PERMISSION),
+        (topic_frame("T", readQueueNums="1", writeQueueNums="1"), ResponseCode.INVALID_PARAMETER),
+        (request(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"}), 0),
+        (request(RequestCode.UPDATE_BROKER_CONFIG, {}, b"brokerPermission=4"), ResponseCode.NO_PERMISSION),
+    ],
+    ids=["read only", "fewer queues", "deleted", "broker read only"],
+)
+def test_a_change_applies_to_the_next_send(change, code):
+    seen, taken = same_on_both({}, writes, [plain(0, 4) + change, plain(11, 1), plain(20, 4)])
+    assert codes(seen[0]) == [0] * 5
+    assert codes(seen[1]) == [code]
+    assert taken >= 4
+
+
+def test_a_full_disk_refuses_each_send_of_a_run():
+    async def story(peer):
+        peer.lab.disk.fail("write", errno.ENOSPC, path="commitlog/*")
+        return await writes(peer, [plain(0, 5) + plain(5, 2, flag=2), plain(0, 5)])
+
+    for config in ({}, {"duplicate_window_keys": 100}):
+        seen, taken = same_on_both(config, story)
+        assert [codes(some) for some in seen] == [[ResponseCode.SERVICE_NOT_AVAILABLE] * 5, [0] * 5]
+        assert taken == 12
+
+
+@pytest.mark.parametrize("form", ["java", "binary"])
+def test_each_send_of_a_run_gets_its_own_late_code(form):
+    """The slave has reported three of six sends. Consumers may read these three."""
+
+    async def story(peer):
+        broker, host = peer.lab.broker, peer.lab.world.host
+        slave = await host("slave").connect((host("broker").ip, broker.config.ha_listen_port))
+        await slave.send_all(broker.store.max_phy.to_bytes(8))
+        await trio.sleep(1)
+        assert await peer.ask(plain(0, 6, form=form)) == []
+        await slave.send_all(ends(broker)[2].to_bytes(8))
+        answers = await peer.ask(b"", 5)
+        found = [len(broker.store.query("T", f"order-{number}", 1, 0, 1 << 62)[0]) for number in range(6)]
+        return answers, [broker.store.queue("T", queue_id).max_offset for queue_id in (0, 1)], found
+
+    def ends(broker):
+        return [record.phy + record.size for record in Scan(broker.store.log, broker.store.confirm)]
+
+    (answers, max_offsets, found), taken = same_on_both({"broker_role": "SYNC_MASTER"}, story)
+    assert sorted(codes(answers)) == [0] * 3 + [ResponseCode.FLUSH_SLAVE_TIMEOUT] * 3
+    assert (max_offsets, found, taken) == ([3, 2], [1, 1, 1, 0, 0, 0], 6)
+
+
+def test_a_retry_inside_a_run_gets_the_answer_of_its_first_copy():
+    seen, taken = same_on_both({"duplicate_window_keys": 100}, writes, [plain(0, 3) + plain(1, 1) + plain(3, 3), plain(0, 7)])
+    assert (len(seen[0]), len(set(seen[0])), len(set(seen[0] + seen[1])), taken) == (7, 6, 7, 7)
+
+
+def test_each_send_of_a_run_needs_its_own_signature_and_right():
+    def signed(number, topic, credentials):
+        ext = {LETTERS[name]: value for name, value in fields(topic, 0, ordinary(number)).items()} | {"AccessKey": credentials.access_key}
+        return frame(number, ext | {"Signature": signature(credentials.secret_key.encode(), signed_values(ext, 0), b"hello").decode()})
+
+    async def story(peer):
+        await member(peer.lab, "shop", "Topic:T Pub")
+        await peer.ask(signed(100, "T", ROOT) + signed(101, "U", ROOT))
+        refused = [signed(1, "U", user("shop")), signed(3, "T", user("nobody")), plain(4, 1), signed(7, "T", ROOT)[:-1] + b"!"]
+        return await peer.ask(b"".join(signed(10 + at, "T", user("shop")) + one for at, one in enumerate(refused)) + signed(20, "U", ROOT))
+
+    seen, taken = same_on_both(SECURED, story)
+    assert (sorted(codes(seen)), taken) == ([0] * 5 + [ResponseCode.NO_PERMISSION] * 4, 5)
