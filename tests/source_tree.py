@@ -11,6 +11,8 @@ from importlib.util import resolve_name
 from pathlib import Path
 
 ROOT = Path(__file__).parent.parent
+COMPILED = "trmq._kernel"
+"""A module without a Python file. It is not a name of its package's `__init__.py`."""
 
 
 @dataclass
@@ -66,7 +68,7 @@ def import_edges(sources: list[Source]) -> list[tuple[Source, Source]]:
         (source, target)
         for source in sources
         for name in source.imports
-        if (target := modules.get(name) or modules.get(name.rpartition(".")[0]))
+        if name != COMPILED and (target := modules.get(name) or modules.get(name.rpartition(".")[0]))
     ]
 
 

@@ -1,5 +1,6 @@
 """The wheels that users install: their content, their requirements, and the commands that work without extras."""
 
+import os
 import re
 import subprocess
 import sys
@@ -7,17 +8,20 @@ import tarfile
 import zipfile
 from importlib.metadata import Distribution
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from hatchling.builders.sdist import SdistBuilder
 from hatchling.builders.wheel import WheelBuilder
 
+from crate import CRATE, need_cargo
 from process.server import SMALL_STORE_ENV, Finished
 from trmq.cli.commands import NOUNS, VERBS
 
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parent.parent
+ENV = SMALL_STORE_ENV | {"TRMQ_PURE_PYTHON": ""}
 OPTIONAL = ("cyclopts", "rich", "trmq_lab")
 MAIN = "from trmq.cli import main; main()"
 CLIENT = """
@@ -28,24 +32,46 @@ async def main():
         print((await producer.send("orders", b"hello")).status.name)
 
 asyncio.run(main())
+print("the kernel is loaded:", "trmq._kernel" in sys.modules)
 """
 
 
-def install(project: Path, folder: Path) -> Path:
-    """Build the sdist, build the wheel from it, and unpack the wheel. Returns the folder that stands for site-packages."""
+def unpacked_sdist(project: Path, folder: Path) -> Path:
     (sdist,) = SdistBuilder(str(project)).build(directory=str(folder))
     with tarfile.open(sdist) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(folder)
-    (wheel,) = WheelBuilder(sdist.removesuffix(".tar.gz")).build(directory=str(folder), versions=["standard"])
+    return Path(sdist.removesuffix(".tar.gz"))
+
+
+def unpacked_wheel(sources: Path, folder: Path, version: str = "standard", **variables: str) -> Path:
+    """Build the wheel with these environment variables, and unpack it. Returns the folder that stands for site-packages."""
+    with mock.patch.dict(os.environ, {"TRMQ_BUILD_KERNEL": "", "CARGO_TARGET_DIR": str(CRATE / "target"), **variables}):
+        (wheel,) = WheelBuilder(str(sources)).build(directory=str(folder), versions=[version])
     with zipfile.ZipFile(wheel) as archive:
         archive.extractall(folder / "site")
     return folder / "site"
 
 
+def install(project: Path, folder: Path, **variables: str) -> Path:
+    return unpacked_wheel(unpacked_sdist(project, folder), folder, **variables)
+
+
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return install(ROOT, tmp_path_factory.mktemp("wheel"))
+    """The pure wheel, from a machine without cargo."""
+    return install(ROOT, tmp_path_factory.mktemp("wheel"), PATH="")
+
+
+@pytest.fixture(scope="module")
+def compiled_site(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    need_cargo()
+    return install(ROOT, tmp_path_factory.mktemp("wheel"), TRMQ_BUILD_KERNEL="always")
+
+
+@pytest.fixture
+def checkout(tmp_path: Path) -> Path:
+    return unpacked_sdist(ROOT, tmp_path)
 
 
 def metadata(site: Path) -> Distribution:
@@ -62,9 +88,69 @@ def python(site: Path, code: str, *words: str, missing: tuple[str, ...] = OPTION
     return [sys.executable, "-c", f"{prelude}\n{code}", *words]
 
 
-def run(command: list[str]) -> Finished:
-    done = subprocess.run(command, capture_output=True, text=True, env=SMALL_STORE_ENV, timeout=60)
+def run(command: list[str], **variables: str) -> Finished:
+    done = subprocess.run(command, capture_output=True, text=True, env=ENV | variables, timeout=60)
     return Finished(done.returncode, done.stdout, done.stderr)
+
+
+def path_of(site: Path, **variables: str) -> str:
+    """What `trmq --version` says about the kernel."""
+    done = run(python(site, MAIN, "--version"), **variables)
+    assert (done.code, done.err) == (0, "")
+    return done.out.strip().partition(", ")[2]
+
+
+def kernel_files(folder: Path) -> set[str]:
+    return {path.name for path in folder.rglob("_kernel*")} - {"_kernel.pyi"}
+
+
+def test_with_cargo_the_wheel_has_the_kernel_for_every_python_of_its_platform(compiled_site: Path) -> None:
+    assert re.search(r"Root-Is-Purelib: false\nTag: cp311-abi3-(?!any)", metadata(compiled_site).read_text("WHEEL"))
+    assert top_level(compiled_site) == {"trmq", "trmq_specs"}
+    assert path_of(compiled_site) == "compiled kernel"
+    assert path_of(compiled_site, TRMQ_PURE_PYTHON="1").startswith("pure Python (TRMQ_PURE_PYTHON is set")
+
+
+def test_without_cargo_the_wheel_is_pure_and_says_what_to_do(site: Path) -> None:
+    assert "Root-Is-Purelib: true\nTag: py3-none-any" in metadata(site).read_text("WHEEL")
+    assert re.fullmatch(r"pure Python \(installed without cargo: install Rust 1\.\d+ or newer, then trmq again\)", path_of(site))
+
+
+@pytest.mark.parametrize(
+    ("script", "cause"),
+    [("echo cargo 1.63.0", "installed with cargo 1.63"), ("echo cargo 1.999.0; test $1 = --version", "cargo could not build")],
+    ids=["old", "failing"],
+)
+def test_a_cargo_that_cannot_build_is_an_error_only_on_request(checkout: Path, tmp_path: Path, script: str, cause: str) -> None:
+    (tmp_path / "cargo").write_text(f"#!/bin/sh\n{script}\n")
+    (tmp_path / "cargo").chmod(0o755)
+    assert path_of(unpacked_wheel(checkout, tmp_path, PATH=str(tmp_path))).startswith(f"pure Python ({cause}")
+    with pytest.raises(Exception, match=f"TRMQ_BUILD_KERNEL=always, but {cause}"):
+        unpacked_wheel(checkout, tmp_path, PATH=str(tmp_path), TRMQ_BUILD_KERNEL="always")
+
+
+def test_what_an_earlier_build_left_is_in_no_sdist_and_no_pure_wheel(checkout: Path, tmp_path: Path) -> None:
+    (checkout / ".gitignore").unlink()
+    (checkout / "kernel" / "target").mkdir()
+    for name in ("src/trmq/_kernel.abi3.so", "src/trmq/_kernel.pyd", "src/trmq/_kernel.txt", "kernel/target/_kernel.o"):
+        (checkout / name).write_text("left")
+    sdist = unpacked_sdist(checkout, tmp_path / "again")
+    assert (kernel_files(sdist), (sdist / "kernel" / "Cargo.lock").exists()) == (set(), True)
+    pure = unpacked_wheel(checkout, tmp_path, TRMQ_BUILD_KERNEL="never")
+    assert kernel_files(pure) == {"_kernel.txt"}
+    assert path_of(pure).startswith("pure Python (this build has no kernel")
+
+
+def test_an_editable_install_uses_its_kernel_only_until_the_sources_change(checkout: Path, tmp_path: Path) -> None:
+    need_cargo()
+    assert path_of(checkout / "src").startswith("pure Python (the kernel is not built")
+    assert kernel_files(unpacked_wheel(checkout, tmp_path, "editable")) == set()
+    assert path_of(checkout / "src") == "compiled kernel"
+    with open(checkout / "kernel" / "src" / "lib.rs", "a") as file:
+        file.write("// pulled\n")
+    assert path_of(checkout / "src") == "pure Python (the kernel was built from other sources: run `pip install -e .` again)"
+    unpacked_wheel(checkout, tmp_path, "editable", PATH="")
+    assert path_of(checkout / "src").startswith("pure Python (installed without cargo")
 
 
 def test_the_wheel_has_only_names_of_trmq(site: Path) -> None:
@@ -99,16 +185,19 @@ def test_the_product_uses_neither_the_lab_nor_private_names_of_trio(site: Path, 
     assert [path.name for path in site.rglob("*.py") if re.search(pattern, path.read_text())] == files
 
 
-def test_servers_and_client_work_without_extras(site: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("wheel", "path"), [("site", "pure Python"), ("compiled_site", "compiled kernel")])
+def test_servers_and_client_work_without_extras(request: pytest.FixtureRequest, wheel: str, path: str, tmp_path: Path) -> None:
+    site = request.getfixturevalue(wheel)
+
     def start(command: str, *words: str) -> subprocess.Popen[str]:
         line = python(site, MAIN, command, "--listen-port", "0", "--store", str(tmp_path / command), "--end-with", "stdin", *words)
-        return subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=SMALL_STORE_ENV)
+        return subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=ENV)
 
     with start("namesrv") as name_server:
         address = name_server.stdout.readline().split()[-1]
         with start("serve", "-n", address) as broker:
-            assert "boot success" in broker.stdout.readline()
-            assert run(python(site, CLIENT, address)).out == "SEND_OK\n"
+            assert re.search(f"boot success.*, {path}", broker.stdout.readline())
+            assert run(python(site, CLIENT, address)).out == "SEND_OK\nthe kernel is loaded: False\n"
     assert (name_server.returncode, broker.returncode) == (0, 0)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from crate import CRATE, need_cargo
 from integrations import examples
 
 pytestmark = pytest.mark.slow
@@ -21,6 +23,13 @@ ROOT = Path(__file__).parent.parent
 def test_clean(command: list[str]) -> None:
     done = subprocess.run([sys.executable, "-m", *command], cwd=ROOT, capture_output=True, text=True)
     assert done.returncode == 0, f"{' '.join(command)}\n{done.stdout}{done.stderr}"
+
+
+@pytest.mark.parametrize("line", ["fmt --check", "clippy --locked --all-targets -- -D warnings"], ids=["rustfmt", "clippy"])
+def test_the_kernel_is_clean(line: str) -> None:
+    need_cargo(line.split()[0])
+    done = subprocess.run(["cargo", *line.split()], cwd=CRATE, env=os.environ | {"PYO3_NO_PYTHON": "1"}, capture_output=True, text=True)
+    assert done.returncode == 0, f"cargo {line}\n{done.stdout}{done.stderr}"
 
 
 @pytest.fixture

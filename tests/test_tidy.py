@@ -14,7 +14,7 @@ import pytest
 from source_tree import ROOT, Source, circle, import_edges, import_graph, read
 
 VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles", "key_window", "credentials", "structuring"}
-VALUES |= {"inner_batch"}
+VALUES |= {"inner_batch", "kernel"}
 """Modules at the top that every room may use."""
 WAITING = {"watermark", "signals", "nursery", "durable_file"}
 """Modules at the top that only the shell may use."""
@@ -64,6 +64,7 @@ ARROWS["client"] |= {"sql92"}
 ARROWS["cli"] |= {"testing"}
 ARROWS["tls"] = {"host", "errors", "config"}
 ARROWS |= {room: ARROWS[room] | {"tls"} for room in ("replica", "controller", "route", "broker", "cli", "testing", "entry", "__init__")}
+ARROWS = {room: arrows | {"kernel"} for room, arrows in ARROWS.items()} | {"kernel": set()}
 SHELL_ROOMS = WAITING | {"remoting", "broker", "client", "sim", "verify", "cli", "real_host", "__init__", "__main__", "aio", "faces"}
 SHELL_ROOMS |= {"testing", "tls"}
 SHELL_MODULES = {
@@ -120,6 +121,7 @@ MACHINE_ALLOWED = {
     "real_host": MACHINE,
     "log_output.py": {"threading"},  # a blocked log must not block the loop
     "faces": {"os", "threading"},  # the thread of a synchronous client, and the process that owns it
+    "kernel.py": {"os"},  # the variable that switches it off
     "host.py": {"random"},  # for a type annotation
     "structuring.py": {"uuid"},  # for the type
     "tls": {"os"},  # OpenSSL reads certificates from the machine's own files

@@ -32,6 +32,7 @@ LONG = (
     "chaos/test_cluster_sim.py",
     "log/test_follower.py",
     "test_static.py",
+    "test_packaging.py",
     "levels/",
     "chaos/",
     "interop/",

@@ -95,8 +95,10 @@ def test_help_is_quick_because_it_loads_nothing() -> None:
 def test_version() -> None:
     from importlib.metadata import version
 
+    from trmq.kernel import describe
+
     done = trmq("--version")
-    assert (done.code, done.out.split()) == (0, ["trmq", version("trmq")])
+    assert (done.code, done.out) == (0, f"trmq {version('trmq')}, {describe()}\n")
 
 
 @pytest.mark.parametrize(

@@ -20,8 +20,8 @@ from trmq.record import decode_records
 
 SEND, PULL, BROKER_RUNTIME = 310, 11, 28
 START_SECONDS_MAX = 30
-CLEAN_ENV = {name: value for name, value in os.environ.items() if not name.startswith(("TRMQ_", "NAMESRV_ADDR"))}
-"""The environment without the variables that configure trmq."""
+CLEAN_ENV = {name: value for name, value in os.environ.items() if not re.match("TRMQ_(?!PURE_PYTHON$)|NAMESRV_ADDR", name)}
+"""The environment without the variables that configure trmq. A process under test runs on the same path as the tests, kernel or Python."""
 SMALL_STORE = {"mappedFileSizeCommitLog": 16 << 20, "mappedFileSizeConsumeQueue": 120_000, "maxHashSlotNum": 50_000, "maxIndexNum": 200_000}
 """Small files, because a broker preallocates 1 GiB each by default, and the machine may lack the space."""
 ANY_DISK = {"diskSpaceWarningLevelRatio": 100, "diskMaxUsedSpaceRatio": 100, "cleanFileForciblyEnable": "false"}

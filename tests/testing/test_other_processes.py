@@ -17,6 +17,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from process.server import CLEAN_ENV
 from source_tree import ROOT
 from testing.users import listens, round_trip
 from trmq.cli.testserver import end_of_process, topics_of
@@ -96,7 +97,7 @@ def environment(tmp_path: Path) -> dict[str, str]:
     (site / "trmq").write_text(f'#!/bin/sh\nexec "{sys.executable}" -m trmq "$@"\n')
     (site / "trmq").chmod(0o755)
     (tmp_path / "home").mkdir()
-    found = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "TRMQ_"))}
+    found = {name: value for name, value in CLEAN_ENV.items() if not name.startswith("PYTEST_")}
     paths = {"PYTHONPATH": f"{ROOT / 'src'}:{site}", "PATH": f"{site}:{os.environ['PATH']}"}
     return found | paths | {"TMPDIR": str(tmp_path / "home")}
 

@@ -8,7 +8,8 @@ Exit codes: 0 done, 1 failed, 2 wrong usage or configuration, 3 cannot connect,
 5 timeout (outcome unknown), 6 specification violated, 7 store damaged,
 130 interrupted.
 Environment: NAMESRV_ADDR (as Apache's tools read it), NO_COLOR,
-TRMQ_ACCESS_KEY and TRMQ_SECRET_KEY (the user that signs requests), and
+TRMQ_ACCESS_KEY and TRMQ_SECRET_KEY (the user that signs requests),
+TRMQ_PURE_PYTHON=1 (a broker does not use the compiled kernel), and
 TRMQ_<KEY> for any configuration key.
 """
 
@@ -101,7 +102,9 @@ NOUNS: dict[str, dict[str, str]] = {
 def version_text() -> str:
     from importlib.metadata import version
 
-    return f"trmq {version('trmq')}"
+    from trmq import kernel
+
+    return f"trmq {version('trmq')}, {kernel.describe()}"
 
 
 def unknown_command(word: str, noun: str | None = None) -> str:

@@ -14,6 +14,7 @@ from pathlib import Path
 import attrs
 import trio
 
+from trmq import kernel
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig, Loaded, load_broker, load_namesrv
 from trmq.errors import ConfigError
@@ -122,7 +123,7 @@ def _say_broker(config: BrokerConfig, port: int, folder: Path) -> None:
     print(
         f"The broker[{config.broker_name}, {address}] boot success. "
         f"serializeType=JSON and name server is {config.namesrv_addr}, store {folder}, "
-        f"role {config.broker_role}, id {config.broker_id}",
+        f"role {config.broker_role}, id {config.broker_id}, {kernel.describe()}",
         flush=True,
     )
     if sys.stdout.isatty():
