@@ -20,6 +20,7 @@ WAITING = (
     "cli/test_demo.py",
     "cli/test_dev.py",
     "cli/test_serve.py",
+    "cli/test_serve_groups.py",
     "cli/test_switch.py",
 )
 """Folders and files whose tests mostly wait."""

@@ -123,24 +123,35 @@ def standard_error() -> Write:
 
 
 class TextFormatter(logging.Formatter):
-    """`2026-12-17 08:35:09.123 WARNING trmq.replica: not following a master: ...`, in local time."""
+    """`2026-12-17 08:35:09.123 WARNING trmq.replica: not following a master: ...`, in local time.
+
+    A record with the attribute `group` has that name in brackets before its message.
+    """
 
     default_msec_format = "%s.%03d"
 
     def __init__(self) -> None:
         super().__init__("%(asctime)s %(levelname)-7s %(name)s: %(message)s")
 
+    def formatMessage(self, record: logging.LogRecord) -> str:
+        if group := getattr(record, "group", None):
+            record = copy(record)
+            record.message = f"[{group}] {record.message}"
+        return super().formatMessage(record)
+
 
 class JsonFormatter(logging.Formatter):
-    """One JSON object per line: time (ISO 8601 with offset), level, logger, message, and exception if there is one."""
+    """One JSON object per line: time (ISO 8601 with offset), level, logger, message, and group and exception if there is one."""
 
     def format(self, record: logging.LogRecord) -> str:
         import json  # imported late, to keep the start fast
 
         time = datetime.fromtimestamp(record.created).astimezone().isoformat(timespec="milliseconds")
         fields = {"time": time, "level": record.levelname, "logger": record.name, "message": record.getMessage()}
-        if record.exc_info:
-            fields["exception"] = self.formatException(record.exc_info)
+        if group := getattr(record, "group", None):
+            fields["group"] = group
+        if record.exc_info or record.exc_text:
+            fields["exception"] = self.formatException(record.exc_info) if record.exc_info else str(record.exc_text)
         return json.dumps(fields, ensure_ascii=False)
 
 

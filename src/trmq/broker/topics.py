@@ -94,6 +94,8 @@ class TopicTable:
         self._changed = changed
         self.on_entry: Callable[[str], None] | None = None
         """Called with each topic that was created, changed or deleted."""
+        self.on_first_send: Callable[[TopicConfig], None] | None = None
+        """Called with each topic that a send has created."""
         self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
         self.table: dict[str, TopicConfig] = {}
         self.mappings: dict[str, QueueMapping] = {}
@@ -135,6 +137,8 @@ class TopicTable:
         else:
             return None
         self.update(made)
+        if self.on_first_send is not None:
+            self.on_first_send(made)
         return made
 
     def create(self, topic: str, queue_count: int, perm: int = READ | WRITE, sys_flag: int = 0) -> TopicConfig:

@@ -66,6 +66,10 @@ def _dispatch(arguments: list[str]) -> object:
         print(version_text())
     elif command in SERVERS:
         options = parse_options(command, rest)
+        if command == "serve" and options.groups is not None:
+            from .serve_groups import serve_groups
+
+            return serve_groups(options)
         return getattr(import_module(VERBS[command][0]), command)(options)
     elif command in HELP and not _has_cli_extra():
         print(plain_help(), end="")

@@ -23,10 +23,14 @@ logger = logging.getLogger("trmq.cli")
 
 ORPHAN_GRACE_S = 30.0
 """The time allowed for an orderly stop after the parent process has gone. It is longer than the broker's own deadlines."""
+Input = Callable[[bytes], None] | None
 
 
-def run_until_signal(main: Callable[[trio.Event], Awaitable[None]], options: Namespace) -> int:
-    """Run `main(stop)` and return the exit code. SIGINT or SIGTERM sets `stop`. A further SIGINT ends the process at once."""
+def run_until_signal(main: Callable[[trio.Event], Awaitable[None]], options: Namespace, on_input: Input = None) -> int:
+    """Run `main(stop)` and return the exit code. SIGINT or SIGTERM sets `stop`. A further SIGINT ends the process at once.
+
+    With `--end-with stdin`, `on_input` gets what arrives there.
+    """
     received: list[int] = []
 
     async def run() -> None:
@@ -35,7 +39,7 @@ def run_until_signal(main: Callable[[trio.Event], Awaitable[None]], options: Nam
             nursery.start_soon(_watch_signals, stop, received)
             nursery.start_soon(collect_young)
             if options.end_with == "stdin":
-                nursery.start_soon(_watch_input, stop)
+                nursery.start_soon(_watch_input, stop, on_input)
             await main(stop)
             nursery.cancel_scope.cancel()
 
@@ -56,8 +60,8 @@ async def _watch_signals(stop: trio.Event, received: list[int]) -> None:
             stop.set()
 
 
-async def _watch_input(stop: trio.Event) -> None:
-    await end_of_input()
+async def _watch_input(stop: trio.Event, on_input: Input) -> None:
+    await end_of_input(on_input)
     logger.info("standard input was closed: stopping")
     stop.set()
     await trio.sleep(ORPHAN_GRACE_S)
@@ -71,15 +75,18 @@ def _exit_now(reason: str, code: int) -> NoReturn:
     os._exit(code)
 
 
-async def end_of_input() -> None:
-    """Wait until the other side closes standard input, which must be a pipe or a socket. Input is discarded."""
+async def end_of_input(on_input: Input = None) -> None:
+    """Wait until the other side closes standard input, which must be a pipe or a socket. Without `on_input`, input is discarded."""
     while True:
         try:
             await trio.lowlevel.wait_readable(0)
-            if not os.read(0, 4096):
-                return
+            data = os.read(0, 4096)
         except OSError as error:
             raise ConfigError(f"--end-with stdin: standard input is not a pipe ({error.strerror}): leave --end-with out") from None
+        if not data:
+            return
+        if on_input is not None:
+            on_input(data)
 
 
 def say_namesrv(address: tuple[str, int]) -> None:

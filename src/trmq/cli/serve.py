@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import sys
 from argparse import Namespace
+from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 
@@ -16,62 +17,33 @@ import trio
 
 from trmq import kernel
 from trmq.broker.service import Broker
-from trmq.config import BrokerConfig, Loaded, load_broker, load_namesrv
-from trmq.errors import ConfigError
-from trmq.host import Address
-from trmq.nursery import first_cause
+from trmq.config import BrokerConfig, Loaded, load_broker
 from trmq.real_host import RealHost, raise_file_limit
 from trmq.remoting import parse_address, server_budget
-from trmq.route import NameServer
 from trmq.tls import expect_name
 
-from .common import DEFAULT_STORE, folder_of, text_of
+from .common import text_of
 from .garbage import collect_old, expect_objects, settle_memory
-from .running import address_text, list_unneeded, run_until_signal, say_namesrv
+from .group_stores import refuse_to_hide_groups, store_of
+from .own_namesrv import own_name_server, start_name_server
+from .running import address_text, list_unneeded, run_until_signal
+from .server_options import WITH_NAMESRV
 
-DEFAULT_NAMESRV_PORT = 9876
 REGISTERED_S = 2.0
 """How long "boot success" waits for the first answer of a name server."""
 
 
 def serve(options: Namespace) -> int:
     loaded = load_broker(*text_of(options.config, "broker.conf"), environment=os.environ, flags=options.flags)
-    return run_until_signal(partial(_serve, loaded, own_name_server(loaded, options.namesrv_port)), options)
+    namesrv_port = own_name_server(loaded, options.namesrv_port)
+    if options.supervised:
+        from .siblings import Siblings
 
-
-def own_name_server(loaded: Loaded[BrokerConfig], port: int | None) -> int | None:
-    """The port of the name server in this process, or None to start none. Raises `ConfigError` for options that conflict."""
-    config = loaded.config
-    if config.namesrv_addr:
-        if port is not None:
-            raise ConfigError(
-                f"--namesrv-port starts a name server here, but {config.namesrv_addr} is named "
-                f"({loaded.origins['namesrvAddr']}): leave one of the two out"
-            )
-        return None
-    if config.elects:
-        raise ConfigError("clients find an elected master through name servers that all its brokers share: give --namesrv")
-    if config.broker_role != "SLAVE":
-        return DEFAULT_NAMESRV_PORT if port is None else port
-    if port is not None:
-        raise ConfigError(f"--namesrv-port {port}: a slave runs no name server, it needs its master's: give --namesrv instead")
-    if not config.ha_master_address:
-        raise ConfigError(
-            "a slave (brokerRole=SLAVE) has to find its master: give --namesrv with the name servers the master registers at, "
-            "or haMasterAddress=HOST:PORT of its replication port"
-        )
-    return None
-
-
-async def _run_name_server(server: NameServer, *, task_status: trio.TaskStatus[Address]) -> None:
-    """Run the name server. Its errors must name --namesrv-port, because listenPort is the broker's port."""
-    try:
-        await server.run(task_status=task_status)
-    except (ConfigError, BaseExceptionGroup) as error:
-        cause = first_cause(error) if isinstance(error, BaseExceptionGroup) else error
-        if isinstance(cause, ConfigError):
-            raise ConfigError(f"the name server cannot start: {str(cause).replace('listenPort', '--namesrv-port')}") from None
-        raise
+        siblings = Siblings()
+        return run_until_signal(partial(_serve, loaded, namesrv_port, options.supervised, siblings.serve), options, siblings.received)
+    refuse_to_hide_groups(loaded.config, 1)
+    list_unneeded(loaded.unneeded)
+    return run_until_signal(partial(_serve, loaded, namesrv_port, None, None), options)
 
 
 async def _end_with(stop: trio.Event, scope: trio.CancelScope) -> None:
@@ -79,27 +51,30 @@ async def _end_with(stop: trio.Event, scope: trio.CancelScope) -> None:
     scope.cancel()
 
 
-async def _serve(loaded: Loaded[BrokerConfig], namesrv_port: int | None, stop: trio.Event) -> None:
-    """Run the servers. The name server stops last, so that the broker can unregister."""
-    list_unneeded(loaded.unneeded)
+async def _serve(
+    loaded: Loaded[BrokerConfig],
+    namesrv_port: int | None,
+    supervised: str | None,
+    beside: Callable[[Broker], Awaitable[None]] | None,
+    stop: trio.Event,
+) -> None:
+    """Run the servers, and the task `beside`. The name server stops last, so that the broker can unregister."""
     raise_file_limit()
     expect_objects()
-    folder = folder_of(Path(loaded.config.store_path_root_dir or DEFAULT_STORE))
+    folder = store_of(loaded.config)
     config = attrs.evolve(loaded.config, store_path_root_dir=str(folder))
     budget = server_budget(RealHost(folder), connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
     async with trio.open_nursery() as outer:
         if namesrv_port is not None:
-            server = _name_server(config, folder, namesrv_port)
-            server.budget = budget
-            ip, port = await outer.start(_run_name_server, server)
-            say_namesrv((ip, port))
-            config = attrs.evolve(config, namesrv_addr=address_text({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(ip, ip), port))
+            config = attrs.evolve(config, namesrv_addr=await start_name_server(outer, config, folder, namesrv_port, budget))
         broker = Broker(RealHost(folder), config, loaded.origins)
         broker.budget = budget
-        if namesrv_port is not None:  # the certificate need not name loopback
+        if namesrv_port is not None or supervised == WITH_NAMESRV:  # the certificate need not name loopback
             expect_name(broker.host, parse_address(config.namesrv_addr), broker.config.broker_ip1)
         async with trio.open_nursery() as inner:
             inner.start_soon(_end_with, stop, inner.cancel_scope)
+            if beside is not None:
+                inner.start_soon(beside, broker)
             _, port = await inner.start(broker.run)
             with trio.move_on_after(REGISTERED_S):  # a first send needs the route
                 await broker.registration.answered.wait()
@@ -108,14 +83,6 @@ async def _serve(loaded: Loaded[BrokerConfig], namesrv_port: int | None, stop: t
             broker.rounds.began.clear()  # the first round has no garbage before it
             outer.start_soon(collect_old, broker.rounds.began, lambda: broker.is_slave)
         outer.cancel_scope.cancel()
-
-
-def _name_server(config: BrokerConfig, folder: Path, namesrv_port: int) -> NameServer:
-    """A name server with the address and the TLS keys of the broker."""
-    host = RealHost(folder / "namesrv")
-    bind = config.resolved(host.name, host.local_ip()).bind_address
-    ns_config = load_namesrv(flags={"listen_port": namesrv_port, "bind_address": bind})
-    return NameServer(host, attrs.evolve(ns_config.config, **config.tls_values), origins=ns_config.origins)
 
 
 def _say_broker(config: BrokerConfig, port: int, folder: Path) -> None:

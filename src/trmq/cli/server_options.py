@@ -5,7 +5,7 @@ An option that sets a configuration key names the key here. Nothing else has to 
 
 from __future__ import annotations
 
-from argparse import Action, ArgumentParser, Namespace, RawDescriptionHelpFormatter
+from argparse import SUPPRESS, Action, ArgumentParser, Namespace, RawDescriptionHelpFormatter
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn, get_args
@@ -40,6 +40,8 @@ def _words(*words: str) -> dict[str, str]:
 
 ROLE_WORDS = {role.lower(): role for role in ROLES}
 FLUSHES = {"async": "ASYNC_FLUSH", "sync": "SYNC_FLUSH"}
+WITH_NAMESRV, WITHOUT_NAMESRV = "with-namesrv", "without-namesrv"
+"""The values of the hidden option `--supervised`, which `trmq serve --groups` gives to its brokers: whether it runs their name server."""
 BIND = Option("--bind ADDRESS", "Address to listen on. Default: loopback only.", "bindAddress")
 COMMON = (
     Option("--end-with", "Stop when standard input closes, so that the server ends with its parent process.", choices=_words("stdin")),
@@ -52,6 +54,7 @@ SERVERS = {
         Option("--config -c FILE", "An Apache broker.conf, unchanged.", type=Path),
         Option("--namesrv -n ADDRESSES", "Name servers as host:port;host:port. Default: start one in this process.", "namesrvAddr"),
         Option("--store FOLDER", f"Folder of the store. Default: {DEFAULT_STORE}.", "storePathRootDir", Path),
+        Option("--groups N", "Run N broker groups, each in a process of its own, to use N cores. auto: one for each core."),
         Option("--role", "A slave finds its master through the name servers, or by haMasterAddress.", "brokerRole", choices=ROLE_WORDS),
         Option("--flush", "Answer a send before (async) or after (sync) it is on disk.", "flushDiskType", choices=FLUSHES),
         Option("--listen-port PORT", "Port for clients. Default: 10911; 0 takes a free one.", "listenPort", int),
@@ -102,6 +105,7 @@ EXAMPLES = {
 """,
     "serve": """examples:
   trmq serve --store ./data
+  trmq serve --store ./data --groups auto
   trmq serve -c broker.conf -n 10.0.0.5:9876
   trmq serve --role sync_master --broker-name a -n "10.0.0.5:9876;10.0.0.6:9876"
   trmq serve --role slave --broker-name a --broker-id 1 -n "10.0.0.5:9876;10.0.0.6:9876"
@@ -148,6 +152,8 @@ class _Parser(ArgumentParser):
             action.help = f"{option.help} ({option.key})" if option.key else option.help
             action.metavar = None if option.choices else option.usage.split()[-1]
         self.add_argument("--set", action="append", metavar="KEY=VALUE", help="Any other configuration key; may be repeated.")
+        if command == "serve":
+            self.add_argument("--supervised", choices=(WITH_NAMESRV, WITHOUT_NAMESRV), help=SUPPRESS)
 
     def format_help(self) -> str:
         return super().format_help().replace("usage:", "Usage:", 1)  # as in the help of the other commands

@@ -1,8 +1,8 @@
 """Starts the processes of a local cluster, restarts them when they die, and stops them in order.
 
-A node reports on standard output that it is up. Its standard error goes to `FOLDER/NODE/log`. Its standard input is a pipe from this
-process. If this process dies, even by `kill -9`, the pipe closes and the node stops (`--end-with stdin`). Each node has its own session,
-so Ctrl-C reaches only this process.
+A node reports on standard output that it is up. Its output goes to `FOLDER/NODE/log`, or to a `Listener`. Its standard input is a pipe
+from this process. If this process dies, even by `kill -9`, the pipe closes and the node stops (`--end-with stdin`). Each node has its own
+session, so Ctrl-C reaches only this process.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ import signal
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, Protocol
 
 import attrs
 import trio
@@ -35,6 +35,7 @@ STOP_GRACE_S = 15.0
 PORT_TRIES_MAX = 1000
 LOCK = "dev.lock"
 TAIL_BYTES = 4096
+BOOTED = " boot success"
 
 
 @attrs.define
@@ -49,6 +50,13 @@ class NodeProcess:
     starts: int = 0
     came_up: bool = False
     wanted: Signal = attrs.field(factory=Signal)
+    unsent: bytearray = attrs.field(factory=bytearray)
+    """Lines for its standard input. They wait while the node is not up."""
+    told: Signal = attrs.field(factory=Signal)
+
+    def tell(self, line: str) -> None:
+        self.unsent += f"{line}\n".encode()
+        self.told.set()
 
     @property
     def settled(self) -> bool:
@@ -59,16 +67,32 @@ class NodeProcess:
         return self.process.pid if self.process is not None and self.state in ("starting", "up") else None
 
 
+class Listener(Protocol):
+    """Gets the lines of the nodes' standard output and standard error, in place of their log files."""
+
+    def output(self, member: NodeProcess, line: str) -> None: ...
+
+    def error(self, member: NodeProcess, line: str) -> None: ...
+
+
 class Supervisor:
     """Use `async with supervisor.open()`, then `start`. Leaving the block stops all processes. Each change of state calls `on_change`.
 
     The task that supervises a node is shielded. It ends only after `stop`, when its process has ended.
     """
 
-    def __init__(self, nodes: Sequence[NodePlan], folder: Path, restart: bool, on_change: Callable[[NodeProcess], None]) -> None:
+    def __init__(
+        self,
+        nodes: Sequence[NodePlan],
+        folder: Path,
+        restart: bool,
+        on_change: Callable[[NodeProcess], None],
+        listener: Listener | None = None,
+    ) -> None:
         self.members = {node.name: NodeProcess(node, folder / node.name / "log") for node in nodes}
         self._restart = restart
         self._on_change = on_change
+        self._listener = listener
         self._stopping = False
         self._nursery: trio.Nursery
         self._kill_now = trio.Event()
@@ -94,10 +118,14 @@ class Supervisor:
     async def start(self) -> None:
         """Start the nodes, rank by rank. Returns when each one is up or has died."""
         for rank in sorted({member.node.rank for member in self.members.values()}):
-            mine = [member for member in self.members.values() if member.node.rank == rank]
-            for member in mine:
-                self._nursery.start_soon(self._supervise, member)
-            await self.until(partial(all_settled, mine))
+            await self.until(partial(all_settled, self.begin(rank)))
+
+    def begin(self, rank: int) -> list[NodeProcess]:
+        """Start the nodes of one rank, and return them at once."""
+        mine = [member for member in self.members.values() if member.node.rank == rank]
+        for member in mine:
+            self._nursery.start_soon(self._supervise, member)
+        return mine
 
     async def kill(self, name: str) -> None:
         """Send SIGKILL and wait until the process has ended."""
@@ -148,8 +176,8 @@ class Supervisor:
         member.came_up = False
         if not self._stopping:
             member.wanted.clear()
-        command = [sys.executable, "-m", "trmq", *member.node.arguments]
-        with open_log(member.log) as log:
+        command = [*own_command(), *member.node.arguments]
+        with open_log(member.log) if self._listener is None else nullcontext(subprocess.PIPE) as log:
             process = await trio.lowlevel.open_process(
                 command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, start_new_session=True
             )
@@ -158,25 +186,39 @@ class Supervisor:
             process.terminate()
         member.starts += 1
         self._change(member, "starting")
-        assert process.stdout is not None
-        await self._read_output(member, process.stdout)
-        await process.wait()
-        await process.stdout.aclose()
         assert process.stdin is not None
+        async with trio.open_nursery() as feeding:
+            feeding.start_soon(self._feed, member, process.stdin)
+            async with trio.open_nursery() as reading:
+                reading.start_soon(read_lines, process.stdout, partial(self._heard, member))
+                if self._listener is not None:
+                    reading.start_soon(read_lines, process.stderr, partial(self._listener.error, member))
+            await process.wait()
+            feeding.cancel_scope.cancel()
         await process.stdin.aclose()
-        member.ended = how_it_ended(process.returncode or 0, tail(member.log))
+        member.ended = how_it_ended(process.returncode or 0, tail(member.log) if self._listener is None else "")
         self._change(member, "stopped" if self._stopping else "down")
 
-    async def _read_output(self, member: NodeProcess, output: trio.abc.ReceiveStream) -> None:
-        """Copy the node's output to its log, and watch for "boot success"."""
-        received = b""
-        while data := await output.receive_some():
+    def _heard(self, member: NodeProcess, line: str) -> None:
+        """Pass a line of the node's output on, and watch for "boot success"."""
+        if self._listener is not None:
+            self._listener.output(member, line)
+        else:
             with open_log(member.log) as log:
-                log.write(data)
-            received += data
-            if b" boot success" in received and received.endswith(b"\n") and not member.came_up:
-                member.came_up = True
-                self._change(member, "up")
+                log.write(f"{line}\n".encode())
+        if BOOTED in line and not member.came_up:
+            member.came_up = True
+            self._change(member, "up")
+
+    async def _feed(self, member: NodeProcess, pipe: trio.abc.SendStream) -> None:
+        """Write what the node was told. If it dies meanwhile, its next process gets these lines again."""
+        await self.until(lambda: member.came_up)
+        with suppress(trio.BrokenResourceError):
+            while True:
+                if lines := bytes(member.unsent):
+                    await pipe.send_all(lines)
+                    del member.unsent[: len(lines)]
+                await member.told.wait()
 
     async def _end(self, member: NodeProcess) -> None:
         process = member.process
@@ -194,6 +236,24 @@ class Supervisor:
         member.state = state
         self._changed.notify_all()
         self._on_change(member)
+
+
+def own_command() -> list[str]:
+    """The command `trmq`. Files in the working folder must not replace modules (-P), unless trmq itself comes from there."""
+    return [sys.executable, *([] if Path(__file__).parents[2] == Path.cwd() else ["-P"]), "-m", "trmq"]
+
+
+async def read_lines(pipe: trio.abc.ReceiveStream | None, take: Callable[[str], None]) -> None:
+    """Call `take` with each line until the pipe ends, and close it."""
+    assert pipe is not None
+    rest = b""
+    async with pipe:
+        while data := await pipe.receive_some():
+            *lines, rest = (rest + data).split(b"\n")
+            for line in lines:
+                take(line.decode(errors="replace"))
+    if rest:
+        take(rest.decode(errors="replace"))
 
 
 def all_settled(members: Sequence[NodeProcess]) -> bool:

@@ -3,6 +3,7 @@
 A feature that a platform lacks (directory sync and POSIX locks on Windows) is left out there.
 """
 
+from .cores import usable_cores
 from .disk import RealDisk
 from .environment import environment_credentials
 from .file import RealFile
@@ -11,4 +12,14 @@ from .machine import RealHost, SteadyClock
 from .stream import RealStream
 from .threads import NO_THREAD
 
-__all__ = ["NO_THREAD", "RealDisk", "RealFile", "RealHost", "RealStream", "SteadyClock", "environment_credentials", "raise_file_limit"]
+__all__ = [
+    "NO_THREAD",
+    "RealDisk",
+    "RealFile",
+    "RealHost",
+    "RealStream",
+    "SteadyClock",
+    "environment_credentials",
+    "raise_file_limit",
+    "usable_cores",
+]

@@ -1,0 +1,44 @@
+"""The stores of `trmq serve --groups`. Group 1 has the store of a plain `trmq serve`, and group N has `groups/N` inside it."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from trmq.config import BrokerConfig
+from trmq.errors import ConfigError
+
+from .common import DEFAULT_STORE, folder_of
+
+GROUPS = "groups"
+
+
+def store_of(config: BrokerConfig, number: int = 1) -> Path:
+    folder = folder_of(Path(config.store_path_root_dir or DEFAULT_STORE))
+    return folder if number == 1 else folder / GROUPS / str(number)
+
+
+def stored_groups(config: BrokerConfig) -> list[int]:
+    """The numbers of the further groups that have a store."""
+    return [int(name) for name in _names(store_of(config) / GROUPS) if name.isdecimal()]
+
+
+def refuse_to_hide_groups(config: BrokerConfig, count: int) -> None:
+    """Raises `ConfigError` if a group beyond the first `count` has messages."""
+    beyond = [number for number in stored_groups(config) if number > count]
+    if last := max((number for number in beyond if _names(store_of(config, number) / config.commit_log_folder)), default=0):
+        raise ConfigError(
+            f"{store_of(config)} has messages of {last} broker groups, and consumers would miss those that do not run: "
+            f"give --groups {last}, or move {store_of(config, last)} away if its messages are no longer needed"
+        )
+
+
+def _names(folder: Path) -> list[str]:
+    try:
+        return os.listdir(folder)
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+    except OSError as error:
+        if os.path.lexists(folder):
+            raise ConfigError(f"{folder} cannot be read ({error.strerror}): run as the broker's user") from None
+        return []  # the store itself cannot be entered, which the broker reports

@@ -1,0 +1,72 @@
+"""The name server that `trmq serve` runs in its own process, unless the user names one."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import attrs
+import trio
+
+from trmq.config import BrokerConfig, Loaded, load_namesrv
+from trmq.errors import ConfigError
+from trmq.host import Address
+from trmq.nursery import first_cause
+from trmq.real_host import RealHost
+from trmq.remoting import Budget, Connection
+from trmq.route import NameServer
+
+from .running import address_text, say_namesrv
+
+DEFAULT_NAMESRV_PORT = 9876
+
+
+def own_name_server(loaded: Loaded[BrokerConfig], port: int | None) -> int | None:
+    """The port of the name server in this process, or None to start none. Raises `ConfigError` for options that conflict."""
+    config = loaded.config
+    if config.namesrv_addr:
+        if port is not None:
+            raise ConfigError(
+                f"--namesrv-port starts a name server here, but {config.namesrv_addr} is named "
+                f"({loaded.origins['namesrvAddr']}): leave one of the two out"
+            )
+        return None
+    if config.elects:
+        raise ConfigError("clients find an elected master through name servers that all its brokers share: give --namesrv")
+    if config.broker_role != "SLAVE":
+        return DEFAULT_NAMESRV_PORT if port is None else port
+    if port is not None:
+        raise ConfigError(f"--namesrv-port {port}: a slave runs no name server, it needs its master's: give --namesrv instead")
+    if not config.ha_master_address:
+        raise ConfigError(
+            "a slave (brokerRole=SLAVE) has to find its master: give --namesrv with the name servers the master registers at, "
+            "or haMasterAddress=HOST:PORT of its replication port"
+        )
+    return None
+
+
+async def start_name_server(nursery: trio.Nursery, config: BrokerConfig, folder: Path, port: int, budget: Budget[Connection]) -> str:
+    """Start it and print its boot line. Returns its address for brokers on this machine."""
+    server = _name_server(config, folder, port)
+    server.budget = budget
+    ip, port = await nursery.start(_run_name_server, server)
+    say_namesrv((ip, port))
+    return address_text({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(ip, ip), port)
+
+
+async def _run_name_server(server: NameServer, *, task_status: trio.TaskStatus[Address]) -> None:
+    """Run the name server. Its errors must name --namesrv-port, because listenPort is the broker's port."""
+    try:
+        await server.run(task_status=task_status)
+    except (ConfigError, BaseExceptionGroup) as error:
+        cause = first_cause(error) if isinstance(error, BaseExceptionGroup) else error
+        if isinstance(cause, ConfigError):
+            raise ConfigError(f"the name server cannot start: {str(cause).replace('listenPort', '--namesrv-port')}") from None
+        raise
+
+
+def _name_server(config: BrokerConfig, folder: Path, namesrv_port: int) -> NameServer:
+    """A name server with the address and the TLS keys of the broker."""
+    host = RealHost(folder / "namesrv")
+    bind = config.resolved(host.name, host.local_ip()).bind_address
+    ns_config = load_namesrv(flags={"listen_port": namesrv_port, "bind_address": bind})
+    return NameServer(host, attrs.evolve(ns_config.config, **config.tls_values), origins=ns_config.origins)
