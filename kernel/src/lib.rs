@@ -4,5 +4,8 @@
 //! frame or record, and also words every error.
 
 pub mod bytes;
+pub mod properties;
 #[cfg(feature = "python")]
 mod python;
+pub mod select;
+pub mod sql;

@@ -6,6 +6,7 @@ Source: `FilterAPI`, `MessageFilter`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from typing import Any
 
 import attrs
 
@@ -36,3 +37,5 @@ class Filter:
     """Decides for each of some whole records, as a filter on properties (SQL92) must."""
     cost: int = 10
     """The work of `accepts` for each KiB of a record, in about half microseconds. A pull ends early when it has worked enough."""
+    program: Callable[[], Any] | None = None
+    """Returns the kernel's `Program` that decides as `accepts` does. Only a filter without `codes` may have one."""

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from features.registry import mutant
+from trmq import kernel
 from trmq.broker import sql_filter, subscription
 from trmq.errors import RemoteProtocolError
 from trmq.log import Pull
@@ -18,7 +19,8 @@ from trmq.sql92 import terms
 
 
 def without_caches(patch: pytest.MonkeyPatch) -> None:
-    """Compiled filters outlive a test."""
+    """Compiled filters outlive a test. The kernel is off, because these bugs are in the Python code."""
+    patch.setattr(kernel, "compiled", False)
     for name in "_short", "_long":
         patch.setattr(sql_filter, name, lru_cache(sql_filter._compile))
     patch.setattr(subscription, "_remembered", subscription._read)

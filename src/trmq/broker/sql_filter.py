@@ -5,22 +5,22 @@ Source: ref:features#4; `ExpressionMessageFilter`. Apache's Bloom filter only sa
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from functools import lru_cache
-from operator import not_, or_
+from collections.abc import Iterable, Iterator, Sequence
+from functools import cache, lru_cache
+from itertools import repeat
+from operator import is_, not_, or_
 
+from trmq import kernel
 from trmq.errors import RemoteProtocolError
 from trmq.message import decode_properties
 from trmq.message_filter import SQL92, Filter
 from trmq.record import properties_of
-from trmq.sql92 import BadSelector, Selector, read_selector
+from trmq.sql92 import BadSelector, read_selector
 from trmq.wire.codes import ResponseCode
 
 SHORT_CHARS_MAX = 200
 SEARCHED_NAMES_MAX = 8
 """Up to this many properties are searched one by one. That is faster than decoding all."""
-VERDICTS_MAX, VERDICT_BYTES_MAX = 32, 128
-"""How many results a filter keeps, and how long the values of one may be."""
 RECORD_COST = 8
 """The work to read a record, in operators."""
 
@@ -38,46 +38,39 @@ def switched_off(kind: str) -> RemoteProtocolError:
     return RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
 
 
-class _Verdicts(dict[tuple[bytes, ...], bool]):
-    """Whether the selector is true for these values of its names. An empty value is a missing one.
-
-    Filters mostly ask for properties with few values, such as a region. So some results are kept."""
-
-    def __init__(self, selector: Selector) -> None:
-        self._value, self._names = selector.value, selector.names
-
-    def __missing__(self, row: tuple[bytes, ...]) -> bool:
-        verdict = self._value({name: one.decode("utf-8", "replace") for name, one in zip(self._names, row, strict=True) if one}) is True
-        if len(self) < VERDICTS_MAX and sum(map(len, row)) <= VERDICT_BYTES_MAX:
-            self[row] = verdict
-        return verdict
-
-
 def _compile(expression: str) -> Filter:
     try:
-        value, names, cost = selector = read_selector(expression)
+        selector = read_selector(expression)
     except BadSelector as error:
         raise RemoteProtocolError(f"the SQL92 filter is refused {error}", ResponseCode.SUBSCRIPTION_PARSE_FAILED) from None
-    marks, known = [f"\x02{name}\x01".encode() for name in names], _Verdicts(selector)
+    value, names = selector.value, selector.names
+    marks = {name: f"\x02{name}\x01".encode() for name in names}
+    program = cache(lambda: kernel.native.Program(selector.steps))
 
-    def searched(texts: list[bytes]) -> Iterable[bool]:
-        if len(known) == VERDICTS_MAX:
-            known.clear()
-        columns = [[text.rpartition(mark)[2].partition(b"\x02")[0] for text in texts] for mark in marks]
-        return map(known.__getitem__, zip(*columns, strict=True) if columns else [()] * len(texts))
-
-    def decoded(texts: list[bytes]) -> Iterable[bool]:
-        return (value(decode_properties(text)) is True for text in texts)
-
-    decide = searched if len(names) <= SEARCHED_NAMES_MAX else decoded
+    def in_python(records: Sequence[memoryview]) -> Iterator[bool]:
+        texts = properties_of(records)
+        rows = _searched(texts, marks) if len(names) <= SEARCHED_NAMES_MAX else map(decode_properties, texts)
+        verdicts = map(is_, map(value, rows), repeat(True))
+        return verdicts if all(texts) else map(or_, map(not_, texts), verdicts)  # a damaged record passes, so that the consumer reports it
 
     def accepts(records: Sequence[memoryview]) -> Iterable[bool]:
-        texts = properties_of(records)
-        if all(texts):
-            return decide(texts)
-        return map(or_, map(not_, texts), decide(texts))  # a damaged record passes, so that the consumer reports it
+        if not kernel.compiled:
+            return in_python(records)
+        verdicts = list(map(program().accepts, map(bytes, records)))
+        left = in_python([record for record, verdict in zip(records, verdicts, strict=True) if verdict is None])
+        return (next(left) if verdict is None else verdict for verdict in verdicts)
 
-    return Filter(accepts=accepts, cost=RECORD_COST + cost + len(names) * 2 * (len(names) > SEARCHED_NAMES_MAX))
+    return Filter(accepts=accepts, cost=RECORD_COST + selector.cost + len(names) * 2 * (len(names) > SEARCHED_NAMES_MAX), program=program)
+
+
+def _searched(texts: list[bytes], marks: dict[str, bytes]) -> list[dict[str, str]]:
+    """Only the named properties of each text. An empty value is a missing one."""
+    rows: list[dict[str, str]] = [{} for _ in texts]
+    for name, mark in marks.items():
+        for row, text in zip(rows, texts, strict=True):
+            if value := text.rpartition(mark)[2].partition(b"\x02")[0]:
+                row[name] = value.decode("utf-8", "replace")
+    return rows
 
 
 _short = lru_cache(maxsize=1024)(_compile)

@@ -17,8 +17,9 @@ from functools import cache
 from itertools import accumulate, compress
 from math import ceil
 
+from trmq import kernel
 from trmq.errors import CorruptRecord, Unreadable
-from trmq.host import Buffer, NotInMemory
+from trmq.host import NotInMemory
 from trmq.log.checksums import check_at, record_check
 from trmq.log.commit_log import CommitLog
 from trmq.log.config import StoreConfig
@@ -50,6 +51,12 @@ ALL_AT_ONCE = 64
 """Units that are decoded with one call."""
 TAGS_AT = 12
 """Where the tags code begins in a unit."""
+NO_LIMIT = 1 << 62
+
+Room = tuple[int, int, bool]
+"""The messages and bytes that a pull still takes, and whether it is empty."""
+Part = tuple[list[memoryview], int, int | None, int, int]
+"""The selected records, their bytes, and the number of units after which the pull is full, if it is. Then the units and KiB read."""
 
 
 @cache
@@ -58,19 +65,18 @@ def _offsets_and_sizes(count: int) -> struct.Struct:
     return struct.Struct(">" + "qi8x" * count)
 
 
-def _candidates(
-    units: Buffer, first: int, end: int, min_phy: int, tags: frozenset[int] | None
-) -> tuple[Sequence[int], Sequence[int], Sequence[int], int]:
-    """Numbers, log offsets and sizes of the units from `first` to `end` that have one of `tags` and are not expired. The last value is
-    `end`, or the number of a lost unit before it."""
-    places = _offsets_and_sizes(end - first).unpack_from(units, first * UNIT_SIZE)
+def _candidates(units: bytes, min_phy: int, tags: frozenset[int] | None) -> tuple[Sequence[int], Sequence[int], Sequence[int], int]:
+    """Numbers, log offsets and sizes of the units that have one of `tags` and are not expired. The last value is the number of all units,
+    or of those before a lost one."""
+    end = len(units) // UNIT_SIZE
+    places = _offsets_and_sizes(end).unpack(units)
     starts, sizes = places[::2], places[1::2]
     if tags is None and min(starts) >= min_phy and all(sizes):
-        return range(first, end), starts, sizes, end
-    end = end if all(sizes) else first + sizes.index(0)
-    part = enumerate(UNIT.iter_unpack(units[first * UNIT_SIZE : end * UNIT_SIZE]))
+        return range(end), starts, sizes, end
+    end = end if all(sizes) else sizes.index(0)
+    part = enumerate(UNIT.iter_unpack(units[: end * UNIT_SIZE]))
     kept = [at for at, (phy, _, code) in part if phy >= min_phy and (tags is None or code in tags)]
-    return [first + at for at in kept], [starts[at] for at in kept], [sizes[at] for at in kept], end
+    return kept, [starts[at] for at in kept], [sizes[at] for at in kept], end
 
 
 class StoreReader:
@@ -119,21 +125,34 @@ class StoreReader:
             units = index.units(offset, max(FILTER_SCAN_BYTES_MAX // UNIT_SIZE, max_messages))
         if not units:
             return Pull(PullStatus.OFFSET_FOUND_NULL, offset, low, high, [], 0, 0, -1)
-        if INNER_MARK in bytes(units)[TAGS_AT::UNIT_SIZE]:
-            return self.unpacker.pull(index, bytes(units), offset, max_messages, max_bytes, wanted, unpacks)
+        units = bytes(units)
+        if INNER_MARK in units[TAGS_AT::UNIT_SIZE]:
+            return self.unpacker.pull(index, units, offset, max_messages, max_bytes, wanted, unpacks)
         if wanted is not None and wanted.accepts is not None:
             return self._sift(index, units, offset, max_messages, max_bytes, wanted)
+        if kernel.compiled and (found := self._gather_in_kernel(index, units, offset, max_messages, max_bytes, wanted)) is not None:
+            return found
         return self._gather(index, units, offset, max_messages, max_bytes, wanted)
 
-    def _gather(
-        self,
-        index: QueueIndex,
-        units: bytes | bytearray | memoryview,
-        offset: int,
-        max_messages: int,
-        max_bytes: int,
-        wanted: Filter | None,
-    ) -> Pull:
+    def _gather_in_kernel(
+        self, index: QueueIndex, units: bytes, offset: int, max_messages: int, max_bytes: int, wanted: Filter | None
+    ) -> Pull | None:
+        """`_gather`, or None if a unit or the log is not as usual."""
+        log = self.log
+        walk = kernel.native.walk_units(units, log.min_phy, None if wanted is None else wanted.codes, max_messages, max_bytes, NO_LIMIT)
+        if walk is None:
+            return None
+        starts, sizes, count, passed, _ = walk
+        total = sum(sizes)
+        try:
+            slices = log.blocks.records(starts, sizes, total, log.max_phy) if count else []
+        except (Unreadable, CorruptRecord):  # the error must name the record, not its run
+            return None
+        status = PullStatus.FOUND if count else PullStatus.NO_MATCHED_MESSAGE
+        last_phy = UNIT.unpack_from(units, (passed - 1) * UNIT_SIZE)[0]
+        return Pull(status, offset + passed, index.min_offset, index.max_offset, slices, total, count, last_phy)
+
+    def _gather(self, index: QueueIndex, units: bytes, offset: int, max_messages: int, max_bytes: int, wanted: Filter | None) -> Pull:
         """Collect the records of `units` (which start at queue offset `offset`) by the rules of `pull`."""
         count, low, high = len(units) // UNIT_SIZE, index.min_offset, index.max_offset
         if wanted is None and count <= ALL_AT_ONCE:
@@ -169,51 +188,80 @@ class StoreReader:
         slices = self.log.blocks.records(starts, sizes, total, self.log.max_phy)
         return Pull(PullStatus.FOUND, offset, low, high, slices, total, len(starts), last_phy)
 
-    def _sift(self, index: QueueIndex, units: Buffer, offset: int, max_messages: int, max_bytes: int, wanted: Filter) -> Pull:
+    def _sift(self, index: QueueIndex, units: bytes, offset: int, max_messages: int, max_bytes: int, wanted: Filter) -> Pull:
         """`_gather` for a filter that reads the records. It gets them in parts, and the last part may have more than the pull needs.
 
         A part costs as much as 15 of its records. So its size follows from the share that the filter has selected before."""
-        log, accepts = self.log, wanted.accepts
-        assert accepts is not None
         found: list[memoryview] = []
         total, cost, done, count = 0, 0, 0, len(units) // UNIT_SIZE
-        spacing = self.spacings.get(accepts, 1.0)
+        spacing = self.spacings.get(wanted.accepts, 1.0)
         while done < count and cost < FILTER_COST_MAX:
-            end = min(count, done + min(ceil(max(max_messages - len(found), 1) * spacing), PART_UNITS))
-            numbers, starts, sizes, end = _candidates(units, done, end, log.min_phy, wanted.codes)
-            if end == done:
+            end = done + min(ceil(max(max_messages - len(found), 1) * spacing), PART_UNITS)
+            its = units[done * UNIT_SIZE : end * UNIT_SIZE]
+            if not UNIT.unpack_from(its)[1]:
                 raise LostUnit(index.folder, offset + done)
-            if numbers:
-                spent = list(accumulate([1 + (size >> 10) for size in sizes]))
-                if (most := bisect_left(spent, min(PART_KIB, (FILTER_COST_MAX - cost) / wanted.cost)) + 1) < len(numbers):
-                    end, starts, sizes = numbers[most - 1] + 1, starts[:most], sizes[:most]
-                try:
-                    records = log.blocks.records(starts, sizes, sum(sizes), log.max_phy, merged=False)
-                except (NotInMemory, Unreadable, CorruptRecord):  # wait or fail for no more records than a pull without a filter does
-                    if done:
-                        break
-                    if spacing == 1:
-                        raise
-                    spacing = 1
-                    continue
-                cost += wanted.cost * spent[len(records) - 1]
-                for at in compress(range(len(records)), accepts(records)):
-                    if total + sizes[at] > max_bytes and found:
-                        end = count = numbers[at]
-                        break
-                    found.append(records[at])
-                    total += sizes[at]
-                    if len(found) >= max_messages:
-                        end = count = numbers[at] + 1
-                        break
-            done = end
+            kib_max = min(PART_KIB, ceil((FILTER_COST_MAX - cost) / wanted.cost))
+            room = max_messages - len(found), max_bytes - total, not found
+            try:
+                part = self._part_in_kernel(its, kib_max, room, wanted) if kernel.compiled else None
+                records, size, full_at, passed, kib = part or self._part(its, kib_max, room, wanted)
+            except (NotInMemory, Unreadable, CorruptRecord):  # wait or fail for no more records than a pull without a filter does
+                if done:
+                    break
+                if spacing == 1:
+                    raise
+                spacing = 1
+                continue
+            found += records
+            total, cost = total + size, cost + wanted.cost * kib
+            if full_at is None:
+                done += passed
+            else:
+                done = count = done + full_at
             spacing = done / len(found) if found else done + 1
         if len(self.spacings) == SPACINGS_MAX:
             self.spacings.clear()
-        self.spacings[accepts] = spacing
+        self.spacings[wanted.accepts] = spacing
         status = PullStatus.FOUND if found else PullStatus.NO_MATCHED_MESSAGE
         last_phy = UNIT.unpack_from(units, (done - 1) * UNIT_SIZE)[0]
         return Pull(status, offset + done, index.min_offset, index.max_offset, found, total, len(found), last_phy, cost / FILTER_COST_MAX)
+
+    def _part(self, units: bytes, kib_max: int, room: Room, wanted: Filter) -> Part:
+        """Read the records of `units`, until they have `kib_max` begun KiB or a unit is lost, and select among them."""
+        log, (messages, bytes_max, is_empty) = self.log, room
+        assert wanted.accepts is not None
+        numbers, starts, sizes, passed = _candidates(units, log.min_phy, wanted.codes)
+        if not numbers:
+            return [], 0, None, passed, 0
+        spent = list(accumulate([1 + (size >> 10) for size in sizes]))
+        if (most := bisect_left(spent, kib_max) + 1) < len(numbers):
+            passed, starts, sizes = numbers[most - 1] + 1, starts[:most], sizes[:most]
+        records = log.blocks.records(starts, sizes, sum(sizes), log.max_phy, merged=False)
+        found: list[memoryview] = []
+        total, full_at = 0, None
+        for at in compress(range(len(records)), wanted.accepts(records)):
+            if total + sizes[at] > bytes_max and (found or not is_empty):
+                full_at = numbers[at]
+                break
+            found.append(records[at])
+            total += sizes[at]
+            if len(found) >= messages:
+                full_at = numbers[at] + 1
+                break
+        return found, total, full_at, passed, spent[len(records) - 1]
+
+    def _part_in_kernel(self, units: bytes, kib_max: int, room: Room, wanted: Filter) -> Part | None:
+        """`_part`, or None if a unit, the log or a record is not as usual."""
+        log = self.log
+        if wanted.program is None or (walk := kernel.native.walk_units(units, log.min_phy, None, NO_LIMIT, NO_LIMIT, kib_max)) is None:
+            return None
+        starts, sizes, _, passed, kib = walk
+        try:
+            records = b"".join(log.blocks.records(starts, sizes, sum(sizes), log.max_phy))
+        except (Unreadable, CorruptRecord):  # the error must name the record, not its run
+            return None
+        sifted = kernel.native.sift_records(wanted.program(), units[: passed * UNIT_SIZE], records, room)
+        return None if sifted is None else (*sifted, passed, kib)
 
     # --- by physical offset
 

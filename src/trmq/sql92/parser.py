@@ -36,6 +36,8 @@ class Selector(NamedTuple):
     """The properties that `value` reads."""
     cost: int
     """The work for one message, in operators."""
+    steps: tuple[terms.Step, ...]
+    """The same as `value`, for the kernel."""
 
 
 def read_selector(text: str) -> Selector:
@@ -48,7 +50,8 @@ def read_selector(text: str) -> Selector:
     if parser.next.kind != END:
         hint = "there is no LIKE; use CONTAINS, STARTSWITH or ENDSWITH" if parser.next.text.upper() == "LIKE" else "expected AND or OR"
         raise BadSelector(parser.next.at, f"{parser.next} follows a complete expression; {hint}")
-    return Selector(_as_condition(term, first).value, frozenset(parser.names), parser.operators + parser.searched_chars)
+    term = _as_condition(term, first)
+    return Selector(term.value, frozenset(parser.names), parser.operators + parser.searched_chars, term.steps)
 
 
 class _Parser:

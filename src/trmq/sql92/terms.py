@@ -1,16 +1,21 @@
-"""The meaning of each operator. A term is a function of the properties; its result has a type that is known before, or is None."""
+"""The meaning of each operator. A term is a function of the properties; its result has a type that is known before, or is None.
+
+A term also has its steps for the kernel (`kernel/src/sql.rs`), which must compute the same.
+"""
 
 from __future__ import annotations
 
 import math
 import operator
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import NoneType
 from typing import Any, NamedTuple
 
 Properties = Mapping[str, str]
 Value = Callable[[Properties], Any]
+Step = tuple[str, object]
+"""An operator with its encoded texts, or "constant" with a number or a truth value."""
 
 NUMBER_CHARS_MAX = 400
 """A longer text is no number. The largest double has 309 digits."""
@@ -29,22 +34,34 @@ class Term(NamedTuple):
     kind: type
     """str, int, float, bool, or NoneType for a term that is always None."""
     value: Value
+    steps: tuple[Step, ...]
+    """In postfix order."""
     depth: int = 0
     is_literal: bool = False
     name: str | None = None
     """Set if the term is just a property."""
 
 
+def _step(operator: str, texts: Iterable[str] = ()) -> Step:
+    """A lone surrogate becomes bytes that valid UTF-8 never contains. So it matches nothing, as in Python."""
+    return operator, [text.encode("utf-8", "surrogatepass") for text in texts]
+
+
 def literal(value: object) -> Term:
-    return Term(bool if value is None else type(value), lambda _: value, is_literal=True)
+    step = _step("literal", [value]) if isinstance(value, str) else ("constant", value)
+    return Term(bool if value is None else type(value), lambda _: value, (step,), is_literal=True)
 
 
 def named(name: str) -> Term:
-    return Term(str, lambda properties: properties.get(name), name=name)
+    return Term(str, lambda properties: properties.get(name), (_step("property", [name]),), name=name)
 
 
-def _condition(value: Value, *parts: Term) -> Term:
-    return Term(bool, value, 1 + max(part.depth for part in parts))
+def _condition(value: Value, step: Step, *parts: Term) -> Term:
+    """`step` follows a single part, or else each part after the first."""
+    steps = [*parts[0].steps]
+    for more in [part.steps for part in parts[1:]] or [()]:
+        steps += *more, step
+    return Term(bool, value, tuple(steps), 1 + max(part.depth for part in parts))
 
 
 def as_double(text: str) -> float | None:
@@ -85,7 +102,7 @@ def _reader(term: Term, other: Term) -> Callable[[Any], object] | None:
     return READERS.get(other.kind) if term.kind is str else None
 
 
-def _compared(left: Term, right: Term, holds: Callable[[Any, Any], bool], without: Callable[[Any, Any], bool | None]) -> Term:
+def _compared(left: Term, sign: str, right: Term, holds: Callable[[Any, Any], bool], without: Callable[[Any, Any], bool | None]) -> Term:
     """`without` decides if an operand is None."""
     first, second, read_first, read_second = left.value, right.value, _reader(left, right), _reader(right, left)
     if left.kind is right.kind is str and holds is not operator.eq:
@@ -99,13 +116,22 @@ def _compared(left: Term, right: Term, holds: Callable[[Any, Any], bool], withou
             return None
         return holds(one, other)
 
-    return _condition(value, left, right)
+    if left.name is None or not right.is_literal or (constant := second({})) is None:
+        return _condition(value, _step(sign), left, right)
+    name, read = left.name, read_first
+
+    def against_literal(properties: Properties) -> bool | None:
+        """The same for the usual form, with fewer calls."""
+        one: object = properties.get(name)
+        return None if one is None or (read and (one := read(one)) is None) else holds(one, constant)
+
+    return _condition(against_literal, _step(sign), left, right)
 
 
 def equal(left: Term, right: Term) -> Term:
     """As in Apache: `missing = missing` is true, `missing = 1` unknown, and `1 = missing` false."""
     never = {left.kind, right.kind} in ({bool, int}, {bool, float})
-    return _compared(left, right, (lambda one, other: False) if never else operator.eq, _equal_without)
+    return _compared(left, "=", right, (lambda one, other: False) if never else operator.eq, _equal_without)
 
 
 def _equal_without(one: object, other: object) -> bool | None:
@@ -113,42 +139,44 @@ def _equal_without(one: object, other: object) -> bool | None:
 
 
 def ordered(left: Term, sign: str, right: Term) -> Term:
-    return _compared(left, right, ORDERS[sign], lambda one, other: None)
+    return _compared(left, sign, right, ORDERS[sign], lambda one, other: None)
 
 
 def is_null(term: Term) -> Term:
     value = term.value
-    return _condition(lambda properties: value(properties) is None, term)
+    return _condition(lambda properties: value(properties) is None, _step("IS NULL"), term)
 
 
 def among(term: Term, texts: frozenset[str]) -> Term:
-    value = term.value
-    return _condition(lambda properties: None if (text := value(properties)) is None else text in texts, term)
+    name = term.name
+    assert name is not None
+    return _condition(lambda properties: None if (text := properties.get(name)) is None else text in texts, _step("IN", texts), term)
 
 
 def searched(term: Term, keyword: str, pattern: str, wanted: bool) -> Term:
     """False without a text or without a pattern, also for the forms with NOT."""
     value, search = term.value, SEARCHES[keyword]
     if term.kind is not str or not pattern:
-        return _condition(lambda _: False, term)
-    return _condition(lambda properties: (text := value(properties)) is not None and search(text, pattern) is wanted, term)
+        return Term(bool, lambda _: False, (("constant", False),), 1 + term.depth)
+    step = _step(keyword if wanted else f"NOT {keyword}", [pattern])
+    return _condition(lambda properties: (text := value(properties)) is not None and search(text, pattern) is wanted, step, term)
 
 
 def minus(term: Term) -> Term:
     """Only literals are numbers, so the result is a constant. A property is a text, and its negative is unknown."""
     number = -term.value({}) if term.kind in (int, float) else None
-    return Term(NoneType if number is None else term.kind, lambda _: number)
+    return Term(NoneType if number is None else term.kind, lambda _: number, (("constant", number),))
 
 
 def bare(term: Term) -> Term:
     """A property as a condition is never true."""
     value = term.value
-    return _condition(lambda properties: None if value(properties) is None else False, term)
+    return _condition(lambda properties: None if value(properties) is None else False, _step("bare"), term)
 
 
 def negated(term: Term) -> Term:
     value = term.value
-    return _condition(lambda properties: None if (found := value(properties)) is None else not found, term)
+    return _condition(lambda properties: None if (found := value(properties)) is None else not found, _step("NOT"), term)
 
 
 def joined(parts: Sequence[Term], decisive: bool) -> Term:
@@ -165,4 +193,4 @@ def joined(parts: Sequence[Term], decisive: bool) -> Term:
                 result = None
         return result
 
-    return _condition(value, *parts)
+    return _condition(value, _step("OR" if decisive else "AND"), *parts)

@@ -1,0 +1,126 @@
+//! Chooses the records of a pull. `log/reader.py` is the meaning. It reads the log between `walk` and `sift`.
+
+use std::ops::Range;
+
+use crate::bytes::{Reader, need};
+use crate::sql::Program;
+
+pub const UNIT_SIZE: usize = 20;
+
+/// An entry of a queue.
+struct Unit {
+    start: i64,
+    size: i64,
+    tags_code: i64,
+}
+
+impl Unit {
+    /// `None` for a lost or damaged unit.
+    fn read(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader(bytes);
+        let (start, size, tags_code) = (reader.i64()?, i64::from(reader.i32()?), reader.i64()?);
+        need(start >= 0 && size > 0 && start.checked_add(size).is_some())?;
+        Some(Self { start, size, tags_code })
+    }
+}
+
+/// What a pull still takes.
+#[derive(Clone, Copy)]
+pub struct Room {
+    pub messages: i64,
+    pub bytes: i64,
+    /// The first message of a pull is taken, whatever the limits are.
+    pub is_empty: bool,
+}
+
+impl Room {
+    fn fits(&self, size: i64) -> bool {
+        self.is_empty || (self.messages > 0 && size <= self.bytes)
+    }
+
+    fn take(&mut self, size: i64) {
+        *self = Self { messages: self.messages.saturating_sub(1), bytes: self.bytes.saturating_sub(size), is_empty: false };
+    }
+}
+
+/// The records that a walk has chosen. Neighbours in the log form one run.
+#[derive(Default)]
+pub struct Walk {
+    pub starts: Vec<i64>,
+    pub sizes: Vec<i64>,
+    pub count: usize,
+    /// The number of units that it has passed, chosen or not.
+    pub passed: usize,
+    /// Each record counts its whole KiB, and one more.
+    pub kib: i64,
+}
+
+/// Chooses units by their tags code, until the room is full or `kib_max` is reached. `None` if one is lost, expired or out of order.
+pub fn walk(units: &[u8], min_phy: i64, mut room: Room, kib_max: i64, mut is_wanted: impl FnMut(i64) -> Option<bool>) -> Option<Walk> {
+    let (mut walk, mut end) = (Walk::default(), min_phy);
+    for unit in units.chunks(UNIT_SIZE) {
+        let Unit { start, size, tags_code } = Unit::read(unit)?;
+        if walk.kib >= kib_max || !room.fits(size) {
+            break;
+        }
+        walk.passed += 1;
+        if !is_wanted(tags_code)? {
+            continue;
+        }
+        need(start >= end)?;
+        match walk.sizes.last_mut() {
+            Some(run) if start == end => *run += size,
+            _ => {
+                walk.starts.push(start);
+                walk.sizes.push(size);
+            }
+        }
+        room.take(size);
+        (end, walk.count, walk.kib) = (start + size, walk.count + 1, walk.kib + 1 + (size >> 10));
+    }
+    Some(walk)
+}
+
+/// The records that a filter has selected.
+pub struct Sifted {
+    pub places: Vec<Range<usize>>,
+    /// The number of units after which the room was full, if it was.
+    pub full_at: Option<usize>,
+}
+
+/// Selects among `records`, which are those of `units` one after the other. `None` if `accepts` cannot judge one.
+pub fn sift(program: &Program, units: &[u8], records: &[u8], mut room: Room) -> Option<Sifted> {
+    let (mut places, mut rest) = (Vec::new(), Reader(records));
+    for (number, unit) in units.chunks(UNIT_SIZE).enumerate() {
+        let (size, at) = (Unit::read(unit)?.size, records.len() - rest.0.len());
+        let record = rest.take(size.try_into().ok()?)?;
+        if !accepts(program, record)? {
+            continue;
+        }
+        if !room.is_empty && size > room.bytes {
+            return Some(Sifted { places, full_at: Some(number) });
+        }
+        room.take(size);
+        places.push(at..at + record.len());
+        if room.messages <= 0 {
+            return Some(Sifted { places, full_at: Some(number + 1) });
+        }
+    }
+    Some(Sifted { places, full_at: None })
+}
+
+/// Whether the expression is true for a whole record. `None` if the record is damaged, or has a value that only Python reads.
+pub fn accepts(program: &Program, record: &[u8]) -> Option<bool> {
+    let mut reader = Reader(record);
+    reader.take(4)?;
+    let magic = reader.i32()? as u32;
+    reader.take(28)?;
+    let sys_flag = reader.i32()?;
+    reader.take(44 + 12 * (sys_flag & 0x30).count_ones() as usize)?;
+    reader.field()?;
+    let topic = if magic & 0xFF == 0xAB { reader.i16()?.try_into().ok()? } else { reader.u8()?.into() };
+    reader.take(topic)?;
+    let properties = reader.short_field()?;
+    need(reader.0.is_empty())?;
+    program.accepts(properties)
+}
