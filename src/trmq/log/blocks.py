@@ -55,8 +55,8 @@ class Blocks:
                 if sum(map(len, found)) == total:  # else a damaged unit points elsewhere
                     return found
         elif count >= MANY and span > count * SPARSE_BYTES:
-            cuts = [at for at in range(1, count) if starts[at] != starts[at - 1] + sizes[at - 1]]
-            if len(cuts) < count // 2:  # batches of one queue, far from each other
+            cuts = [at for at in range(1, count) if not 0 <= starts[at] - starts[at - 1] - sizes[at - 1] <= SPARSE_BYTES]
+            if 0 < len(cuts) < count // 2:  # batches of one queue, far from each other; a filter leaves gaps in them
                 runs = [(starts[a:b], sizes[a:b]) for a, b in pairwise([0, *cuts, count])]
                 return [view for at, its in runs for view in self.records(at, its, sum(its), log_end, merged=merged)]
         return self._scattered(starts, sizes, log_end, in_blocks=count >= MANY and span <= count * SPARSE_BYTES)
