@@ -7,5 +7,6 @@ pub mod bytes;
 pub mod properties;
 #[cfg(feature = "python")]
 mod python;
+pub mod record;
 pub mod select;
 pub mod sql;

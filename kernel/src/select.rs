@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use crate::bytes::{Reader, need};
+use crate::record::Record;
 use crate::sql::Program;
 
 pub const UNIT_SIZE: usize = 20;
@@ -111,16 +112,5 @@ pub fn sift(program: &Program, units: &[u8], records: &[u8], mut room: Room) -> 
 
 /// Whether the expression is true for a whole record. `None` if the record is damaged, or has a value that only Python reads.
 pub fn accepts(program: &Program, record: &[u8]) -> Option<bool> {
-    let mut reader = Reader(record);
-    reader.take(4)?;
-    let magic = reader.i32()? as u32;
-    reader.take(28)?;
-    let sys_flag = reader.i32()?;
-    reader.take(44 + 12 * (sys_flag & 0x30).count_ones() as usize)?;
-    reader.field()?;
-    let topic = if magic & 0xFF == 0xAB { reader.i16()?.try_into().ok()? } else { reader.u8()?.into() };
-    reader.take(topic)?;
-    let properties = reader.short_field()?;
-    need(reader.0.is_empty())?;
-    program.accepts(properties)
+    program.accepts(Record::read(record).filter(|found| found.size == record.len())?.properties)
 }

@@ -45,7 +45,7 @@ impl Step {
     /// The step for an operator of `Term.steps`, with its texts. `None` for an unknown operator.
     pub fn new(operator: &str, mut texts: Vec<Vec<u8>>) -> Option<Self> {
         let (operator, wanted) = operator.strip_prefix("NOT ").map_or((operator, true), |rest| (rest, false));
-        texts.sort();
+        texts.sort_by(|one, other| order(one, other));
         Some(match operator {
             "literal" => Self::Literal(texts.pop()?),
             "property" => Self::Property(texts.pop()?),
@@ -79,7 +79,7 @@ impl Program {
     pub fn new(steps: Vec<Step>) -> Self {
         let mut names: Vec<_> =
             steps.iter().filter_map(|step| if let Step::Property(name) = step { Some(name.clone()) } else { None }).collect();
-        names.sort();
+        names.sort_by(|one, other| order(one, other));
         names.dedup();
         Self { steps, names }
     }
@@ -88,7 +88,7 @@ impl Program {
     pub fn accepts(&self, properties: &[u8]) -> Option<bool> {
         let mut values = vec![Null; self.names.len()];
         for (name, text) in properties::pairs(properties) {
-            if let Some(place) = self.place(name) {
+            if let (Some(place), Some(text)) = (position(&self.names, name), text) {
                 need(!text.is_empty() && str::from_utf8(text).is_ok())?;
                 *values.get_mut(place)? = Text(text);
             }
@@ -98,21 +98,22 @@ impl Program {
             let result = match step {
                 Step::Constant(value) => *value,
                 Step::Literal(text) => Text(text),
-                Step::Property(name) => *values.get(self.place(name)?)?,
+                Step::Property(name) => *values.get(position(&self.names, name)?)?,
                 _ => apply(step, &mut stack)?,
             };
             stack.push(result);
         }
         Some(matches!(stack.pop()?, Bool(true)))
     }
+}
 
-    fn place(&self, name: &[u8]) -> Option<usize> {
-        position(&self.names, name)
-    }
+/// Sorts by length first, so that a search seldom compares bytes.
+fn order(one: &[u8], other: &[u8]) -> Ordering {
+    one.len().cmp(&other.len()).then_with(|| one.iter().cmp(other))
 }
 
 fn position(sorted: &[Vec<u8>], text: &[u8]) -> Option<usize> {
-    sorted.binary_search_by(|one| one.as_slice().cmp(text)).ok()
+    sorted.binary_search_by(|one| order(one, text)).ok()
 }
 
 fn apply(operator: &Step, stack: &mut Vec<Value>) -> Option<Value<'static>> {

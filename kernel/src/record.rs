@@ -1,0 +1,118 @@
+//! The stored record. `trmq.record` has its layout.
+
+use crate::bytes::{Reader, need};
+
+const MAGIC_V1: u32 = 0xDAA3_20A7;
+const CRC_MASK: u32 = 0x7FFF_FFFF;
+const BORN_HOST_V6: i32 = 0x10;
+const STORE_HOST_V6: i32 = 0x20;
+const HOST_V4_SIZE: usize = 8;
+const HOST_V6_SIZE: usize = 20;
+/// Bytes of a record without hosts, body, topic and properties.
+const FIXED_SIZE: usize = 75;
+pub const TOPIC_BYTES_MAX: usize = 127;
+pub const PROPERTIES_BYTES_MAX: usize = 32767;
+
+/// A record of the first version, whose lengths add up.
+pub struct Record<'a> {
+    pub size: usize,
+    pub queue_id: i32,
+    pub queue_offset: i64,
+    pub phy: i64,
+    pub sys_flag: i32,
+    pub store_ms: i64,
+    pub topic: &'a [u8],
+    pub properties: &'a [u8],
+    body_crc: u32,
+    head: &'a [u8],
+    body: &'a [u8],
+    tail: &'a [u8],
+}
+
+impl<'a> Record<'a> {
+    /// The record at the start of `data`.
+    pub fn read(data: &'a [u8]) -> Option<Self> {
+        let size = Reader(data).i32()?.try_into().ok()?;
+        let whole = data.get(..size)?;
+        let mut fields = Reader(whole.get(4..)?);
+        need(fields.array()? == MAGIC_V1.to_be_bytes())?;
+        let (body_crc, queue_id, _flag) = (u32::from_be_bytes(fields.array()?), fields.i32()?, fields.i32()?);
+        let (queue_offset, phy, sys_flag) = (fields.i64()?, fields.i64()?, fields.i32()?);
+        let host_size = |bit: i32| if sys_flag & bit == 0 { HOST_V4_SIZE } else { HOST_V6_SIZE };
+        fields.take(8 + host_size(BORN_HOST_V6))?;
+        let store_ms = fields.i64()?;
+        fields.take(host_size(STORE_HOST_V6) + 12)?;
+        let head = whole.get(..size - fields.0.len() + 4)?;
+        let (body, tail) = (fields.field()?, fields.0);
+        let topic_size = fields.u8()?.into();
+        let (topic, properties) = (fields.take(topic_size)?, fields.short_field()?);
+        need(fields.0.is_empty() && topic_size <= TOPIC_BYTES_MAX)?;
+        Some(Record { size, queue_id, queue_offset, phy, sys_flag, store_ms, topic, properties, body_crc, head, body, tail })
+    }
+
+    pub fn body_matches(&self) -> bool {
+        crc32fast::hash(self.body) & CRC_MASK == self.body_crc
+    }
+
+    pub fn checksum(&self) -> u32 {
+        checksum(self.head, self.tail)
+    }
+}
+
+/// The entry of the checksum file: the CRC of the record without its body.
+fn checksum(head: &[u8], tail: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(head);
+    hasher.update(tail);
+    hasher.finalize()
+}
+
+/// The fields that all records of one request share.
+pub struct Shared<'a> {
+    pub topic: &'a [u8],
+    pub queue_id: i32,
+    pub sys_flag: i32,
+    pub born_ms: i64,
+    pub born_host: &'a [u8],
+    pub store_ms: i64,
+    pub store_host: &'a [u8],
+    pub reconsume_times: i32,
+    /// The properties that follow the message's own.
+    pub suffix: &'a [u8],
+}
+
+impl Shared<'_> {
+    pub fn record_size(&self, body_size: usize, properties_size: usize) -> usize {
+        FIXED_SIZE + self.born_host.len() + self.store_host.len() + self.topic.len() + self.suffix.len() + body_size + properties_size
+    }
+
+    /// Appends one record, and returns its checksum. The caller has checked the sizes.
+    pub fn write(&self, out: &mut Vec<u8>, queue_offset: i64, phy: i64, flag: i32, body: &[u8], properties: &[u8]) -> u32 {
+        let bit = |host: &[u8], bit: i32| if host.len() == HOST_V6_SIZE { bit } else { 0 };
+        let sys_flag = self.sys_flag | bit(self.born_host, BORN_HOST_V6) | bit(self.store_host, STORE_HOST_V6);
+        let start = out.len();
+        out.extend((self.record_size(body.len(), properties.len()) as i32).to_be_bytes());
+        out.extend(MAGIC_V1.to_be_bytes());
+        out.extend((crc32fast::hash(body) & CRC_MASK).to_be_bytes());
+        out.extend(self.queue_id.to_be_bytes());
+        out.extend(flag.to_be_bytes());
+        out.extend(queue_offset.to_be_bytes());
+        out.extend(phy.to_be_bytes());
+        out.extend(sys_flag.to_be_bytes());
+        out.extend(self.born_ms.to_be_bytes());
+        out.extend(self.born_host);
+        out.extend(self.store_ms.to_be_bytes());
+        out.extend(self.store_host);
+        out.extend(self.reconsume_times.to_be_bytes());
+        out.extend(0i64.to_be_bytes());
+        out.extend((body.len() as i32).to_be_bytes());
+        let body_at = out.len();
+        out.extend(body);
+        out.push(self.topic.len() as u8);
+        out.extend(self.topic);
+        out.extend(((properties.len() + self.suffix.len()) as u16).to_be_bytes());
+        out.extend(properties);
+        out.extend(self.suffix);
+        checksum(out.get(start..body_at).unwrap_or_default(), out.get(body_at + body.len()..).unwrap_or_default())
+    }
+}
