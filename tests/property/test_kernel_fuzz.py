@@ -1,0 +1,78 @@
+"""libFuzzer runs each target in kernel/fuzz. No input may make the kernel panic, overflow a number, hang or allocate much."""
+
+from __future__ import annotations
+
+import json
+import random
+import re
+import shutil
+import struct
+import subprocess
+from collections.abc import Callable, Iterator
+from itertools import accumulate
+from pathlib import Path
+
+import pytest
+
+from log.selections import ODD, PLAIN, is_valid, record
+from source_tree import ROOT
+from trmq.log.index_files import UNIT
+from trmq.message import encode_properties
+from trmq.sql92 import read_selector
+
+KERNEL = ROOT / "kernel"
+TARGETS = sorted(path.stem for path in (KERNEL / "fuzz/fuzz_targets").glob("*.rs"))
+RUNS = 2_000_000
+LIMITS = ["-max_len=8192", "-timeout=10", "-malloc_limit_mb=16", "-max_total_time=600"]
+
+
+def short_field(data: bytes) -> bytes:
+    return len(data).to_bytes(2) + data
+
+
+def select_seeds(chance: random.Random) -> Iterator[bytes]:
+    """Steps, limits, units and records, for some of the expressions that were recorded with Apache."""
+
+    def encoded(operator: str, operand: object) -> bytes:
+        if isinstance(operand, list):
+            return short_field(operator.encode()) + short_field(b"".join(map(short_field, operand)))
+        kind = type(operand)
+        value = struct.pack(">d", operand) if kind is float else (operand or 0).to_bytes(16 if kind is int else 1, signed=True)
+        return short_field(kind.__name__.encode()) + short_field(value)
+
+    cases = json.loads((ROOT / "tests/golden/sql92.json").read_text(encoding="utf-8"))["cases"]
+    for selector in map(read_selector, filter(is_valid, [case["expr"] for case in cases])):
+        rows = [{name: chance.choice(PLAIN * 5 + ODD) for name in sorted(selector.names)} for _ in range(3)]
+        records = [record(encode_properties(row)) for row in rows]
+        starts = accumulate(map(len, records), initial=0)
+        units = b"".join(UNIT.pack(start, len(one), chance.randrange(3)) for start, one in zip(starts, records, strict=False))
+        limits = struct.pack(">qqqqq?", 0, 256, 1, chance.randint(1, 4), chance.choice([200, 1 << 18]), chance.random() < 0.5)
+        yield short_field(b"".join(encoded(*step) for step in selector.steps)) + limits + short_field(units) + b"".join(records)
+
+
+SEEDS: dict[str, Callable[[random.Random], Iterator[bytes]]] = {"select": select_seeds}
+"""For each target: valid inputs, which the fuzzer then changes."""
+
+
+def test_each_target_has_seeds(seed: int) -> None:
+    assert sorted(SEEDS) == TARGETS
+    assert all(list(seeds(random.Random(seed))) for seeds in SEEDS.values())
+
+
+@pytest.mark.long
+@pytest.mark.slow
+@pytest.mark.parametrize("target", TARGETS)
+def test_the_fuzzer_finds_nothing(target: str, seed: int, tmp_path: Path) -> None:
+    if not shutil.which("cargo") or subprocess.run(["cargo", "fuzz", "--version"], capture_output=True).returncode:
+        pytest.skip("the kernel was not fuzzed: install Rust and a C++ compiler, then run `cargo install --locked cargo-fuzz`")
+    corpus = tmp_path / "corpus"
+    corpus.mkdir()
+    for number, data in enumerate(SEEDS[target](random.Random(seed))):
+        (corpus / str(number)).write_bytes(data)
+    # Safe Rust needs no sanitizer, so the stable toolchain will do. The debug assertions make an overflow panic.
+    command = ["cargo", "fuzz", "run", "--sanitizer", "none", "--release", "--debug-assertions", target, str(corpus), "--", *LIMITS]
+    command += [f"-runs={RUNS}", f"-seed={seed + 1}", f"-artifact_prefix={tmp_path}/"]  # with seed 0, libFuzzer would choose one
+    print(*command)
+    done = subprocess.run(command, cwd=KERNEL, capture_output=True, text=True, errors="replace")
+    assert done.returncode == 0, done.stderr[-5000:]
+    print(*re.findall(r"^#\d+\s+(?:INITED|DONE).*", done.stderr, re.MULTILINE), sep="\n")
