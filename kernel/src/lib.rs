@@ -14,5 +14,7 @@ pub mod properties;
 #[cfg(feature = "python")]
 mod python;
 pub mod record;
+pub mod select;
 pub mod sends;
+pub mod sql;
 pub mod walk;

@@ -1,6 +1,7 @@
 //! The module `trmq._kernel`. `src/trmq/_kernel.pyi` describes it.
 
 mod log;
+mod select;
 mod sends;
 
 use pyo3::prelude::*;
@@ -13,5 +14,6 @@ fn _kernel(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_class::<log::Walker>()?;
     module.add_function(wrap_pyfunction!(log::sound_end, module)?)?;
     module.add_function(wrap_pyfunction!(log::link_keys, module)?)?;
+    select::register(module)?;
     Ok(())
 }
