@@ -14,10 +14,12 @@ from pathlib import Path
 
 import pytest
 
+from kernel.frames import FORMS, batch, fields, frame, ordinary
 from log.selections import ODD, PLAIN, is_valid, record
 from source_tree import ROOT
 from trmq.log.index_files import UNIT
 from trmq.message import encode_properties
+from trmq.record import encode_record
 from trmq.sql92 import read_selector
 
 KERNEL = ROOT / "kernel"
@@ -50,7 +52,23 @@ def select_seeds(chance: random.Random) -> Iterator[bytes]:
         yield short_field(b"".join(encoded(*step) for step in selector.steps)) + limits + short_field(units) + b"".join(records)
 
 
-SEEDS: dict[str, Callable[[random.Random], Iterator[bytes]]] = {"select": select_seeds}
+def sends_seeds(chance: random.Random) -> Iterator[bytes]:
+    for form in FORMS:
+        texts = [ordinary(chance.randrange(1 << 30), more) for more in range(3)]
+        yield b"".join(frame(code, fields("T", 1, text), code=code, form=form) for code, text in zip((10, 310, 310), texts, strict=True))
+        yield batch(1, [*texts, ""], form=form) + frame(2, fields("U"), form=form, flag=2)
+
+
+def records_seeds(chance: random.Random) -> Iterator[bytes]:
+    for host in bytes(8), bytes(20):
+        base, log = chance.randrange(1 << 40), b""
+        for number in range(6):
+            text = ordinary(chance.randrange(1 << 30)).encode()
+            log += encode_record(b"T", number % 2, number // 2, base + len(log), b"body", text, 0, 0, 1, host, 2, host)
+        yield base.to_bytes(8) + log
+
+
+SEEDS: dict[str, Callable[[random.Random], Iterator[bytes]]] = {"records": records_seeds, "select": select_seeds, "sends": sends_seeds}
 """For each target: valid inputs, which the fuzzer then changes."""
 
 
