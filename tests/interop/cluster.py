@@ -374,6 +374,12 @@ def commit_log_end(port: int, ip: str = LOOPBACK) -> int:
     return int(found[1])
 
 
+def puts(port: int) -> tuple[int, int]:
+    """The messages that a trmq broker has stored with the kernel, and with Python."""
+    table = json.loads(call(port, 28)[2])["table"]
+    return int(table["trmqKernelPuts"]), int(table["trmqPythonPuts"])
+
+
 def ha_status(port: int) -> dict[str, Any]:
     """GET_BROKER_HA_STATUS: `master`, and the slaves in `haConnectionInfo` or the link in `haClientRuntimeInfo`."""
     code, _, body = call(port, 907)

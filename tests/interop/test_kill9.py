@@ -8,10 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from .cluster import Cluster, commit_log_end
+from trmq import kernel
+
+from .cluster import Cluster, commit_log_end, puts
 from .jvm import Driver, DriverError
 
-ROUNDS, LONG_ROUNDS = 3, 10
+ROUNDS, LONG_ROUNDS = 3, 50
 """Kills in each flush mode."""
 
 
@@ -22,12 +24,14 @@ def test_no_acknowledged_message_is_lost(tmp_path: Path, java_home: Path, flush:
     cluster = Cluster("trmq", tmp_path / "c", flushDiskType=flush, mappedFileSizeCommitLog=1 << 20).start()
     java = Driver(cluster.name_server, tmp_path / "driver")
     acked: dict[str, tuple[str, int, int]] = {}
+    on_kernel = 0
     try:
         java(do="create_topic", topic="k", queues=4)
         java(do="subscribe", topic="k", group="g", member="m", keys_only=True)
         for number in range(rounds):
             java(do="load", topic="k", prefix=f"r{number}", producer="loader", inflight=64)
             time.sleep(0.3 + pauses.random())  # real processes need real time under load
+            on_kernel += puts(cluster.port)[0]
             cluster.kill_broker()
             cluster.start_broker()
             time.sleep(0.3)
@@ -35,6 +39,7 @@ def test_no_acknowledged_message_is_lost(tmp_path: Path, java_home: Path, flush:
                 if r["status"] == "SEND_OK":
                     acked[r["key"]] = (r["broker"], r["queue"], r["offset"])
         assert len(acked) > 100 * rounds, f"only {len(acked)} acknowledged: this run tests nothing"
+        assert (on_kernel > len(acked) / 2) == kernel.compiled
         stored = read_all(java, {(broker, queue) for broker, queue, _ in acked.values()})
         missing = [key for key, place in acked.items() if stored.get(place) != key]
         assert not missing, f"{len(missing)} of {len(acked)} acknowledged messages are not at their place, first {missing[:3]}"
@@ -44,7 +49,7 @@ def test_no_acknowledged_message_is_lost(tmp_path: Path, java_home: Path, flush:
             consumed = set(java(do="received", member="m", count=len(stored), seconds=2))
         assert acked.keys() <= consumed, f"the consumer got stuck: {len(acked.keys() - consumed)} messages never arrived"
         assert commit_log_end(cluster.port) > 0
-        print(f"{flush}: {len(acked)} acknowledged in {rounds} rounds, all at their place, all consumed")
+        print(f"{flush}: {len(acked)} acknowledged in {rounds} rounds, {kernel.describe()}, all at their place, all consumed")
     finally:
         java.close()
         cluster.stop()

@@ -13,8 +13,10 @@ from pathlib import Path
 
 import pytest
 
+from kernel.paths import needs_kernel
+
 from . import jvm
-from .cluster import Cluster, call
+from .cluster import Cluster, call, puts
 
 Seen = dict[str, list[str]]
 """A push consumer's entry is "body, queue id, retry count, ms from birth to storage"."""
@@ -103,3 +105,17 @@ def test_a_delayed_message_waits_for_its_level(seen: Seen) -> None:
 def test_only_committed_transactions_are_delivered_and_open_ones_are_checked(seen: Seen) -> None:
     assert set(seen["checked"]) >= {"unknown-commit", "unknown-rollback"}
     assert bodies(seen["committed"]) == ["commit-commit", "unknown-commit"]
+
+
+@needs_kernel
+def test_the_kernel_takes_the_ordinary_messages_of_the_go_client(tmp_path: Path) -> None:
+    program, cluster = go_client(tmp_path), Cluster("trmq", tmp_path).start()
+    try:
+        arguments = [cluster.name_server, f"127.0.0.1:{cluster.port}"]
+        subprocess.run([*program, *arguments], check=True, capture_output=True, timeout=150, env=dict(os.environ, HOME=str(tmp_path)))
+        on_kernel, in_python = puts(cluster.port)
+    finally:
+        cluster.stop()
+    print(f"{on_kernel} messages on the kernel, {in_python} in Python")
+    assert on_kernel + in_python == 4000
+    assert in_python < 40, "only the first send to a queue"

@@ -90,6 +90,24 @@ func send() {
 	sent(p.SendSync(ctx, message("Delayed", "late").WithDelayTimeLevel(2)))
 }
 
+// Each message has a tag, and a key and a property of its own. Half of them are in batches.
+func sendOrdinary() {
+	p, err := rocketmq.NewProducer(producerOptions("ordinary")...)
+	check(err)
+	check(p.Start())
+	var batch []*primitive.Message
+	for i := 0; i < 4000; i++ {
+		m := message("Made", strings.Repeat("x", 1024)).WithTag([]string{"paid", "已发货"}[i/2%2]).WithKeys([]string{fmt.Sprint("order-", i)})
+		m.WithProperty("link", fmt.Sprint("/orders?a=<1>&id=", i))
+		if i%2 == 0 {
+			sent(p.SendSync(ctx, m))
+		} else if batch = append(batch, m); len(batch) == 4 {
+			sent(p.SendSync(ctx, batch...))
+			batch = nil
+		}
+	}
+}
+
 type byKey struct{}
 
 func (byKey) Select(m *primitive.Message, queues []*primitive.MessageQueue, _ string) *primitive.MessageQueue {
@@ -178,6 +196,10 @@ func pull() {
 func main() {
 	nameServers = []string{os.Args[1]}
 	createTopic(os.Args[2])
+	if len(os.Args) == 3 {
+		sendOrdinary()
+		return
+	}
 	send()
 	sendInOrder()
 	sendInTransactions()

@@ -253,7 +253,8 @@ public class Driver {
             Thread loader = new Thread(() -> {
                 for (int i = 0; loading; i++) {
                     String key = mine + "-" + i;
-                    Message m = new Message(topic, "", key, padding);
+                    Message m = new Message(topic, "tag" + i % 4, key, padding);
+                    m.putUserProperty("traceId", "t-" + key);
                     java.util.concurrent.locks.LockSupport.parkNanos(pause);
                     try {
                         if (threads > 0) {
