@@ -13,6 +13,8 @@ use crate::sends::{Send, Sends};
 
 /// The most that a UNIQ_KEY of the broker adds to the properties.
 const NEW_KEY_BYTES_MAX: usize = 66;
+/// A call ends after this much. The records of a batch can be far larger than its frame.
+const RECORDS_BYTES_MAX: usize = 1 << 20;
 
 /// The broker's decisions.
 pub trait Broker {
@@ -72,7 +74,8 @@ impl Appender<'_, '_> {
         let (run, stamp, out) = (self.run, self.stamp, &mut self.out);
         let send @ &Send { queue_id, sys_flag, born_ms, reconsume_times, .. } = run.sends.get(number)?;
         let (topic, unique, messages) = (run.text(&send.topic), run.text(&send.unique), run.messages.get(send.messages.clone())?);
-        let (&Place { born_host, store_ms, .. }, Stamp { store_host, suffix, .. }) = (self.place, stamp);
+        let (&Place { born_host, store_ms, .. }, Stamp { store_host, .. }) = (self.place, stamp);
+        let suffix: &[u8] = if send.common.is_empty() { &stamp.suffix } else { &[run.text(&send.common), &stamp.suffix].concat() };
         let shared = Shared { topic, queue_id, sys_flag, born_ms, born_host, store_ms, store_host, reconsume_times, suffix };
 
         let needs_key = !send.batch && unique.is_empty();
@@ -81,7 +84,7 @@ impl Appender<'_, '_> {
         let size = spare + messages.iter().map(|one| shared.record_size(one.body.len(), one.properties.len())).sum::<usize>();
         need(messages.iter().all(|one| one.properties.len() + spare + suffix.len() <= PROPERTIES_BYTES_MAX))?;
         need(messages.iter().all(|one| one.body.len() <= stamp.body_bytes_max) && (!send.batch || size <= stamp.batch_bytes_max))?;
-        need(phy.checked_add(size as i64)? <= self.place.room)?;
+        need(phy.checked_add(size as i64)? <= self.place.room && out.records.len() < RECORDS_BYTES_MAX)?;
         let units = out.gathered.run_of(topic, queue_id, || broker.next_offset(topic, queue_id))?;
         let first_offset = out.gathered.next_offset(units)?;
         let unique = broker.admit(number, topic, (!needs_key).then_some(unique), phy)?;

@@ -26,7 +26,7 @@ pub struct Limits {
     pub rare: Names,
 }
 
-/// One request. `frame` lies in the read, `topic` and `unique` in `Sends::text`.
+/// One request. `frame` lies in the read, `topic`, `unique` and `common` in `Sends::text`.
 pub struct Send {
     pub frame: Range<usize>,
     pub binary: bool,
@@ -35,6 +35,8 @@ pub struct Send {
     pub topic: Range<usize>,
     /// The UNIQ_KEY of the first message.
     pub unique: Range<usize>,
+    /// The properties of a batch that each of its records gets.
+    pub common: Range<usize>,
     pub queue_id: i32,
     pub sys_flag: i32,
     pub born_ms: i64,
@@ -101,20 +103,21 @@ impl Sends {
         let (end, first, topic_hash) = (at + 4 + size, self.messages.len(), topic_hash(&header.topic));
         let body = end - frame.0.len()..end;
         let unique = if header.batch {
-            self.add_batch(data, body, &common_properties(&header.properties)?, topic_hash, &limits.rare)?
+            self.add_batch(data, body, topic_hash, &limits.rare)?
         } else {
             // The answer repeats the key.
             need(own.unique.iter().all(|byte| (b' '..=b'~').contains(byte) && !b"\"\\".contains(byte)))?;
-            self.add_message(header.flag, body, [&header.properties, &[]], &own, topic_hash)?;
+            self.add_message(header.flag, body, &header.properties, &own, topic_hash)?;
             own.unique
         };
+        let common = if header.batch { self.add_text(&common_properties(&header.properties)?) } else { 0..0 };
         let Header { binary, opaque, batch, queue_id, sys_flag, born_ms, reconsume_times, .. } = header;
         let (topic, unique, messages) = (self.add_text(&header.topic), self.add_text(unique), first..self.messages.len());
-        Some(Send { frame: at..end, binary, opaque, batch, topic, unique, queue_id, sys_flag, born_ms, reconsume_times, messages })
+        Some(Send { frame: at..end, binary, opaque, batch, topic, unique, common, queue_id, sys_flag, born_ms, reconsume_times, messages })
     }
 
     /// Returns the UNIQ_KEY of the first message.
-    fn add_batch<'a>(&mut self, data: &'a [u8], body: Range<usize>, common: &[u8], topic_hash: i32, rare: &Names) -> Option<&'a [u8]> {
+    fn add_batch<'a>(&mut self, data: &'a [u8], body: Range<usize>, topic_hash: i32, rare: &Names) -> Option<&'a [u8]> {
         let (mut at, mut unique) = (body.start, None);
         while at < body.end {
             let mut part = Reader(data.get(at..body.end)?);
@@ -122,21 +125,20 @@ impl Sends {
             let (body_size, properties) = (part.field()?.len(), part.short_field()?);
             need(size == 22 + body_size + properties.len())?;
             let own = Summary::of(properties, rare)?;
-            self.add_message(flag, at + 20..at + 20 + body_size, [properties, common], &own, topic_hash)?;
+            self.add_message(flag, at + 20..at + 20 + body_size, properties, &own, topic_hash)?;
             unique.get_or_insert(own.unique);
             at += size;
         }
         unique
     }
 
-    fn add_message(&mut self, flag: i32, body: Range<usize>, [own, common]: [&[u8]; 2], summary: &Summary, topic_hash: i32) -> Option<()> {
+    fn add_message(&mut self, flag: i32, body: Range<usize>, own: &[u8], summary: &Summary, topic_hash: i32) -> Option<()> {
         need(self.messages.len() < MESSAGES_MAX && self.key_hashes.len() < KEYS_MAX && self.text.len() < TEXT_BYTES_MAX)?;
         let (text_at, keys_at) = (self.text.len(), self.key_hashes.len());
         self.text.extend(own);
         if own.last().is_some_and(|last| *last != VALUE_END) {
             self.text.push(VALUE_END);
         }
-        self.text.extend(common);
         self.key_hashes.extend(summary.key_hashes(topic_hash));
         let (properties, keys) = (text_at..self.text.len(), keys_at..self.key_hashes.len());
         self.messages.push(Message { flag, body, properties, tags_code: summary.tags_code(), keys });
@@ -149,7 +151,6 @@ impl Sends {
     }
 }
 
-/// The properties of a batch that each of its records gets.
 fn common_properties(text: &[u8]) -> Option<Vec<u8>> {
     let (mut names, mut common) = (Vec::new(), Vec::new());
     for (name, value) in pairs(text).filter(|(name, _)| !matches!(*name, b"UNIQ_KEY" | b"KEYS" | b"TAGS")) {

@@ -28,7 +28,7 @@ from trmq.config import BrokerConfig
 from trmq.remoting import Deferred
 from trmq.replica.quorum import EVERYTHING, MASTER_ONLY, Quorum
 from trmq.wire.codes import ResponseCode
-from trmq.wire.command import Command, encode_response, send_ok
+from trmq.wire.command import Command, encode_response, send_ok, with_code
 from trmq.wire.frame import FrameDecoder
 
 T = TypeVar("T")
@@ -85,13 +85,15 @@ class RunAnswer(Stored, gc=False, eq=False):
 
     def singly(self) -> Iterable[Stored]:
         """An answer has the opaque and the header form of its request, so it stands for that."""
-        answers = FrameDecoder().feed(self.answer or b"")
-        return [_Recoded(one, encode_response(one, 0, one.ext), end) for one, end in zip(answers, self.ends, strict=bool(answers))]
+        frames, at = self.answer or b"", 0
+        for request, end in zip(FrameDecoder().feed(frames), self.ends, strict=bool(frames)):
+            start, at = at, at + 4 + int.from_bytes(frames[at : at + 4])
+            yield _OneOfRun(request, frames[start:at], end)
 
 
-class _Recoded(Stored, gc=False, eq=False):
+class _OneOfRun(Stored, gc=False, eq=False):
     def late(self, code: int) -> bytes | None:
-        return encode_response(self.request, code, self.request.ext)
+        return self.answer and with_code(self.answer, code)
 
 
 class AckAnswer(Stored, gc=False, eq=False):

@@ -39,10 +39,10 @@ KEYS_A_STEP = 1500
 """Keys per step, unless one record has more. Each takes one or two microseconds."""
 KEY_CHARS = 64
 """This many characters count as one more key, because each character is hashed."""
-PACKED_SHARE = 8
+PACKED_SHARE = 4
 """This many packed keys count as one key."""
-LONE_MAX, LONE_KEYS_MAX = 15, 8
-"""Up to `LONE_MAX` single records with at most `LONE_KEYS_MAX` keys are gathered, because one put of all is much cheaper."""
+GATHERED_MAX = 64
+"""Up to this many keys are gathered, because one put of all is much cheaper."""
 WAITING_MAX = 50_000
 """With more waiting keys, senders of many keys must wait. Keys can arrive faster than they are indexed."""
 SECOND_MS = 1000
@@ -71,7 +71,8 @@ class KeyIndex:
         self.waiting: deque[Indexed] = deque()
         """Records whose keys are still to be put; see `put_more`."""
         self.keys_waiting = 0
-        self._lone: list[Indexed] = []  # only while none are `waiting`
+        self._gathered: list[Indexed] = []  # only while none are `waiting`
+        self._gathered_keys = 0
         self._disk = disk
         self._wall_ms = wall_ms
         self._slots = slots
@@ -96,7 +97,7 @@ class KeyIndex:
 
     @property
     def dirty(self) -> bool:
-        return self._names_changed or bool(self.waiting or self._lone) or any(file.dirty for file in self._files[-2:])
+        return self._names_changed or bool(self.waiting or self._gathered) or any(file.dirty for file in self._files[-2:])
 
     @property
     def paths(self) -> list[str]:
@@ -138,31 +139,22 @@ class KeyIndex:
 
     def put_all(self, records: Sequence[Indexed]) -> None:
         """Put these records together, which is cheaper. If they have very many or very few keys, some wait for `put_more`."""
-        if len(records) == 1 and len(self._lone) < LONE_MAX and _weight(records[0]) <= LONE_KEYS_MAX and not self.waiting:
-            self._lone += records
-            return
-        if self._lone:
-            records, self._lone = [*self._lone, *records], []
-        if not self.waiting and len(records) <= KEYS_A_STEP and sum(map(_weight, records)) <= KEYS_A_STEP:
-            self._put_all(records)
-            return
-        self._let_wait(records)
-        self.put_more()
-
-    def _let_wait(self, records: Sequence[Indexed]) -> None:
-        self.waiting += records
-        self.keys_waiting += sum(map(_weight, records))
+        self._gathered += records
+        self._gathered_keys += sum(map(_weight, records))
+        if self.waiting or self._gathered_keys > GATHERED_MAX:
+            self.put_more()
 
     def put_more(self) -> bool:
         """Put some of the waiting keys. Returns whether more are left."""
-        self._let_wait(self._lone)
-        self._lone = []
-        some: list[Indexed] = []
-        left, waiting = KEYS_A_STEP, self.waiting
-        while waiting and left > 0:
-            some.append(waiting.popleft())
-            left -= _weight(some[-1])
-        self.keys_waiting -= KEYS_A_STEP - left
+        some, weight, waiting = self._gathered, self._gathered_keys, self.waiting
+        self._gathered, self._gathered_keys = [], 0
+        if waiting or weight > KEYS_A_STEP:
+            waiting += some
+            some, left = [], KEYS_A_STEP
+            while waiting and left > 0:
+                some.append(waiting.popleft())
+                left -= _weight(some[-1])
+            self.keys_waiting += weight - (KEYS_A_STEP - left)
         if some:
             memory_only, self._disk.memory_only = self._disk.memory_only, False  # a query may get here, and a put must not stop half way
             try:
@@ -347,8 +339,8 @@ class KeyIndex:
             self._remove(file)
         self._files.clear()
         self.waiting.clear()
-        self._lone.clear()
-        self.keys_waiting = 0
+        self._gathered.clear()
+        self.keys_waiting = self._gathered_keys = 0
         self._end = -1
 
     def _remove(self, file: IndexFile) -> None:

@@ -336,6 +336,13 @@ def send_ok(
     return _PREFIX.pack(4 + size, size) + header
 
 
+def with_code(answer: bytes, code: int) -> bytes:
+    """A frame of `send_ok` with another response code in place of 0."""
+    if answer[4] == ROCKETMQ:
+        return answer[:8] + code.to_bytes(2) + answer[10:]
+    return _frame(answer[8:].replace(b"0", b"%d" % code, 1), JSON, b"")
+
+
 def send_ok_for(region: str, trace_on: bool) -> Callable[..., bytes]:
     """`send_ok` with a broker's regionId and traceOn. A producer traces a message only if the answer allows it."""
     return send_ok if region == DEFAULT_REGION and trace_on else partial(send_ok, region=region, trace_on=trace_on)
