@@ -20,6 +20,7 @@ WAITING = (
     "cli/test_demo.py",
     "cli/test_dev.py",
     "cli/test_serve.py",
+    "cli/test_serve_groups.py",
     "cli/test_switch.py",
 )
 """Folders and files whose tests mostly wait."""
@@ -32,6 +33,7 @@ LONG = (
     "chaos/test_cluster_sim.py",
     "log/test_follower.py",
     "test_static.py",
+    "test_packaging.py",
     "levels/",
     "chaos/",
     "interop/",
