@@ -1,7 +1,5 @@
 //! Chooses the records of a pull. `log/reader.py` is the meaning. It reads the log between `walk` and `sift`.
 
-use std::ops::Range;
-
 use crate::bytes::{Reader, need};
 use crate::record::Record;
 use crate::sql::Program;
@@ -83,31 +81,31 @@ pub fn walk(units: &[u8], min_phy: i64, mut room: Room, kib_max: i64, mut is_wan
 }
 
 /// The records that a filter has selected.
-pub struct Sifted {
-    pub places: Vec<Range<usize>>,
+pub struct Sifted<'a> {
+    pub found: Vec<&'a [u8]>,
     /// The number of units after which the room was full, if it was.
     pub full_at: Option<usize>,
 }
 
 /// Selects among `records`, which are those of `units` one after the other. `None` if `accepts` cannot judge one.
-pub fn sift(program: &Program, units: &[u8], records: &[u8], mut room: Room) -> Option<Sifted> {
-    let (mut places, mut rest) = (Vec::new(), Reader(records));
+pub fn sift<'a>(program: &Program, units: &[u8], records: &'a [u8], mut room: Room) -> Option<Sifted<'a>> {
+    let (mut found, mut rest) = (Vec::new(), Reader(records));
     for (number, unit) in units.chunks(UNIT_SIZE).enumerate() {
-        let (size, at) = (Unit::read(unit)?.size, records.len() - rest.0.len());
+        let size = Unit::read(unit)?.size;
         let record = rest.take(size.try_into().ok()?)?;
         if !accepts(program, record)? {
             continue;
         }
         if !room.is_empty && size > room.bytes {
-            return Some(Sifted { places, full_at: Some(number) });
+            return Some(Sifted { found, full_at: Some(number) });
         }
         room.take(size);
-        places.push(at..at + record.len());
+        found.push(record);
         if room.messages <= 0 {
-            return Some(Sifted { places, full_at: Some(number + 1) });
+            return Some(Sifted { found, full_at: Some(number + 1) });
         }
     }
-    Some(Sifted { places, full_at: None })
+    Some(Sifted { found, full_at: None })
 }
 
 /// Whether the expression is true for a whole record. `None` if the record is damaged, or has a value that only Python reads.

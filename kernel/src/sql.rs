@@ -2,13 +2,17 @@
 
 use std::cmp::Ordering;
 
+use memchr::memmem::Finder;
+
 use crate::bytes::need;
-use crate::properties;
+use crate::properties::{NAME_END, VALUE_END, pairs};
 
 /// An `i128` holds this many digits. A longer number is left to Python.
 const NUMBER_BYTES_MAX: usize = 38;
 /// A double holds each integer up to this one.
 const EXACT_MAX: u128 = 1 << 53;
+/// Up to this many properties are searched one by one. That is faster than a walk over all.
+const SEARCHED_NAMES_MAX: usize = 8;
 
 #[derive(Clone, Copy)]
 pub enum Value<'a> {
@@ -73,6 +77,8 @@ pub struct Program {
     steps: Vec<Step>,
     /// The properties that the steps read, sorted.
     names: Vec<Vec<u8>>,
+    /// For each name with its separator. Empty if there are many.
+    finders: Vec<Finder<'static>>,
 }
 
 impl Program {
@@ -81,18 +87,14 @@ impl Program {
             steps.iter().filter_map(|step| if let Step::Property(name) = step { Some(name.clone()) } else { None }).collect();
         names.sort_by(|one, other| order(one, other));
         names.dedup();
-        Self { steps, names }
+        let searched = names.iter().filter(|_| names.len() <= SEARCHED_NAMES_MAX);
+        let finders = searched.map(|name| Finder::new(&[name.as_slice(), &[NAME_END]].concat()).into_owned()).collect();
+        Self { steps, names, finders }
     }
 
     /// Whether the expression is true for these encoded properties. `None` leaves that to Python.
     pub fn accepts(&self, properties: &[u8]) -> Option<bool> {
-        let mut values = vec![Null; self.names.len()];
-        for (name, text) in properties::pairs(properties) {
-            if let (Some(place), Some(text)) = (position(&self.names, name), text) {
-                need(!text.is_empty() && str::from_utf8(text).is_ok())?;
-                *values.get_mut(place)? = Text(text);
-            }
-        }
+        let values = self.values(properties)?;
         let mut stack = Vec::new();
         for step in &self.steps {
             let result = match step {
@@ -104,6 +106,26 @@ impl Program {
             stack.push(result);
         }
         Some(matches!(stack.pop()?, Bool(true)))
+    }
+
+    /// The value for each name. Of a repeated name, the last one counts.
+    fn values<'a>(&self, properties: &'a [u8]) -> Option<Vec<Value<'a>>> {
+        let mut values = vec![Null; self.names.len()];
+        let checked = |text: &'a [u8]| need(!text.is_empty() && str::from_utf8(text).is_ok()).map(|()| Text(text));
+        for (value, finder) in values.iter_mut().zip(&self.finders) {
+            if let Some(at) = finder.find_iter(properties).filter(|&at| at == 0 || properties.get(at - 1) == Some(&VALUE_END)).last() {
+                let rest = properties.get(at + finder.needle().len()..)?;
+                *value = checked(rest.get(..memchr::memchr(VALUE_END, rest).unwrap_or(rest.len()))?)?;
+            }
+        }
+        if self.names.len() > SEARCHED_NAMES_MAX {
+            for (name, text) in pairs(properties) {
+                if let (Some(place), Some(text)) = (position(&self.names, name), text) {
+                    *values.get_mut(place)? = checked(text)?;
+                }
+            }
+        }
+        Some(values)
     }
 }
 

@@ -97,10 +97,8 @@ def walk_units(
     Returns log offsets and sizes of the runs of adjacent records, the number of records, the number of passed units, and the KiB.
     None if a unit is lost, expired or out of order."""
 
-def sift_records(
-    program: Program, units: bytes, records: bytes, room: tuple[int, int, bool]
-) -> tuple[list[memoryview], int, int | None] | None:
+def sift_records(program: Program, units: bytes, records: bytes, room: tuple[int, int, bool]) -> tuple[bytes, int, int | None] | None:
     """Select among `records`, which are those of `units` one after the other.
 
-    `room` has the messages and bytes that the pull still takes, and whether it is empty. Returns the records, their size, and the number
+    `room` has the messages and bytes that the pull still takes, and whether it is empty. Returns them joined, their count, and the number
     of units after which the pull is full, if it is. None if `Program.accepts` would leave a record to Python."""

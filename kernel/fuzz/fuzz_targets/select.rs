@@ -32,9 +32,9 @@ fn run(mut input: Reader) -> Option<()> {
     }
 
     let sifted = sift(&program, units, records, room)?;
-    assert!(sifted.places.is_sorted_by(|one, next| one.end <= next.start) && sifted.full_at <= Some(units.len() / UNIT_SIZE));
-    assert!(sifted.places.iter().all(|place| accepts(&program, &records[place.clone()]) == Some(true)));
-    let (count, bytes) = (sifted.places.len() as i64, sifted.places.iter().map(|place| place.len() as i64).sum::<i64>());
+    assert!(sifted.full_at <= Some(units.len() / UNIT_SIZE));
+    assert!(sifted.found.iter().all(|record| accepts(&program, record) == Some(true)));
+    let (count, bytes) = (sifted.found.len() as i64, sifted.found.concat().len() as i64);
     assert!(count <= 1 || (count <= room.messages && bytes <= room.bytes));
     Some(())
 }

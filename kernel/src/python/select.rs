@@ -1,8 +1,10 @@
 //! `Program`, `walk_units` and `sift_records`.
 
+use std::io::Write;
+
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBool, PyBytes, PyFloat, PyFrozenSet, PyMemoryView, PySlice};
+use pyo3::types::{PyBool, PyBytes, PyFloat, PyFrozenSet};
 
 use crate::select::{self, Room};
 use crate::sql::{self, Step, Value};
@@ -53,20 +55,21 @@ fn walk_units(units: &[u8], min_phy: i64, codes: Option<&Bound<PyFrozenSet>>, me
     Some((walk.starts, walk.sizes, walk.count, walk.passed, walk.kib))
 }
 
-type Sifted<'py> = (Vec<Bound<'py, PyAny>>, usize, Option<usize>);
+type Sifted<'py> = (Bound<'py, PyBytes>, usize, Option<usize>);
 
 #[pyfunction]
 fn sift_records<'py>(
+    py: Python<'py>,
     program: &Program,
     units: &[u8],
-    records: &Bound<'py, PyBytes>,
+    records: &[u8],
     room: (i64, i64, bool),
 ) -> PyResult<Option<Sifted<'py>>> {
     let room = Room { messages: room.0, bytes: room.1, is_empty: room.2 };
-    let Some(select::Sifted { places, full_at }) = select::sift(&program.0, units, records.as_bytes(), room) else {
+    let Some(select::Sifted { found, full_at }) = select::sift(&program.0, units, records, room) else {
         return Ok(None);
     };
-    let view = PyMemoryView::from(records)?;
-    let found = places.iter().map(|at| view.get_item(PySlice::new(view.py(), at.start.cast_signed(), at.end.cast_signed(), 1)));
-    Ok(Some((found.collect::<PyResult<_>>()?, places.iter().map(|at| at.len()).sum(), full_at)))
+    let size = found.iter().map(|record| record.len()).sum();
+    let joined = PyBytes::new_with(py, size, |mut out| Ok(found.iter().try_for_each(|record| out.write_all(record))?))?;
+    Ok(Some((joined, found.len(), full_at)))
 }

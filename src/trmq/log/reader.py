@@ -55,8 +55,9 @@ NO_LIMIT = 1 << 62
 
 Room = tuple[int, int, bool]
 """The messages and bytes that a pull still takes, and whether it is empty."""
-Part = tuple[list[memoryview], int, int | None, int, int]
-"""The selected records, their bytes, and the number of units after which the pull is full, if it is. Then the units and KiB read."""
+Part = tuple[list[memoryview], int, int, int | None, int, int]
+"""The selected records as slices, their count and their bytes. The number of units after which the pull is full, if it is. The units and
+the KiB that were read."""
 
 
 @cache
@@ -193,18 +194,18 @@ class StoreReader:
 
         A part costs as much as 15 of its records. So its size follows from the share that the filter has selected before."""
         found: list[memoryview] = []
-        total, cost, done, count = 0, 0, 0, len(units) // UNIT_SIZE
+        taken, total, cost, done, count = 0, 0, 0, 0, len(units) // UNIT_SIZE
         spacing = self.spacings.get(wanted.accepts, 1.0)
         while done < count and cost < FILTER_COST_MAX:
-            end = done + min(ceil(max(max_messages - len(found), 1) * spacing), PART_UNITS)
+            end = done + min(ceil(max(max_messages - taken, 1) * spacing), PART_UNITS)
             its = units[done * UNIT_SIZE : end * UNIT_SIZE]
             if not UNIT.unpack_from(its)[1]:
                 raise LostUnit(index.folder, offset + done)
             kib_max = min(PART_KIB, ceil((FILTER_COST_MAX - cost) / wanted.cost))
-            room = max_messages - len(found), max_bytes - total, not found
+            room = max_messages - taken, max_bytes - total, not found
             try:
                 part = self._part_in_kernel(its, kib_max, room, wanted) if kernel.compiled else None
-                records, size, full_at, passed, kib = part or self._part(its, kib_max, room, wanted)
+                slices, selected, size, full_at, passed, kib = part or self._part(its, kib_max, room, wanted)
             except (NotInMemory, Unreadable, CorruptRecord):  # wait or fail for no more records than a pull without a filter does
                 if done:
                     break
@@ -212,19 +213,19 @@ class StoreReader:
                     raise
                 spacing = 1
                 continue
-            found += records
-            total, cost = total + size, cost + wanted.cost * kib
+            found += slices
+            taken, total, cost = taken + selected, total + size, cost + wanted.cost * kib
             if full_at is None:
                 done += passed
             else:
                 done = count = done + full_at
-            spacing = done / len(found) if found else done + 1
+            spacing = done / taken if taken else done + 1
         if len(self.spacings) == SPACINGS_MAX:
             self.spacings.clear()
         self.spacings[wanted.accepts] = spacing
         status = PullStatus.FOUND if found else PullStatus.NO_MATCHED_MESSAGE
         last_phy = UNIT.unpack_from(units, (done - 1) * UNIT_SIZE)[0]
-        return Pull(status, offset + done, index.min_offset, index.max_offset, found, total, len(found), last_phy, cost / FILTER_COST_MAX)
+        return Pull(status, offset + done, index.min_offset, index.max_offset, found, total, taken, last_phy, cost / FILTER_COST_MAX)
 
     def _part(self, units: bytes, kib_max: int, room: Room, wanted: Filter) -> Part:
         """Read the records of `units`, until they have `kib_max` begun KiB or a unit is lost, and select among them."""
@@ -232,7 +233,7 @@ class StoreReader:
         assert wanted.accepts is not None
         numbers, starts, sizes, passed = _candidates(units, log.min_phy, wanted.codes)
         if not numbers:
-            return [], 0, None, passed, 0
+            return [], 0, 0, None, passed, 0
         spent = list(accumulate([1 + (size >> 10) for size in sizes]))
         if (most := bisect_left(spent, kib_max) + 1) < len(numbers):
             passed, starts, sizes = numbers[most - 1] + 1, starts[:most], sizes[:most]
@@ -248,7 +249,7 @@ class StoreReader:
             if len(found) >= messages:
                 full_at = numbers[at] + 1
                 break
-        return found, total, full_at, passed, spent[len(records) - 1]
+        return found, len(found), total, full_at, passed, spent[len(records) - 1]
 
     def _part_in_kernel(self, units: bytes, kib_max: int, room: Room, wanted: Filter) -> Part | None:
         """`_part`, or None if a unit, the log or a record is not as usual."""
@@ -261,7 +262,10 @@ class StoreReader:
         except (Unreadable, CorruptRecord):  # the error must name the record, not its run
             return None
         sifted = kernel.native.sift_records(wanted.program(), units[: passed * UNIT_SIZE], records, room)
-        return None if sifted is None else (*sifted, passed, kib)
+        if sifted is None:
+            return None
+        found, count, full_at = sifted
+        return [memoryview(found)] if count else [], count, len(found), full_at, passed, kib
 
     # --- by physical offset
 
