@@ -176,7 +176,7 @@ limits = st.tuples(
 
 @contextmanager
 def only_the_kernel() -> Iterator[None]:
-    with patch.object(StoreReader, "_gather", None), patch.object(StoreReader, "_part", None):
+    with patch.object(StoreReader, "_gather", None), patch("trmq.log.reader._part", None):
         yield
 
 

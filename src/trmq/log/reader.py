@@ -80,6 +80,47 @@ def _candidates(units: bytes, min_phy: int, tags: frozenset[int] | None) -> tupl
     return kept, [starts[at] for at in kept], [sizes[at] for at in kept], end
 
 
+def _part(log: CommitLog, units: bytes, kib_max: int, room: Room, wanted: Filter) -> Part:
+    """Read the records of `units`, until they have `kib_max` begun KiB or a unit is lost, and select among them."""
+    messages, bytes_max, is_empty = room
+    assert wanted.accepts is not None
+    numbers, starts, sizes, passed = _candidates(units, log.min_phy, wanted.codes)
+    if not numbers:
+        return [], 0, 0, None, passed, 0
+    spent = list(accumulate([1 + (size >> 10) for size in sizes]))
+    if (most := bisect_left(spent, kib_max) + 1) < len(numbers):
+        passed, starts, sizes = numbers[most - 1] + 1, starts[:most], sizes[:most]
+    records = log.blocks.records(starts, sizes, sum(sizes), log.max_phy, merged=False)
+    found: list[memoryview] = []
+    total, full_at = 0, None
+    for at in compress(range(len(records)), wanted.accepts(records)):
+        if total + sizes[at] > bytes_max and (found or not is_empty):
+            full_at = numbers[at]
+            break
+        found.append(records[at])
+        total += sizes[at]
+        if len(found) >= messages:
+            full_at = numbers[at] + 1
+            break
+    return found, len(found), total, full_at, passed, spent[len(records) - 1]
+
+
+def _part_in_kernel(log: CommitLog, units: bytes, kib_max: int, room: Room, wanted: Filter) -> Part | None:
+    """`_part`, or None if a unit, the log or a record is not as usual."""
+    if wanted.program is None or (walk := kernel.native.walk_units(units, log.min_phy, None, NO_LIMIT, NO_LIMIT, kib_max)) is None:
+        return None
+    starts, sizes, _, passed, kib = walk
+    try:
+        records = b"".join(log.blocks.records(starts, sizes, sum(sizes), log.max_phy))
+    except (Unreadable, CorruptRecord):  # the error must name the record, not its run
+        return None
+    sifted = kernel.native.sift_records(wanted.program(), units[: passed * UNIT_SIZE], records, room)
+    if sifted is None:
+        return None
+    found, count, full_at = sifted
+    return [memoryview(found)] if count else [], count, len(found), full_at, passed, kib
+
+
 class StoreReader:
     """The reading half of a `Store`."""
 
@@ -204,8 +245,8 @@ class StoreReader:
             kib_max = min(PART_KIB, ceil((FILTER_COST_MAX - cost) / wanted.cost))
             room = max_messages - taken, max_bytes - total, not found
             try:
-                part = self._part_in_kernel(its, kib_max, room, wanted) if kernel.compiled else None
-                slices, selected, size, full_at, passed, kib = part or self._part(its, kib_max, room, wanted)
+                part = _part_in_kernel(self.log, its, kib_max, room, wanted) if kernel.compiled else None
+                slices, selected, size, full_at, passed, kib = part or _part(self.log, its, kib_max, room, wanted)
             except (NotInMemory, Unreadable, CorruptRecord):  # wait or fail for no more records than a pull without a filter does
                 if done:
                     break
@@ -226,46 +267,6 @@ class StoreReader:
         status = PullStatus.FOUND if found else PullStatus.NO_MATCHED_MESSAGE
         last_phy = UNIT.unpack_from(units, (done - 1) * UNIT_SIZE)[0]
         return Pull(status, offset + done, index.min_offset, index.max_offset, found, total, taken, last_phy, cost / FILTER_COST_MAX)
-
-    def _part(self, units: bytes, kib_max: int, room: Room, wanted: Filter) -> Part:
-        """Read the records of `units`, until they have `kib_max` begun KiB or a unit is lost, and select among them."""
-        log, (messages, bytes_max, is_empty) = self.log, room
-        assert wanted.accepts is not None
-        numbers, starts, sizes, passed = _candidates(units, log.min_phy, wanted.codes)
-        if not numbers:
-            return [], 0, 0, None, passed, 0
-        spent = list(accumulate([1 + (size >> 10) for size in sizes]))
-        if (most := bisect_left(spent, kib_max) + 1) < len(numbers):
-            passed, starts, sizes = numbers[most - 1] + 1, starts[:most], sizes[:most]
-        records = log.blocks.records(starts, sizes, sum(sizes), log.max_phy, merged=False)
-        found: list[memoryview] = []
-        total, full_at = 0, None
-        for at in compress(range(len(records)), wanted.accepts(records)):
-            if total + sizes[at] > bytes_max and (found or not is_empty):
-                full_at = numbers[at]
-                break
-            found.append(records[at])
-            total += sizes[at]
-            if len(found) >= messages:
-                full_at = numbers[at] + 1
-                break
-        return found, len(found), total, full_at, passed, spent[len(records) - 1]
-
-    def _part_in_kernel(self, units: bytes, kib_max: int, room: Room, wanted: Filter) -> Part | None:
-        """`_part`, or None if a unit, the log or a record is not as usual."""
-        log = self.log
-        if wanted.program is None or (walk := kernel.native.walk_units(units, log.min_phy, None, NO_LIMIT, NO_LIMIT, kib_max)) is None:
-            return None
-        starts, sizes, _, passed, kib = walk
-        try:
-            records = b"".join(log.blocks.records(starts, sizes, sum(sizes), log.max_phy))
-        except (Unreadable, CorruptRecord):  # the error must name the record, not its run
-            return None
-        sifted = kernel.native.sift_records(wanted.program(), units[: passed * UNIT_SIZE], records, room)
-        if sifted is None:
-            return None
-        found, count, full_at = sifted
-        return [memoryview(found)] if count else [], count, len(found), full_at, passed, kib
 
     # --- by physical offset
 
