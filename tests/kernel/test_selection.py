@@ -212,3 +212,14 @@ def test_damaged_units_records_and_sectors_give_the_same_pulls_and_errors(seed: 
         with patch.object(kernel, "compiled", False):
             expected = consumed(units, data, wanted, limit, *faults)
         assert consumed(units, data, wanted, limit, *faults) == expected
+
+
+@pytest.mark.parametrize("wanted", [None, Filter(frozenset({1})), "a = 1"])
+def test_both_paths_end_a_pull_at_the_same_byte(wanted: str | Filter | None) -> None:
+    one = record(b"a\x011\x02")
+    units = [[number * len(one), len(one), 1] for number in range(5)]
+    for messages, more in product((1, 2, 3), (-1, 0, 1)):
+        with patch.object(kernel, "compiled", False):
+            expected = consumed(units, one * 5, wanted, (messages, 2 * len(one) + more))
+        with only_the_kernel():
+            assert consumed(units, one * 5, wanted, (messages, 2 * len(one) + more)) == expected
