@@ -164,9 +164,9 @@ def queues(records: st.SearchStrategy[bytes]) -> st.SearchStrategy[tuple[list[li
     return st.builds(lay_out, st.lists(entry, min_size=1, max_size=10), st.sampled_from([1, 3, 15]))
 
 
-def filters(numbers: list[str]) -> st.SearchStrategy[str | Filter | None]:
+def filters(numbers: list[str]) -> st.SearchStrategy[str | Filter]:
     likely = st.sampled_from([f"{name} IS {sign} NULL" for name in NAMES for sign in ("", "NOT")] + [" OR ".join(["a > 1"] * 300)])
-    return st.one_of(expressions(numbers), likely, st.frozensets(st.sampled_from(CODES), min_size=1).map(Filter), st.none())
+    return st.one_of(expressions(numbers), likely, st.frozensets(st.sampled_from(CODES), min_size=1).map(Filter), st.just(Filter()))
 
 
 limits = st.tuples(
@@ -180,9 +180,7 @@ def only_the_kernel() -> Iterator[None]:
         yield
 
 
-def consumed(
-    units: list[list[int]], data: bytes, wanted: str | Filter | None, limit: tuple[int, int], min_phy: int = 0, bad: int = -1
-) -> object:
+def consumed(units: list[list[int]], data: bytes, wanted: str | Filter, limit: tuple[int, int], min_phy: int = 0, bad: int = -1) -> object:
     shelf = Shelf(b"".join(UNIT.pack(*unit) for unit in units), data, min_phy, bad)
     return shelf.consume(sql_filter("SQL92", wanted) if isinstance(wanted, str) else wanted, *limit)
 
@@ -190,7 +188,7 @@ def consumed(
 @pytest.mark.slow
 def test_the_kernel_alone_gives_the_same_pulls_of_ordinary_records(seed: int) -> None:
     @search(seed, queues(plain_records), filters(NUMBERS), limits)
-    def _(queue: tuple[list[list[int]], bytes], wanted: str | Filter | None, limit: tuple[int, int]) -> None:
+    def _(queue: tuple[list[list[int]], bytes], wanted: str | Filter, limit: tuple[int, int]) -> None:
         with patch.object(kernel, "compiled", False):
             expected = consumed(*queue, wanted, limit)
         with only_the_kernel():
@@ -200,7 +198,7 @@ def test_the_kernel_alone_gives_the_same_pulls_of_ordinary_records(seed: int) ->
 @pytest.mark.slow
 def test_damaged_units_records_and_sectors_give_the_same_pulls_and_errors(seed: int) -> None:
     @search(seed, queues(plain_records | any_records()), filters(NUMBERS + LONGS), limits, st.data())
-    def _(queue: tuple[list[list[int]], bytes], wanted: str | Filter | None, limit: tuple[int, int], more: st.DataObject) -> None:
+    def _(queue: tuple[list[list[int]], bytes], wanted: str | Filter, limit: tuple[int, int], more: st.DataObject) -> None:
         units, data = queue
         place = st.integers(0, len(data)) | st.sampled_from([unit[0] for unit in units])
         for _ in range(more.draw(st.integers(0, 2))):
@@ -214,8 +212,8 @@ def test_damaged_units_records_and_sectors_give_the_same_pulls_and_errors(seed: 
         assert consumed(units, data, wanted, limit, *faults) == expected
 
 
-@pytest.mark.parametrize("wanted", [None, Filter(frozenset({1})), "a = 1"])
-def test_both_paths_end_a_pull_at_the_same_byte(wanted: str | Filter | None) -> None:
+@pytest.mark.parametrize("wanted", [Filter(frozenset({1})), "a = 1"])
+def test_both_paths_end_a_pull_at_the_same_byte(wanted: str | Filter) -> None:
     one = record(b"a\x011\x02")
     units = [[number * len(one), len(one), 1] for number in range(5)]
     for messages, more in product((1, 2, 3), (-1, 0, 1)):

@@ -172,16 +172,17 @@ class StoreReader:
             return self.unpacker.pull(index, units, offset, max_messages, max_bytes, wanted, unpacks)
         if wanted is not None and wanted.accepts is not None:
             return self._sift(index, units, offset, max_messages, max_bytes, wanted)
-        if kernel.compiled and (found := self._gather_in_kernel(index, units, offset, max_messages, max_bytes, wanted)) is not None:
-            return found
-        return self._gather(index, units, offset, max_messages, max_bytes, wanted)
+        if wanted is None or not kernel.compiled:  # without a filter, there is no walk that the kernel could save
+            return self._gather(index, units, offset, max_messages, max_bytes, wanted)
+        found = self._gather_in_kernel(index, units, offset, max_messages, max_bytes, wanted)
+        return found or self._gather(index, units, offset, max_messages, max_bytes, wanted)
 
     def _gather_in_kernel(
-        self, index: QueueIndex, units: bytes, offset: int, max_messages: int, max_bytes: int, wanted: Filter | None
+        self, index: QueueIndex, units: bytes, offset: int, max_messages: int, max_bytes: int, wanted: Filter
     ) -> Pull | None:
         """`_gather`, or None if a unit or the log is not as usual."""
         log = self.log
-        walk = kernel.native.walk_units(units, log.min_phy, None if wanted is None else wanted.codes, max_messages, max_bytes, NO_LIMIT)
+        walk = kernel.native.walk_units(units, log.min_phy, wanted.codes, max_messages, max_bytes, NO_LIMIT)
         if walk is None:
             return None
         starts, sizes, count, passed, _ = walk
