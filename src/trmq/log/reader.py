@@ -55,8 +55,9 @@ NO_LIMIT = 1 << 62
 
 Room = tuple[int, int, bool]
 """The messages and bytes that a pull still takes, and whether it is empty."""
-Part = tuple[list[memoryview], int, int | None, int, int]
-"""The selected records, their bytes, and the number of units after which the pull is full, if it is. Then the units and KiB read."""
+Part = tuple[list[memoryview], int, int, int | None, int, int]
+"""The selected records as slices, their count and their bytes. The number of units after which the pull is full, if it is. The units and
+the KiB that were read."""
 
 
 @cache
@@ -77,6 +78,47 @@ def _candidates(units: bytes, min_phy: int, tags: frozenset[int] | None) -> tupl
     part = enumerate(UNIT.iter_unpack(units[: end * UNIT_SIZE]))
     kept = [at for at, (phy, _, code) in part if phy >= min_phy and (tags is None or code in tags)]
     return kept, [starts[at] for at in kept], [sizes[at] for at in kept], end
+
+
+def _part(log: CommitLog, units: bytes, kib_max: int, room: Room, wanted: Filter) -> Part:
+    """Read the records of `units`, until they have `kib_max` begun KiB or a unit is lost, and select among them."""
+    messages, bytes_max, is_empty = room
+    assert wanted.accepts is not None
+    numbers, starts, sizes, passed = _candidates(units, log.min_phy, wanted.codes)
+    if not numbers:
+        return [], 0, 0, None, passed, 0
+    spent = list(accumulate([1 + (size >> 10) for size in sizes]))
+    if (most := bisect_left(spent, kib_max) + 1) < len(numbers):
+        passed, starts, sizes = numbers[most - 1] + 1, starts[:most], sizes[:most]
+    records = log.blocks.records(starts, sizes, sum(sizes), log.max_phy, merged=False)
+    found: list[memoryview] = []
+    total, full_at = 0, None
+    for at in compress(range(len(records)), wanted.accepts(records)):
+        if total + sizes[at] > bytes_max and (found or not is_empty):
+            full_at = numbers[at]
+            break
+        found.append(records[at])
+        total += sizes[at]
+        if len(found) >= messages:
+            full_at = numbers[at] + 1
+            break
+    return found, len(found), total, full_at, passed, spent[len(records) - 1]
+
+
+def _part_in_kernel(log: CommitLog, units: bytes, kib_max: int, room: Room, wanted: Filter) -> Part | None:
+    """`_part`, or None if a unit, the log or a record is not as usual."""
+    if wanted.program is None or (walk := kernel.native.walk_units(units, log.min_phy, None, NO_LIMIT, NO_LIMIT, kib_max)) is None:
+        return None
+    starts, sizes, _, passed, kib = walk
+    try:
+        records = b"".join(log.blocks.records(starts, sizes, sum(sizes), log.max_phy))
+    except (Unreadable, CorruptRecord):  # the error must name the record, not its run
+        return None
+    sifted = kernel.native.sift_records(wanted.program(), units[: passed * UNIT_SIZE], records, room)
+    if sifted is None:
+        return None
+    found, count, full_at = sifted
+    return [memoryview(found)] if count else [], count, len(found), full_at, passed, kib
 
 
 class StoreReader:
@@ -130,16 +172,17 @@ class StoreReader:
             return self.unpacker.pull(index, units, offset, max_messages, max_bytes, wanted, unpacks)
         if wanted is not None and wanted.accepts is not None:
             return self._sift(index, units, offset, max_messages, max_bytes, wanted)
-        if kernel.compiled and (found := self._gather_in_kernel(index, units, offset, max_messages, max_bytes, wanted)) is not None:
-            return found
-        return self._gather(index, units, offset, max_messages, max_bytes, wanted)
+        if wanted is None or not kernel.compiled:  # without a filter, there is no walk that the kernel could save
+            return self._gather(index, units, offset, max_messages, max_bytes, wanted)
+        found = self._gather_in_kernel(index, units, offset, max_messages, max_bytes, wanted)
+        return found or self._gather(index, units, offset, max_messages, max_bytes, wanted)
 
     def _gather_in_kernel(
-        self, index: QueueIndex, units: bytes, offset: int, max_messages: int, max_bytes: int, wanted: Filter | None
+        self, index: QueueIndex, units: bytes, offset: int, max_messages: int, max_bytes: int, wanted: Filter
     ) -> Pull | None:
         """`_gather`, or None if a unit or the log is not as usual."""
         log = self.log
-        walk = kernel.native.walk_units(units, log.min_phy, None if wanted is None else wanted.codes, max_messages, max_bytes, NO_LIMIT)
+        walk = kernel.native.walk_units(units, log.min_phy, wanted.codes, max_messages, max_bytes, NO_LIMIT)
         if walk is None:
             return None
         starts, sizes, count, passed, _ = walk
@@ -193,18 +236,18 @@ class StoreReader:
 
         A part costs as much as 15 of its records. So its size follows from the share that the filter has selected before."""
         found: list[memoryview] = []
-        total, cost, done, count = 0, 0, 0, len(units) // UNIT_SIZE
+        taken, total, cost, done, count = 0, 0, 0, 0, len(units) // UNIT_SIZE
         spacing = self.spacings.get(wanted.accepts, 1.0)
         while done < count and cost < FILTER_COST_MAX:
-            end = done + min(ceil(max(max_messages - len(found), 1) * spacing), PART_UNITS)
+            end = done + min(ceil(max(max_messages - taken, 1) * spacing), PART_UNITS)
             its = units[done * UNIT_SIZE : end * UNIT_SIZE]
             if not UNIT.unpack_from(its)[1]:
                 raise LostUnit(index.folder, offset + done)
             kib_max = min(PART_KIB, ceil((FILTER_COST_MAX - cost) / wanted.cost))
-            room = max_messages - len(found), max_bytes - total, not found
+            room = max_messages - taken, max_bytes - total, not found
             try:
-                part = self._part_in_kernel(its, kib_max, room, wanted) if kernel.compiled else None
-                records, size, full_at, passed, kib = part or self._part(its, kib_max, room, wanted)
+                part = _part_in_kernel(self.log, its, kib_max, room, wanted) if kernel.compiled else None
+                slices, selected, size, full_at, passed, kib = part or _part(self.log, its, kib_max, room, wanted)
             except (NotInMemory, Unreadable, CorruptRecord):  # wait or fail for no more records than a pull without a filter does
                 if done:
                     break
@@ -212,56 +255,19 @@ class StoreReader:
                     raise
                 spacing = 1
                 continue
-            found += records
-            total, cost = total + size, cost + wanted.cost * kib
+            found += slices
+            taken, total, cost = taken + selected, total + size, cost + wanted.cost * kib
             if full_at is None:
                 done += passed
             else:
                 done = count = done + full_at
-            spacing = done / len(found) if found else done + 1
+            spacing = done / taken if taken else done + 1
         if len(self.spacings) == SPACINGS_MAX:
             self.spacings.clear()
         self.spacings[wanted.accepts] = spacing
         status = PullStatus.FOUND if found else PullStatus.NO_MATCHED_MESSAGE
         last_phy = UNIT.unpack_from(units, (done - 1) * UNIT_SIZE)[0]
-        return Pull(status, offset + done, index.min_offset, index.max_offset, found, total, len(found), last_phy, cost / FILTER_COST_MAX)
-
-    def _part(self, units: bytes, kib_max: int, room: Room, wanted: Filter) -> Part:
-        """Read the records of `units`, until they have `kib_max` begun KiB or a unit is lost, and select among them."""
-        log, (messages, bytes_max, is_empty) = self.log, room
-        assert wanted.accepts is not None
-        numbers, starts, sizes, passed = _candidates(units, log.min_phy, wanted.codes)
-        if not numbers:
-            return [], 0, None, passed, 0
-        spent = list(accumulate([1 + (size >> 10) for size in sizes]))
-        if (most := bisect_left(spent, kib_max) + 1) < len(numbers):
-            passed, starts, sizes = numbers[most - 1] + 1, starts[:most], sizes[:most]
-        records = log.blocks.records(starts, sizes, sum(sizes), log.max_phy, merged=False)
-        found: list[memoryview] = []
-        total, full_at = 0, None
-        for at in compress(range(len(records)), wanted.accepts(records)):
-            if total + sizes[at] > bytes_max and (found or not is_empty):
-                full_at = numbers[at]
-                break
-            found.append(records[at])
-            total += sizes[at]
-            if len(found) >= messages:
-                full_at = numbers[at] + 1
-                break
-        return found, total, full_at, passed, spent[len(records) - 1]
-
-    def _part_in_kernel(self, units: bytes, kib_max: int, room: Room, wanted: Filter) -> Part | None:
-        """`_part`, or None if a unit, the log or a record is not as usual."""
-        log = self.log
-        if wanted.program is None or (walk := kernel.native.walk_units(units, log.min_phy, None, NO_LIMIT, NO_LIMIT, kib_max)) is None:
-            return None
-        starts, sizes, _, passed, kib = walk
-        try:
-            records = b"".join(log.blocks.records(starts, sizes, sum(sizes), log.max_phy))
-        except (Unreadable, CorruptRecord):  # the error must name the record, not its run
-            return None
-        sifted = kernel.native.sift_records(wanted.program(), units[: passed * UNIT_SIZE], records, room)
-        return None if sifted is None else (*sifted, passed, kib)
+        return Pull(status, offset + done, index.min_offset, index.max_offset, found, total, taken, last_phy, cost / FILTER_COST_MAX)
 
     # --- by physical offset
 
