@@ -54,7 +54,7 @@ def _load() -> None:
 
 def _import_library() -> str:
     """Returns why the library is not used, or nothing."""
-    if os.environ.get("TRMQ_PURE_PYTHON", "") not in ("", "0"):
+    if os.environ.get("TRMQ_PURE_PYTHON", "").lower() not in ("", "0", "false"):
         return "TRMQ_PURE_PYTHON is set: unset it for the faster kernel"
     package = Path(__file__).parent
     crate = package.parent.parent / "kernel"

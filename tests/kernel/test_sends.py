@@ -15,6 +15,8 @@ from broker.harness import running
 from broker.secured import ROOT, SECURED, member, user
 from kernel.frames import FORMS, LETTERS, batch, fields, frame, ordinary, sends
 from kernel.paths import RawPeer, files, needs_kernel, on_both_paths
+from trmq.broker.refusals import as_replaced
+from trmq.broker.requests import handlers
 from trmq.log.scan import Scan
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import encode_request
@@ -181,3 +183,24 @@ def test_each_send_of_a_run_needs_its_own_signature_and_right():
 
     seen, taken = same_on_both(SECURED, story)
     assert (sorted(codes(seen)), taken) == ([0] * 5 + [ResponseCode.NO_PERMISSION] * 4, 5)
+
+
+def test_only_the_sends_of_a_run_that_ask_for_it_wait_for_a_slave():
+    texts = [ordinary(number).replace("true", "false" if number % 3 == 0 else "true") for number in range(6)]
+    seen, taken = same_on_both({"broker_role": "SYNC_MASTER"}, writes, [b"".join(frame(0, fields(properties=text)) for text in texts)])
+    assert (sorted(codes(seen[0])), taken) == ([0] * 2 + [ResponseCode.SLAVE_NOT_AVAILABLE] * 4, 6)
+
+
+def test_a_master_that_may_not_store_stores_no_run():
+    async def story(peer):
+        peer.lab.broker.handlers = handlers(as_replaced)
+        return await peer.ask(plain(0, 3))
+
+    seen, taken = same_on_both({}, story)
+    assert (codes(seen), taken) == ([ResponseCode.SERVICE_NOT_AVAILABLE] * 3, 0)
+
+
+def test_the_limits_of_properties_and_of_a_batch_count_what_the_broker_adds():
+    long = [frame(0, fields(properties=f"a\x01{'v' * size}\x02")) for size in (32_700, 32_760)]
+    seen, taken = same_on_both({}, writes, [*long, batch(1, [""] * 40, body=bytes(1900))])
+    assert ([codes(some) for some in seen], taken) == ([[ResponseCode.MESSAGE_ILLEGAL]] * 3, 0)

@@ -83,6 +83,9 @@ class RunAnswer(Stored, gc=False, eq=False):
     def requests(self) -> int:  # type: ignore[override]  # nobody sets it
         return len(self.ends)
 
+    def late(self, code: int) -> bytes | None:
+        raise AssertionError("each send of a run gets its own code: call `singly` first")
+
     def singly(self) -> Iterable[Stored]:
         """An answer has the opaque and the header form of its request, so it stands for that."""
         frames, at = self.answer or b"", 0
@@ -140,7 +143,7 @@ class PendingBatch(msgspec.Struct, eq=False):
 
     def frames(self, flushed: int, held: int) -> list[bytes]:
         """The answers for a log that is flushed up to `flushed`, and that the quorum holds up to `held`."""
-        frames, end = [], self.answers[-1].end
+        frames, end = [], max([one.end for one in self.answers])
         for one in self.singly() if end > held or end > flushed or self.no_slave else self.answers:
             if one.end > held:
                 frame = one.late(ResponseCode.FLUSH_SLAVE_TIMEOUT)
@@ -317,7 +320,7 @@ class PendingAcks:
             self._tick_sooner()
 
     def waits_up_to(self, end: int) -> bool:
-        """Whether the answer to a record up to `end` is still undecided."""
+        """Whether the answer to a record up to `end` is still undecided. `end` does not lie inside a run of sends."""
         return any(board.entries and board.entries[0][2].answers[0].end <= end for board in (self._flush, *self._quorums.values()))
 
     def __len__(self) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Iterable, Sequence
-from typing import TypeAlias
+from typing import Protocol, TypeAlias
 
 from trmq.log.dispatch import TIMED_TOPICS
 from trmq.log.index_file import PACKED_KEY
@@ -81,3 +81,12 @@ def _split(run: Entry, count: int) -> tuple[Entry, Entry]:
     cut = PACKED_KEY.size * bisect_left([phy for _, phy, _ in PACKED_KEY.iter_unpack(keys)], border)
     early_keys, late_keys = ([some] if some else [] for some in (keys[:cut], keys[cut:]))
     return (start, border, early, early_keys, ends[:count]), (border, end, late, late_keys, ends[count:])
+
+
+class LogDispatcher(Protocol):
+    """Builds the indexes from a copied log. See `Follower`."""
+
+    released: bool
+
+    def dispatch(self, bytes_max: int) -> bool: ...
+    def write_checksums(self) -> int: ...

@@ -21,7 +21,6 @@ Source: ref:store#3; `IndexFile`, `IndexHeader`.
 from __future__ import annotations
 
 import struct
-import sys
 from array import array
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing, suppress
@@ -30,7 +29,7 @@ from itertools import compress, groupby
 from trmq import kernel
 from trmq.errors import LogError, Unreadable
 from trmq.host import File, NotInMemory
-from trmq.log.index_files import CorruptIndex, FileCache, first_true
+from trmq.log.index_files import CorruptIndex, FileCache, first_true, slots_from_disk, slots_to_disk
 
 HEADER = struct.Struct(">qqqqii")
 HEADER_SIZE = 40
@@ -50,7 +49,6 @@ WRITE_PAGES = 512
 REMEDY = "the index is built again from the log"
 _SECONDS_MAX = 0x7FFFFFFF
 _EMPTY_PAGE = array("i", bytes(4 * PAGE_SLOTS))
-_SWAP = sys.byteorder == "little"
 _pack = ENTRY.pack
 
 
@@ -353,7 +351,7 @@ class IndexFile:
                 raw = self._page_bytes(number)
                 if raw == empty:
                     continue
-                page = _from_disk(raw)
+                page = slots_from_disk(raw)
             taken = list(filter(None, page))
             if taken and (max(taken) >= floor or min(taken) < 0):
                 for at, index in zip(compress(range(len(page)), page), taken, strict=True):
@@ -445,7 +443,7 @@ class IndexFile:
         yield self._file()
 
     def _copies(self, numbers: set[int]) -> dict[int, bytes]:
-        return {number: _to_disk(self._pages[number]) for number in sorted(numbers)}
+        return {number: slots_to_disk(self._pages[number]) for number in sorted(numbers)}
 
     def _write_slots(self, pages: dict[int, bytes]) -> Iterator[File | None]:
         """Write pages with pauses, adjacent ones with one call. Then yield the file."""
@@ -478,7 +476,7 @@ class IndexFile:
         return bytes(self._file().read_at(HEADER_SIZE + number * PAGE_SLOTS * 4, slots * 4))
 
     def _read_page(self, number: int) -> array[int]:
-        return _from_disk(self._page_bytes(number))
+        return slots_from_disk(self._page_bytes(number))
 
     def _page(self, number: int) -> array[int]:
         page = self._pages[number] = self._read_page(number)
@@ -495,18 +493,3 @@ class IndexFile:
             return 0
         value = int.from_bytes(self._file().read_at(HEADER_SIZE + slot * 4, 4), "big", signed=True)
         return value if 0 < value < self.count else 0
-
-
-def _from_disk(raw: bytes) -> array[int]:
-    page = array("i", raw)
-    if _SWAP:
-        page.byteswap()
-    return page
-
-
-def _to_disk(page: array[int]) -> bytes:
-    if not _SWAP:
-        return page.tobytes()
-    swapped = page[:]
-    swapped.byteswap()
-    return swapped.tobytes()

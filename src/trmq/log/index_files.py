@@ -7,6 +7,8 @@ A broker may hold 5,000 queues with one file each and be allowed 1,024 open file
 from __future__ import annotations
 
 import struct
+import sys
+from array import array
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
@@ -158,3 +160,18 @@ def valid_prefix(data: bytes) -> int:
         sizes |= int.from_bytes(data[at::UNIT_SIZE], "big")
     zero = sizes.to_bytes(len(data) // UNIT_SIZE, "big").find(0)
     return count if zero < 0 else min(zero, count)
+
+
+def slots_from_disk(raw: bytes) -> array[int]:
+    page = array("i", raw)
+    if sys.byteorder == "little":
+        page.byteswap()
+    return page
+
+
+def slots_to_disk(page: array[int]) -> bytes:
+    if sys.byteorder == "big":
+        return page.tobytes()
+    swapped = page[:]
+    swapped.byteswap()
+    return swapped.tobytes()

@@ -21,7 +21,6 @@ import zlib
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Protocol
 
 from trmq.errors import DiskFull, LogError, MessageIllegal
 from trmq.host import Buffer, Disk, Held
@@ -33,7 +32,7 @@ from trmq.log.cold_reads import read_nowait
 from trmq.log.commit_log import CommitLog
 from trmq.log.config import StoreConfig
 from trmq.log.dispatch import INNER_TAGS, UNCOMMON, UNINDEXED, UNQUEUED, unit_tags
-from trmq.log.entries import DISPATCHED_AT_ONCE, Entry, Queue, QueueUnits, take_ready, weight, without
+from trmq.log.entries import DISPATCHED_AT_ONCE, Entry, LogDispatcher, Queue, QueueUnits, take_ready, weight, without
 from trmq.log.index_files import UNIT, UNIT_SIZE
 from trmq.log.key_index import WAITING_MAX, Indexed, KeyIndex
 from trmq.log.limits import SHORT_BYTES, check_message
@@ -49,15 +48,6 @@ QUEUE_FOLDER = "consumequeue"
 _crc32 = zlib.crc32
 _pack_head = HEAD_V4.pack
 _pack_unit = UNIT.pack
-
-
-class LogDispatcher(Protocol):
-    """Builds the indexes from a copied log. See `Follower`."""
-
-    released: bool
-
-    def dispatch(self, bytes_max: int) -> bool: ...
-    def write_checksums(self) -> int: ...
 
 
 class Store(StoreReader):
