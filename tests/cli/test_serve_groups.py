@@ -146,6 +146,24 @@ def test_a_broker_that_cannot_start_ends_the_command_with_its_sentence(tmp_path:
     assert str(port + 10) in done.sentence
 
 
+def test_a_restart_that_fails_leaves_the_other_groups_running(tmp_path: Path) -> None:
+    (config := tmp_path / "broker.conf").write_text("")
+    with serving(tmp_path, 2, "--groups", 2, "-c", config) as groups:
+        config.write_text("noSuchKey=1")
+        os.kill(groups.pid("b-g2"), signal.SIGKILL)
+        wait_until(lambda: "noSuchKey" in groups.log(), "the restart has failed", 60)
+        send(groups.ports["b"], "T")
+        config.write_text("")
+        groups.pid("b-g2", 2)
+    assert f"trmq store check {tmp_path / 'store/groups/2'}" in trmq("store", "check", tmp_path / "store").err
+
+
+def test_new_groups_do_not_ignore_that_the_log_is_on_another_disk(tmp_path: Path) -> None:
+    (tmp_path / "commitlog").symlink_to(tmp_path)
+    done = trmq("serve", "--store", tmp_path, "--groups", 2, *FREE)
+    assert (done.code, "is a link" in done.sentence) == (2, True)
+
+
 def test_a_second_command_on_a_store_leaves_it_as_it_is(tmp_path: Path) -> None:
     with serving(tmp_path, 1):
         done = trmq("serve", "--store", tmp_path / "store", "--groups", 2, *FREE, "--log-level", "warning", env=SMALL_STORE_ENV)

@@ -24,7 +24,7 @@ from trmq.remoting import server_budget
 from .common import text_of
 from .exit_codes import EXIT_FAILED, fail
 from .garbage import settle_memory
-from .group_stores import refuse_to_hide_groups, store_of, stored_groups
+from .group_stores import GROUPS, refuse_to_hide_groups, store_of, stored_groups
 from .nodes import PORT_STEP, NodePlan
 from .own_namesrv import own_name_server, start_name_server
 from .running import list_unneeded, run_until_signal
@@ -65,6 +65,9 @@ def refuse_conflicts(loaded: Loaded[BrokerConfig], options: Namespace, count: in
         raise ConfigError(f"--groups runs masters, but {what}: leave --groups out, and run one `trmq serve` for each broker")
     if options.config is not None and (not options.config.is_file() or options.config.is_relative_to("/dev/fd")):
         raise ConfigError(f"each broker of --groups reads {options.config} at its start, so it must be a regular file: save it as one")
+    log, others = store_of(config) / config.commit_log_folder, store_of(config) / GROUPS
+    if count > 1 and log.is_symlink() and not others.exists():
+        raise ConfigError(f"{log} is a link, but new groups would keep their logs in {others}: create that folder, or link it to a disk")
     for key, port in ports_of(config, count).items():
         if port > 65535:
             raise ConfigError(f"group {count} would have {key}={port}, and ports end at 65535: give a lower {key} or fewer --groups")
@@ -141,7 +144,7 @@ class Groups:
         if member.state == "stopped":
             if member.came_up and code not in (0, -signal.SIGTERM):
                 self._fail(f"group {name} did not stop cleanly: {sentence or member.ended}", code)
-        elif code > 0 and not member.came_up:
+        elif code > 0 and not member.came_up and self._boot_lines is not None:  # later, the other groups go on serving
             self._fail(f"group {name} cannot start: {sentence or member.ended}", code)
         else:
             logger.warning("the broker has ended (%s) and is started again", sentence or member.ended, extra={"group": name})

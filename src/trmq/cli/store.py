@@ -14,6 +14,7 @@ from trmq.real_host import RealDisk
 
 from .common import folder_of, when
 from .exit_codes import EXIT_DAMAGED
+from .group_stores import GROUPS
 from .options import Format
 from .output import Output, show, show_one
 from .resync import resync_store as resync_store
@@ -58,6 +59,8 @@ def check_store(
     if progress is not None:
         progress.end()
     print_report(folder, report, output)
+    for other in sorted((folder / GROUPS).glob("[0-9]*")):
+        print(f"trmq: the store of another broker group was not checked: run `trmq store check {other}`", file=sys.stderr)
     return 0 if report.ok else EXIT_DAMAGED
 
 

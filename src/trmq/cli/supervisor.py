@@ -96,6 +96,7 @@ class Supervisor:
         self._stopping = False
         self._nursery: trio.Nursery
         self._kill_now = trio.Event()
+        self._command = own_command()  # once: the working folder may be removed later
         self._changed = Broadcast()
 
     @property
@@ -176,7 +177,7 @@ class Supervisor:
         member.came_up = False
         if not self._stopping:
             member.wanted.clear()
-        command = [*own_command(), *member.node.arguments]
+        command = [*self._command, *member.node.arguments]
         with open_log(member.log) if self._listener is None else nullcontext(subprocess.PIPE) as log:
             process = await trio.lowlevel.open_process(
                 command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, start_new_session=True
