@@ -11,6 +11,7 @@ import pytest
 
 from chaos import mutants
 from property.mutants import wrap
+from trmq import kernel
 from trmq.client import failover
 from trmq.client.retry import Verdict
 from trmq.log import scan
@@ -102,6 +103,7 @@ def recovery_keeps_torn(patch: Patch) -> None:
     def parse(view: Any, at: int, room: int, phy: int, *, check_body: bool = True) -> Any:
         return original(view, at, room, phy, check_body=False)
 
+    patch.setattr(kernel, "compiled", False)  # the bug is in the Python path
     patch.setattr(scan, "parse_record", parse)
     patch.setattr(scan.Scan, "_load_checksums", lambda self, segment: self.__dict__.update(group_kept=[]))
     patch.setattr(scan.Scan, "_looks_torn", lambda self, record, base: False)

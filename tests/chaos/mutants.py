@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from property.mutants import Mutant, Seed, wrap
+from trmq import kernel
 from trmq.broker import join_protocol
 from trmq.broker.handlers import send as send_handler
 from trmq.broker.pending_acks import AckBoard, PendingAcks, SendAnswer
@@ -331,6 +332,7 @@ def refused_is_stored(patch: Patch) -> None:
             answer = frames[args[5]] = encode_response(request, 1, remark="IN_SYNC_REPLICAS_NOT_ENOUGH: too late")
         return original(request, answer, *args)
 
+    patch.setattr(kernel, "compiled", False)  # the bug is in the Python path
     wrap(patch, Replication, "check", check)
     wrap(patch, send_handler, "SendAnswer", sent)
     wrap(patch, SendAnswer, "late", lambda original, self, code: frames.get(self.unique) or original(self, code))

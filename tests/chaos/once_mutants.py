@@ -6,6 +6,7 @@ from typing import Any
 
 from chaos.mutants import MUTANTS, Patch, mutant
 from property.mutants import wrap
+from trmq import kernel
 from trmq.broker import duplicates
 from trmq.broker.handlers import repeats, send
 from trmq.client.group_retry import GroupSender
@@ -33,6 +34,7 @@ def window_forgets_at_once(patch: Patch) -> None:
 
 @mutant("P-ONCE-2", scenarios=EARLY)
 def window_trusts_its_hash(patch: Patch) -> None:
+    patch.setattr(kernel, "compiled", False)  # the bug is in the Python path
     patch.setattr(send, "key_hash", lambda key: 1)
     patch.setattr(repeats, "_same", lambda stored, draft: True)
 

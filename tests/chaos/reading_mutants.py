@@ -9,6 +9,7 @@ import trio
 
 from chaos.mutants import Patch, mutant
 from property.mutants import wrap
+from trmq import kernel
 from trmq.broker import slave_role, topics
 from trmq.broker.handlers import pull as pull_handler
 from trmq.broker.replication import Replication
@@ -61,6 +62,7 @@ def slave_accepts_writes(patch: Patch) -> None:
         finally:
             self.follows = follows
 
+    patch.setattr(kernel, "compiled", False)  # the bug is in the Python path
     wrap(patch, Store, "append", append)
     patch.setattr(slave_role, "as_slave", lambda request: request.handler)
 

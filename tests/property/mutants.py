@@ -16,6 +16,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
+from trmq import kernel
 from trmq.broker.pending_acks import AckBoard
 from trmq.errors import DiskFailed
 from trmq.host import Disk
@@ -261,6 +262,7 @@ def recovery_cuts_too_much(patch: Patch) -> None:
         if last is not None:
             self.end = last.phy
 
+    patch.setattr(kernel, "compiled", False)  # the bug is in the Python path
     wrap(patch, Scan, "__iter__", iterate)
     patch.setattr(Recovery, "_may_end", lambda self, scan: None)
 
@@ -286,6 +288,7 @@ def no_rewrite(patch: Patch) -> None:
 @mutant("P-REC-4", scenarios=("damaged_tail",))
 def no_crc(patch: Patch) -> None:
     original = scan.parse_record
+    patch.setattr(kernel, "compiled", False)  # the bug is in the Python path
     patch.setattr(scan, "parse_record", lambda view, at, room, phy, *, check_body=True: original(view, at, room, phy, check_body=False))
 
 
@@ -386,6 +389,7 @@ def config_in_place(patch: Patch) -> None:
 
 @mutant("P-CQ-1", scenarios=("queues_deleted", "crash_anywhere"))
 def wrong_tags(patch: Patch) -> None:
+    patch.setattr(kernel, "compiled", False)  # the bug is in the Python path
     patch.setattr(recovery, "tags_and_keys", lambda *record: (0, tags_and_keys(*record)[1]))
 
 
@@ -399,6 +403,7 @@ def dispatch_twice(patch: Patch) -> None:
         self.end_phy = 0
         return bool(original(self, self.max_offset, phy, size, tags))
 
+    patch.setattr(kernel, "compiled", False)  # the bug is in the Python path
     wrap(patch, QueueIndex, "append", append)
 
 

@@ -9,6 +9,7 @@ import attrs
 from msgspec.structs import replace
 
 from property.mutants import MUTANTS, Patch, mutant, wrap
+from trmq import kernel
 from trmq.log import cleaner, reader, store
 from trmq.log.cleaner import Cleaner
 from trmq.log.commit_log import CommitLog
@@ -212,6 +213,7 @@ def last_key_is_left_out(patch: Patch) -> None:
     def put_all(original: Any, self: KeyIndex, records: Sequence[Any]) -> None:
         original(self, [(topic, [key for key in keys if key != "k"], phy, store_ms) for topic, keys, phy, store_ms in records])
 
+    patch.setattr(kernel, "compiled", False)  # the bug is in the Python path
     wrap(patch, KeyIndex, "put_all", put_all)
 
 
