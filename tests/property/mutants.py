@@ -253,17 +253,16 @@ def abort_marker_stays(patch: Patch) -> None:
 def recovery_cuts_too_much(patch: Patch) -> None:
     """Recovery treats the last good record as torn."""
 
-    def iterate(original: Any, self: Scan) -> Iterator[Scanned]:
+    def iterate(original: Any, self: Scan, borders: Any) -> Iterator[Scanned]:
         last = None
-        for record in original(self):
+        for record in original(self, None):
             if last is not None:
                 yield last
             last = record
         if last is not None:
             self.end = last.phy
 
-    patch.setattr(kernel, "compiled", False)  # the bug is in the Python path
-    wrap(patch, Scan, "__iter__", iterate)
+    wrap(patch, Scan, "in_runs", iterate)
     patch.setattr(Recovery, "_may_end", lambda self, scan: None)
 
 
