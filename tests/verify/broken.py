@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from trmq import kernel
 from trmq.broker.handlers import pull
 from trmq.cli import main
 from trmq.log import PullStatus
@@ -108,5 +109,6 @@ def withholds_from_groups() -> None:
 
 
 if __name__ == "__main__":
+    kernel.compiled = False  # the bugs of a send are in the Python path
     BUGS[sys.argv[1]][1]()
     main(sys.argv[2:])
