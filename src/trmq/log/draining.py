@@ -8,8 +8,9 @@ from contextlib import suppress
 from trmq.errors import CorruptRecord, DiskFull
 from trmq.host import Held
 from trmq.log.commit_log import CommitLog
+from trmq.log.entries import LogDispatcher
 from trmq.log.index_files import UNUSABLE
-from trmq.log.store import LogDispatcher, Store
+from trmq.log.store import Store
 
 DISPATCH_BYTES = 128 << 10
 """A follower dispatches this much between two pauses."""
