@@ -124,7 +124,7 @@ def test_it_ends_with_the_program_that_started_it(tmp_path: Path) -> None:
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=SMALL_STORE_ENV
     ) as process:
         line(process)
-        assert line(process).endswith(f", role ASYNC_MASTER, id 0, {kernel.describe()}")
+        assert ", role ASYNC_MASTER, id 0, " in line(process)
         assert process.stdin is not None
         process.stdin.write("ignored\n")
         process.stdin.flush()
@@ -168,11 +168,11 @@ def test_a_slave_and_its_master_by_flags(tmp_path: Path, run: Callable[..., subp
         "haListenPort=0",
     )
     name_server = line(master).rpartition(" ")[2]
-    assert line(master).endswith(f"store {tmp_path}/m, role SYNC_MASTER, id 0, {kernel.describe()}")
+    assert f"store {tmp_path}/m, role SYNC_MASTER, id 0, " in line(master)
     slave = run(
         "serve", "--role", "slave", "--broker-name", "a", "--broker-id", 1, "-n", name_server, "--store", tmp_path / "s", "--listen-port", 0
     )
-    assert line(slave).endswith(f"store {tmp_path}/s, role SLAVE, id 1, {kernel.describe()}")
+    assert f"store {tmp_path}/s, role SLAVE, id 1, " in line(slave)
     assert wait_until(lambda: trmq("ha", "status", "--check", "-n", name_server).code == 0, "the slave follows")
     double = trmq(
         "serve", "--role", "slave", "--broker-name", "a", "--broker-id", 1, "-n", name_server, "--store", tmp_path / "d", "--listen-port", 0

@@ -41,7 +41,7 @@ KEY_CHARS = 64
 """This many characters count as one more key, because each character is hashed."""
 PACKED_SHARE = 4
 """This many packed keys count as one key."""
-GATHERED_MAX = 64
+GATHERED_MAX = 32
 """Up to this many keys are gathered, because one put of all is much cheaper."""
 WAITING_MAX = 50_000
 """With more waiting keys, senders of many keys must wait. Keys can arrive faster than they are indexed."""
