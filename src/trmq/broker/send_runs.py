@@ -2,8 +2,6 @@
 
 Nothing is refused here. At the first send that needs any other treatment, the run stops. `handlers.send` takes that one, and the run goes
 on behind it. So `handlers.send` stays the meaning, and tests compare the bytes of both paths.
-
-Source: ref:design#D17.
 """
 
 from __future__ import annotations
