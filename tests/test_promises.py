@@ -33,7 +33,7 @@ WORDS = re.compile(
 )
 LINK = re.compile(r"\[(P-[A-Z]+-R?\d+)\]\(([^)]*)\)")
 NO_PROMISE: dict[str, str] = {
-    "TRMQ_BUILD_KERNEL=": "the values of a variable",
+    "`TRMQ_BUILD_KERNEL=": "the values of a variable",
     "was never sent": "what an exception means: nothing was written to a connection",
     "loses power": "the heading of a column",
     "loses its disk": "the heading of a column",
