@@ -117,6 +117,7 @@ LONG = "x" * 128
 async def test_who_sends_more_keys_than_can_be_indexed_waits(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression: pending keys filled the memory, and a query for one key waited for all of them."""
     monkeypatch.setattr("trmq.log.key_index.KEYS_A_STEP", 10)
+    monkeypatch.setattr("trmq.log.key_index.PACKED_SHARE", 1)  # a key then weighs the same on both paths
     monkeypatch.setattr("trmq.log.store.WAITING_MAX", 50)
     async with running() as lab:
         client, index = await lab.client(), lab.broker.store.index
@@ -125,10 +126,10 @@ async def test_who_sends_more_keys_than_can_be_indexed_waits(autojump_clock: Moc
         most = 0
         for _ in range(10):
             async with trio.open_nursery() as nursery:
-                for _ in range(10):
-                    nursery.start_soon(client.send, "T", b"x", {"KEYS": " ".join(map(str, range(20)))})
+                for waits in ["true", "false"] * 5:  # a change of WAIT ends a run of the kernel, whose keys are put in one step
+                    nursery.start_soon(client.send, "T", b"x", {"KEYS": " ".join(map(str, range(20))), "WAIT": waits})
             most = max(most, index.keys_waiting)
-        assert 0 < most <= 50 + 10 * 21
+        assert 0 < most <= 50 + 10 * 22
         while index.put_more():
             pass
         assert index.keys_waiting == 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 import hypothesis
 import pytest
+import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -16,6 +17,7 @@ from trmq.log import StoreConfig, open_store, recovery, unit_gatherer
 from trmq.log.dispatch import tags_and_keys
 from trmq.log.follower import Follower
 from trmq.log.index_files import CorruptIndex
+from trmq.log.scan import Scan
 from trmq.replica import SlaveEnd
 from trmq.replica.transfer import encode_header
 
@@ -100,6 +102,15 @@ def test_recovery_reads_any_log(seed):
         assert tuned == pure
 
     check()
+
+
+def test_no_run_of_a_scan_reaches_across_a_border():
+    """Recovery decides by the start of a run whether its records are indexed already."""
+    _, store = trio.run(filled, PLAIN, None)
+    starts = [record.phy for record in Scan(store.log, 0)]
+    borders = starts[3], starts[40]
+    runs = [run.phy for run in Scan(store.log, 0).in_runs(borders)]
+    assert set(borders) < set(runs) < set(starts)
 
 
 @pytest.mark.parametrize(("module", "story", "more"), [(unit_gatherer, copied, (3000, 1 << 20)), (recovery, recovered, (0,))])
