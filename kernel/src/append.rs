@@ -53,7 +53,8 @@ pub struct Appended<'a> {
 
 /// Takes the sends from number `first` on, up to one that breaks a limit or that the broker keeps for Python. `data` is their read.
 pub fn append<'a>(run: &'a Sends, data: &[u8], first: usize, stamp: &Stamp, place: &Place, broker: &mut impl Broker) -> Appended<'a> {
-    let mut appender = Appender { run, data, stamp, place, out: Appended::default(), offsets: Vec::new() };
+    let out = Appended { gathered: Gathered::for_runs(run.sends.len().saturating_sub(first)), ..Appended::default() };
+    let mut appender = Appender { run, data, stamp, place, out, offsets: Vec::new() };
     (first..run.sends.len()).try_for_each(|number| appender.add(number, broker));
     appender.out
 }

@@ -1,6 +1,9 @@
 //! What the indexes get for consecutive records of the log. A master, a slave and recovery gather it alike.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+
+use crate::select::UNIT_SIZE;
 
 /// Bytes of a packed key: hash 4 | log offset 8 | store time 8.
 pub const KEY_SIZE: usize = 20;
@@ -25,15 +28,20 @@ pub struct Gathered<'a> {
 }
 
 impl<'a> Gathered<'a> {
+    /// With room for this many runs, because a table that grows hashes its keys again.
+    pub fn for_runs(count: usize) -> Self {
+        Self { runs: Vec::with_capacity(count), numbers: HashMap::with_capacity(count), ..Self::default() }
+    }
+
     /// The number of the queue's run. A new one begins at the queue offset that `first` gives. It may stay empty.
     pub fn run_of(&mut self, topic: &'a [u8], queue_id: i32, first: impl FnOnce() -> Option<i64>) -> Option<usize> {
-        if let Some(number) = self.numbers.get(&(topic, queue_id)) {
-            return Some(*number);
-        }
+        let place = match self.numbers.entry((topic, queue_id)) {
+            Entry::Occupied(known) => return Some(*known.get()),
+            Entry::Vacant(place) => place,
+        };
         let (first, number) = (first()?, self.runs.len());
         self.runs.push(UnitRun { topic, queue_id, first, next: first, phy: 0, end: 0, units: Vec::new() });
-        self.numbers.insert((topic, queue_id), number);
-        Some(number)
+        Some(*place.insert(number))
     }
 
     pub fn next_offset(&self, run: usize) -> Option<i64> {
@@ -45,6 +53,7 @@ impl<'a> Gathered<'a> {
         if run.units.is_empty() {
             run.phy = phy;
         }
+        run.units.reserve(UNIT_SIZE);
         run.units.extend(phy.to_be_bytes());
         run.units.extend((size as i32).to_be_bytes());
         run.units.extend(tags_code.to_be_bytes());

@@ -48,13 +48,14 @@ class Sends:
         phy: int,
         room: int,
         store_ms: int,
-        find_queue: Callable[[str, int], _Q | None],
+        plain_queues: Callable[[str], int],
+        find_queue: Callable[[tuple[str, int]], _Q | None],
         admit: Callable[[int, str, str | None, int], str | None],
         ask_each: bool,
     ) -> tuple[bytes, list[int], list[tuple[_Q, int, int, int, bytes]], bytes, list[int], bytes]:
         """Encode the sends from number `first` on, for the log from `phy` up to `room`. It stops before a send that breaks a limit, has no
-        queue, or is not admitted. `admit(number, topic, first UNIQ_KEY, log offset)` returns that key, or a new one in place of None, and
-        the send is then taken. Without `ask_each` it is called only for new keys.
+        queue, has a queue id from `plain_queues(topic)` on, or is not admitted. `admit(number, topic, first UNIQ_KEY, log offset)` returns
+        that key, or a new one in place of None, and the send is then taken. Without `ask_each` it is called only for new keys.
 
         Returns records, checksums, `QueueUnits`, packed keys, the end of each send in the log, and the answers."""
 

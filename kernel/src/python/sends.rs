@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
+use pyo3::types::{PyBytes, PyString};
 use pyo3::{intern, pybacked::PyBackedBytes};
 
 use crate::answer::Form;
@@ -78,12 +78,13 @@ impl Sends {
         phy: i64,
         room: i64,
         store_ms: i64,
+        plain_queues: Bound<'py, PyAny>,
         find_queue: Bound<'py, PyAny>,
         admit: Bound<'py, PyAny>,
         ask_each: bool,
     ) -> PyResult<Appended<'py>> {
         let py = find_queue.py();
-        let mut broker = Callbacks { find_queue, admit, ask_each, queues: Vec::new(), error: None };
+        let mut broker = Callbacks { plain_queues, find_queue, admit, ask_each, topic: None, queues: Vec::new(), error: None };
         let out = append::append(&self.run, &self.data, first, &stamp.0, &Place { phy, room, store_ms, born_host }, &mut broker);
         broker.error.map_or(Ok(()), Err)?;
         let bytes = |data: &[u8]| PyBytes::new(py, data);
@@ -94,9 +95,12 @@ impl Sends {
 }
 
 struct Callbacks<'py> {
+    plain_queues: Bound<'py, PyAny>,
     find_queue: Bound<'py, PyAny>,
     admit: Bound<'py, PyAny>,
     ask_each: bool,
+    /// The topic that was asked for last, and its `plain_queues`.
+    topic: Option<(Bound<'py, PyString>, i64)>,
     /// In the order of the unit runs.
     queues: Vec<Bound<'py, PyAny>>,
     error: Option<PyErr>,
@@ -110,7 +114,14 @@ impl Callbacks<'_> {
 
 impl Broker for Callbacks<'_> {
     fn next_offset(&mut self, topic: &[u8], queue_id: i32) -> Option<i64> {
-        let queue = self.kept(self.find_queue.call1((str::from_utf8(topic).ok()?, queue_id))).filter(|queue| !queue.is_none())?;
+        let topic = str::from_utf8(topic).ok()?;
+        if self.topic.as_ref().is_none_or(|(last, _)| last != topic) {
+            let name = PyString::new(self.find_queue.py(), topic);
+            let count = self.kept(self.plain_queues.call1((&name,)).and_then(|count| count.extract()))?;
+            self.topic = Some((name, count));
+        }
+        let (name, _) = self.topic.as_ref().filter(|(_, count)| i64::from(queue_id) < *count)?;
+        let queue = self.kept(self.find_queue.call1(((name, queue_id),))).filter(|queue| !queue.is_none())?;
         let next = self.kept(queue.getattr(intern!(queue.py(), "next_offset")).and_then(|next| next.extract()))?;
         self.queues.push(queue);
         Some(next)

@@ -15,7 +15,7 @@ import msgspec
 from trmq import kernel
 from trmq.errors import LogError
 from trmq.host import Held
-from trmq.log.entries import Queue
+from trmq.log.dispatch import TIMED_TOPICS
 from trmq.log.index_files import UNIT_SIZE
 from trmq.message import MSG_REGION, TRACE_ON, WRITE
 from trmq.remoting import Connection
@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from trmq._kernel import Stamp
 
 SEND_CODES = frozenset(map(int, (RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE)))
+NOT_PLAIN_TOPICS = frozenset({*NOT_SENDABLE_TOPICS, *TIMED_TOPICS})
 NO_REQUEST = Command(0, 0)
 
 
@@ -60,31 +61,31 @@ class SendRuns:
         if store.config is not self._config:
             self._config, self._stamp = store.config, _stamp(broker)
         admit = self._admit if permits is None else partial(self._admit, permits=permits)
-        ask_each, log = permits is not None or broker.duplicates is not None, store.log
+        ask_each, log, born_host = permits is not None or broker.duplicates is not None, store.log, conn.state["born_host"]
         records, checks, units, keys, ends, answers = sends.append(
-            run.at, self._stamp, conn.state["born_host"], log.next_phy, log.room, store_ms, self._plain_queue, admit, ask_each
+            run.at, self._stamp, born_host, log.next_phy, log.room, store_ms, self._plain_queues, store.opened_queue, admit, ask_each
         )
         if not ends:
             return None
         run.at += len(ends)
         store.append_run(records, checks, units, keys, ends)
-        stats = broker.stats
-        stats.kernel_puts += len(checks)
+        broker.stats.kernel_puts += len(checks)
+        topic_puts = broker.stats.topic_puts
         for queue, _, _, _, some in units:
-            stats.topic_puts[queue.topic] += len(some) // UNIT_SIZE
+            topic_puts[queue.topic] += len(some) // UNIT_SIZE
         return RunAnswer(NO_REQUEST, answers or None, ends[-1], sends.waits, ends)
 
-    def _plain_queue(self, topic: str, queue_id: int) -> Queue | None:
-        """The queue, if it is open and takes any message as it is."""
+    def _plain_queues(self, topic: str) -> int:
+        """How many queues of the topic take any message as it is: all that are writable, or none."""
         broker = self._broker
-        config, queue = broker.topics.table.get(topic), broker.store.opened_queue((topic, queue_id))
-        if config is None or queue is None or not config.perm & WRITE or queue_id >= config.write_queue_nums:
-            return None
-        if queue.timed or topic[0] == "%" or topic in broker.topics.mappings or topic in NOT_SENDABLE_TOPICS or topic == broker.pops.topic:
-            return None
+        config = broker.topics.table.get(topic)
+        if config is None or not config.perm & WRITE:
+            return 0
+        if topic[:1] == "%" or topic in broker.topics.mappings or topic in NOT_PLAIN_TOPICS or topic == broker.pops.topic:
+            return 0
         if config.attributes and (is_compacted(config) or config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES):
-            return None
-        return None if config.topic_filter_type == "MULTI_TAG" else queue
+            return 0
+        return 0 if config.topic_filter_type == "MULTI_TAG" else config.write_queue_nums
 
     def _admit(self, number: int, topic: str, unique: str | None, phy: int, permits: Callable[[int], bool] | None = None) -> str | None:
         """The UNIQ_KEY of a send that is to be stored at `phy`. A send whose key is in the window may be a retry."""
