@@ -15,6 +15,7 @@ import socket
 import struct
 import sys
 import time
+from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -68,9 +69,10 @@ class Pipe:
             self.buffer = self.buffer[at:]
         return count
 
-    def build(self, count: int, topic: str, queues: int) -> list[bytes]:
+    def build(self, count: int, queues: Sequence[tuple[str, int]]) -> list[bytes]:
+        """Requests for the queues in turn."""
         self.opaque += count
-        return [send_request(topic, opaque % queues, opaque, self.shape) for opaque in range(self.opaque - count, self.opaque)]
+        return [send_request(*queues[opaque % len(queues)], opaque, self.shape) for opaque in range(self.opaque - count, self.opaque)]
 
     def pump(self, frames: list[bytes]) -> None:
         sent = done = 0
@@ -82,32 +84,39 @@ class Pipe:
 
     def send(self, count: int, topic: str, queues: int) -> None:
         for first in range(0, count, TURN):
-            self.pump(self.build(min(TURN, count - first), topic, queues))
+            self.pump(self.build(min(TURN, count - first), [(topic, queue) for queue in range(queues)]))
 
 
 class State:
     """A broker that holds about `stored` messages in the middle of its turns."""
 
-    def __init__(self, stack: ExitStack, options: argparse.Namespace, queues: int, stored: int, held: int = 0) -> None:
-        self.text = f"{queues:,} queues, {stored:,} messages stored" + (f", {held:,} held pulls" if held else "")
+    def __init__(self, stack: ExitStack, options: argparse.Namespace, queues: int, stored: int, held: int = 0, topics: int = 1) -> None:
+        self.text = f"{queues:,} queues" + (f" in {topics} topics" if topics > 1 else "") + f", {stored:,} messages stored"
+        self.text += f", {held:,} held pulls" if held else ""
         print(f"filling: {self.text}", file=sys.stderr, flush=True)
         cluster = stack.enter_context(prepared(Kind(options.kind, options.python), "single", {"serverChannelMaxIdleTimeSeconds": 3600}))
         assert isinstance(cluster, Cluster)
-        self.broker, self.queues, self.count = cluster.start().broker, queues, 0
+        self.broker, self.count = cluster.start().broker, 0
+        self.topics = {f"sent{number}": queues // topics for number in range(topics)}
+        self.queues = [(topic, queue) for queue in range(queues // topics) for topic in self.topics]
         self.pipe = Pipe(cluster.port, shape_of(options))
-        create(cluster.port, "sent", queues)
+        for topic, count in self.topics.items():
+            create(cluster.port, topic, count)
         self.fill(stored - TURN - options.pairs * TURN // 2)
         for connection in hold(cluster.port, held) if held else ():
             stack.enter_context(connection)
-        self.turn()  # not measured: it opens all files
+        files = cluster.store / "consumequeue"  # a queue's folder and file are made once in its life, so that is not measured
+        wait_until(lambda: len(list(files.glob("sent*/*/*"))) >= queues, "all queues have a file", 60, 0.5)
+        self.turn()  # not measured either
 
     def fill(self, count: int) -> None:
         shape = self.pipe.shape
-        body, size = b"x" * shape.body, max(1, min(500, (1 << 20) // shape.body, count // self.queues))
+        body, size = b"x" * shape.body, max(1, min(500, (1 << 20) // shape.body, count // len(self.queues)))
         with Connection(self.broker.port) as connection:
             for number in range(count // size):
                 batch = b"".join(part(shape.encoded().encode(), body) for _ in range(size))
-                code, answer, _ = connection.call(BATCH, send_fields("sent", number % self.queues, "WAIT\x01true\x02", batch=True), batch)
+                fields = send_fields(*self.queues[number % len(self.queues)], "WAIT\x01true\x02", batch=True)
+                code, answer, _ = connection.call(BATCH, fields, batch)
                 assert code == OK, answer
                 self.count += size
 
@@ -118,7 +127,7 @@ class State:
 
     def turn(self) -> float:
         """Returns the µs of CPU per message."""
-        frames = self.pipe.build(TURN, "sent", self.queues)
+        frames = self.pipe.build(TURN, self.queues)
         touch_memory(3 * TURN * len(frames[0]))
         before = self.cpu_s()
         self.broker.resume()
@@ -130,7 +139,8 @@ class State:
     def check(self) -> None:
         self.broker.resume()
         with Connection(self.broker.port) as connection:
-            wait_until(lambda: messages_in(connection, "sent", self.queues) == self.count, "all messages are stored", 30, 0.5)
+            topics = self.topics.items()
+            wait_until(lambda: sum(messages_in(connection, *topic) for topic in topics) == self.count, "all messages are stored", 30, 0.5)
 
 
 def create(port: int, topic: str, queues: int) -> None:
@@ -187,7 +197,8 @@ def main() -> None:
     rows = [f"Machine: {machine(options.python)}. Messages: {shape_of(options)}.", ""]
     rows += ["| state | broker CPU µs/msg | against the first |", "| --- | ---: | ---: |"]
     with ExitStack() as stack:
-        states = [State(stack, options, *state) for state in ((4, FEW), (5000, FEW), (4, options.messages), (4, FEW, 1000))]
+        wanted = (4, FEW), (5000, FEW), (5000, FEW, 0, 625), (4, options.messages), (4, FEW, 1000)
+        states = [State(stack, options, *state) for state in wanted]
         costs: dict[State, list[float | None]] = {state: [] for state in states}
         for turn in range(options.pairs):
             for state in states[:: -1 if turn % 2 else 1]:

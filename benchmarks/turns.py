@@ -231,9 +231,9 @@ def notes(line: Line, results: Results) -> Iterator[str]:
 
 
 def machine(python: str) -> str:
-    ask = "import platform, sysconfig; print(platform.python_version(), sysconfig.get_config_var('CONFIG_ARGS'))"
+    ask = "import platform, sysconfig as s; print(platform.python_version(), s.get_config_var('CONFIG_ARGS'), *s.get_scheme_names())"
     version, _, build = subprocess.run([python, "-c", ask], capture_output=True, text=True, check=True).stdout.partition(" ")
-    pgo = "with" if "--enable-optimizations" in build else "without"
+    pgo = "with" if "--enable-optimizations" in build or "deb_system" in build else "without"  # Debian reports its library's options
     return f"{os.cpu_count()} cores, {platform.system()} {platform.machine()}, Python {version} {pgo} PGO"
 
 
