@@ -65,8 +65,6 @@ class Holds(Generic[C]):
     def __init__(self, holds_max: int) -> None:
         self.holds_max = holds_max
         self._by_queue: dict[QueueKey, dict[Hold[C], None]] = {}
-        self.topics: dict[str, int] = {}
-        """The number of holds of each topic that has any."""
         self._by_conn: dict[C, dict[Hold[C], None]] = {}
         self._heap: list[tuple[float, int, Hold[C]]] = []
         self._order = count()
@@ -88,7 +86,6 @@ class Holds(Generic[C]):
         self._by_queue.setdefault(hold.key, {})[hold] = None
         self._by_conn.setdefault(hold.conn, {})[hold] = None
         heapq.heappush(self._heap, (hold.deadline, next(self._order), hold))
-        self.topics[hold.key[0]] = self.topics.get(hold.key[0], 0) + 1
         self._size += 1
         self._weight += hold.weight
         if len(self._heap) > 64 and len(self._heap) > 2 * self._size:
@@ -102,8 +99,6 @@ class Holds(Generic[C]):
         hold.alive = False
         self._size -= 1
         self._weight -= hold.weight
-        if left := self.topics.pop(hold.key[0]) - 1:
-            self.topics[hold.key[0]] = left
         for table, key in ((self._by_queue, hold.key), (self._by_conn, hold.conn)):
             group: dict[Hold[C], None] = table[key]  # type: ignore[index]  # two tables of one shape
             del group[hold]

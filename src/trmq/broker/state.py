@@ -365,8 +365,7 @@ class BrokerState:
 
     def _arrived(self, topic: str, queue_id: int, max_offset: int) -> None:
         """Messages reached a queue (called once per queue and commit, from the middle of it)."""
-        if topic in self.holds.holds.topics:
-            self.holds.arrived(topic, queue_id, max_offset)
+        self.holds.arrived(topic, queue_id, max_offset)
         if self.lite.index.unsettled:
             self.lite.dispatched()
         if topic in self.system_queues:
