@@ -29,6 +29,8 @@ from interop.cluster import Cluster, call
 IN_FLIGHT = 256
 FEW, TURN = 200_000, 40_000
 """The messages in a small store, and those of a turn."""
+LONG_TURN = 240_000
+"""The messages of a turn that compares numbers of queues. A broker writes all queues to their files once in this many, at the latest."""
 
 
 def request(code: int, fields: dict[str, str], opaque: int, body: bytes = b"") -> bytes:
@@ -88,11 +90,12 @@ class Pipe:
 
 
 class State:
-    """A broker that holds about `stored` messages in the middle of its turns."""
+    """A broker that holds about `stored` messages in the middle of its turns. Without `stored` it takes long turns."""
 
-    def __init__(self, stack: ExitStack, options: argparse.Namespace, queues: int, stored: int, held: int = 0, topics: int = 1) -> None:
-        self.text = f"{queues:,} queues" + (f" in {topics} topics" if topics > 1 else "") + f", {stored:,} messages stored"
-        self.text += f", {held:,} held pulls" if held else ""
+    def __init__(self, stack: ExitStack, options: argparse.Namespace, queues: int, stored: int = 0, held: int = 0, topics: int = 1) -> None:
+        self.text = f"{queues:,} queues" + (f" in {topics} topics" if topics > 1 else "")
+        self.text += (f", {stored:,} messages stored" if stored else "") + (f", {held:,} held pulls" if held else "")
+        self.turn_size = TURN if stored else LONG_TURN
         print(f"filling: {self.text}", file=sys.stderr, flush=True)
         cluster = stack.enter_context(prepared(Kind(options.kind, options.python), "single", {"serverChannelMaxIdleTimeSeconds": 3600}))
         assert isinstance(cluster, Cluster)
@@ -102,12 +105,12 @@ class State:
         self.pipe = Pipe(cluster.port, shape_of(options))
         for topic, count in self.topics.items():
             create(cluster.port, topic, count)
-        self.fill(stored - TURN - options.pairs * TURN // 2)
+        self.fill(max(queues, stored - TURN - options.pairs * TURN // 2))
         for connection in hold(cluster.port, held) if held else ():
             stack.enter_context(connection)
         files = cluster.store / "consumequeue"  # a queue's folder and file are made once in its life, so that is not measured
         wait_until(lambda: len(list(files.glob("sent*/*/*"))) >= queues, "all queues have a file", 60, 0.5)
-        self.turn()  # not measured either
+        self.turn(TURN)  # not measured either
 
     def fill(self, count: int) -> None:
         shape = self.pipe.shape
@@ -125,16 +128,16 @@ class State:
         assert self.broker.process is not None
         return time.clock_gettime(~self.broker.process.pid << 3 | 2)
 
-    def turn(self) -> float:
+    def turn(self, size: int) -> float:
         """Returns the µs of CPU per message."""
-        frames = self.pipe.build(TURN, self.queues)
-        touch_memory(3 * TURN * len(frames[0]))
+        frames = self.pipe.build(size, self.queues)
+        touch_memory(3 * size * len(frames[0]))
         before = self.cpu_s()
         self.broker.resume()
         self.pipe.pump(frames)
         self.broker.pause()
-        self.count += TURN
-        return (self.cpu_s() - before) / TURN * 1e6
+        self.count += size
+        return (self.cpu_s() - before) / size * 1e6
 
     def check(self) -> None:
         self.broker.resume()
@@ -181,6 +184,21 @@ def hold(port: int, count: int) -> list[socket.socket]:
     return connections
 
 
+def compared(states: list[State], pairs: int) -> list[str]:
+    """Let the states take their turns. Returns a row for each."""
+    costs: dict[State, list[float | None]] = {state: [] for state in states}
+    for turn in range(pairs):
+        for state in states[:: -1 if turn % 2 else 1]:
+            costs[state].append(state.turn(state.turn_size))
+        print(f"turn {turn + 1}:", *(f"{found[-1]:6.1f} µs" for found in costs.values()), file=sys.stderr, flush=True)
+    rows = []
+    for state in states:
+        cost, _, ratio = cells([costs[state], costs[states[0]]])
+        rows.append(f"| {state.text} | {cost} | {'' if state is states[0] else ratio} |")
+        state.check()
+    return rows
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--messages", type=int, default=2_000_000, help="how many are stored in the large state")
@@ -195,19 +213,13 @@ def main() -> None:
     if options.kind == "apache" or not (Kind(options.kind).tree / "src" / "trmq").is_dir():
         parser.error(f"{options.kind} is not trmq, pure, or a checkout of trmq")
     rows = [f"Machine: {machine(options.python)}. Messages: {shape_of(options)}.", ""]
-    rows += ["| state | broker CPU µs/msg | against the first |", "| --- | ---: | ---: |"]
+    rows += ["| state | broker CPU µs/msg | against the first of its kind |", "| --- | ---: | ---: |"]
     with ExitStack() as stack:
-        wanted = (4, FEW), (5000, FEW), (5000, FEW, 0, 625), (4, options.messages), (4, FEW, 1000)
-        states = [State(stack, options, *state) for state in wanted]
-        costs: dict[State, list[float | None]] = {state: [] for state in states}
-        for turn in range(options.pairs):
-            for state in states[:: -1 if turn % 2 else 1]:
-                costs[state].append(state.turn())
-            print(f"turn {turn + 1}:", *(f"{found[-1]:6.1f} µs" for found in costs.values()), file=sys.stderr, flush=True)
-        for state in states:
-            cost, _, ratio = cells([costs[state], costs[states[0]]])
-            rows.append(f"| {state.text} | {cost} | {'' if state is states[0] else ratio} |")
-            state.check()
+        states = [State(stack, options, queues, topics=topics) for queues, topics in ((4, 1), (5000, 1), (5000, 625))]
+        rows += compared(states, options.pairs)
+    with ExitStack() as stack:
+        states = [State(stack, options, 4, *state) for state in ((FEW,), (options.messages,), (FEW, 1000))]
+        rows += compared(states, options.pairs)
         time.sleep(1)  # the last flush
         before = states[-1].cpu_s()
         time.sleep(5)
