@@ -15,7 +15,6 @@ import msgspec
 from trmq import kernel
 from trmq.errors import LogError
 from trmq.host import Held
-from trmq.log.dispatch import TIMED_TOPICS
 from trmq.log.index_files import UNIT_SIZE
 from trmq.message import MSG_REGION, TRACE_ON, WRITE
 from trmq.remoting import Connection
@@ -34,7 +33,6 @@ if TYPE_CHECKING:
     from trmq._kernel import Stamp
 
 SEND_CODES = frozenset(map(int, (RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE)))
-NOT_PLAIN_TOPICS = frozenset({*NOT_SENDABLE_TOPICS, *TIMED_TOPICS})
 NO_REQUEST = Command(0, 0)
 
 
@@ -81,7 +79,7 @@ class SendRuns:
         config = broker.topics.table.get(topic)
         if config is None or not config.perm & WRITE:
             return 0
-        if topic[:1] == "%" or topic in broker.topics.mappings or topic in NOT_PLAIN_TOPICS or topic == broker.pops.topic:
+        if topic[:1] == "%" or topic in broker.topics.mappings or topic in NOT_SENDABLE_TOPICS or topic == broker.pops.topic:
             return 0
         if config.attributes and (is_compacted(config) or config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES):
             return 0
