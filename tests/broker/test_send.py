@@ -129,7 +129,7 @@ async def test_who_sends_more_keys_than_can_be_indexed_waits(autojump_clock: Moc
                 for waits in ["true", "false"] * 5:  # a change of WAIT ends a run of the kernel, whose keys are put in one step
                     nursery.start_soon(client.send, "T", b"x", {"KEYS": " ".join(map(str, range(20))), "WAIT": waits})
             most = max(most, index.keys_waiting)
-        assert 0 < most <= 50 + 10 * 22
+        assert 0 < most <= 50 + 10 * 21
         while index.put_more():
             pass
         assert index.keys_waiting == 0
