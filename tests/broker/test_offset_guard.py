@@ -22,6 +22,8 @@ from trmq.wire.trail import MARKS_MAX, Mark, Trail, read_trail
 MOVED, OK = ResponseCode.PULL_OFFSET_MOVED, ResponseCode.SUCCESS
 WAITS = {"sys_flag": 4 | 2}
 """The pull flags of a running consumer."""
+PULLS = "CONSUME_ACTIVELY"
+"""A consumer of this kind may keep its own offsets, so a group without a commit is moved only to where the logs diverge."""
 
 
 @attrs.define
@@ -149,7 +151,7 @@ async def promoted(common: int, lost: int, stored: int, **config: Any) -> AsyncI
 @pytest.mark.parametrize("stored", [1, 3, 6])
 async def test_a_consumer_that_had_read_on_gets_all_that_the_new_master_stores(stored: int, autojump_clock: MockClock) -> None:
     async with promoted(5, 3, stored) as (_, client):
-        await client.heartbeat()
+        await client.heartbeat(kind=PULLS)
         answer = await client.pull(offset=8, **WAITS)
         assert (answer.code, numbers(answer)[1]) == (MOVED, 5)
         answer = await client.pull(offset=5, **WAITS)
@@ -165,7 +167,7 @@ async def test_a_restart_right_after_the_switch_changes_nothing(autojump_clock: 
             two.lab.world.host("broker-a1").clock.skew_ms = -late_ms
             await two.slave(1, broker_role="SYNC_MASTER", broker_id=0)
             client = await two.client("a1")
-            await client.heartbeat()
+            await client.heartbeat(kind=PULLS)
             answer = await client.pull(offset=8, **WAITS)
             assert (answer.code, numbers(answer)[1]) == (MOVED, 5), how
 
@@ -192,7 +194,16 @@ async def test_a_commit_does_not_vouch_for_what_its_consumer_had_read_on(autojum
         two.lab.brokers["a1"].groups.find("g")
         assert (await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, 3))).code == OK
         answer = await client.pull(offset=8, **WAITS)
-        assert (answer.code, numbers(answer)[1]) == (MOVED, 5)
+        assert (answer.code, numbers(answer)[1]) == (MOVED, 3)
+
+
+@pytest.mark.parametrize(("commit_offset", "moved_to"), [(0, 0), (2, 2), (7, 5)])
+async def test_a_push_consumer_whose_group_has_no_offset_keeps_its_unhandled_messages(commit_offset, moved_to, autojump_clock):
+    """Java's pull has no commit flag while the route shows the broker as a slave."""
+    async with promoted(5, 3, 6) as (_, client):
+        await client.heartbeat()
+        answer = await client.pull(offset=8, commit_offset=commit_offset, **WAITS)
+        assert (answer.code, numbers(answer)[1]) == (MOVED, moved_to)
 
 
 async def test_what_a_consumer_has_in_hand_is_still_to_be_done_when_it_is_sent_back(autojump_clock: MockClock) -> None:
@@ -235,19 +246,21 @@ async def test_a_consumer_that_had_read_what_the_master_lost_with_its_power_gets
         one.lab.world.host("broker-a").crash("power", kept="none")
         await one.master()
         client = await one.client()
-        await client.heartbeat()
+        await client.heartbeat(kind=PULLS)
         for number in range(4):
             await put(client, b"new%d" % number)
         answer = await client.pull(offset=6, **WAITS)
         assert (answer.code, numbers(answer)[1]) == (MOVED, 3)
 
 
-async def test_who_asks_beyond_the_end_of_a_broker_that_came_back_empty_begins_anew(autojump_clock: MockClock) -> None:
+async def test_a_pull_beyond_the_end_is_moved_to_the_end_unless_its_offset_may_be_from_a_lost_store(autojump_clock: MockClock) -> None:
     async with pair(slaves=0) as one:
         client = await one.client()
         for number in range(3):
             await put(client, b"%d" % number)
-        assert numbers(await client.pull(offset=100))[1] == 0
+        assert numbers(await client.pull(offset=100))[1] == 3
+        await client.heartbeat(model="BROADCASTING")
+        assert numbers(await client.pull(offset=100, **WAITS))[1] == 0
 
 
 # --- an empty broker, and pulls that do not wait
@@ -362,7 +375,7 @@ def test_a_connection_is_remembered_to_know_so_many_queues_only(monkeypatch: pyt
 async def test_a_slave_does_not_vouch_for_the_commit_that_comes_with_a_pull(autojump_clock: MockClock) -> None:
     """The old master is back as a slave, and a consumer with an old route treats it as the master."""
     async with promoted(5, 3, 6) as (two, client):
-        await client.heartbeat()
+        await client.heartbeat(kind=PULLS)
         await two.master(broker_role="SLAVE", broker_id=1)
         await trio.sleep(10)
         await (await two.client()).pull(offset=8, sys_flag=4 | 2 | 1, commit_offset=8)

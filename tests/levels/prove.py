@@ -20,6 +20,7 @@ from typing import NamedTuple
 
 SHIPPED, HERE = "trmq.replica.quorum", "levels.contracts"
 RETRY, SENDBACK = "trmq.client.retry", "trmq.broker.handlers.sendback"
+GUARD = "trmq.broker.offset_guard"
 
 
 class Proof(NamedTuple):
@@ -63,6 +64,7 @@ PROOFS = (
     Proof("given_back", HERE, RETRY, "return FIRST_RETRY_LEVEL +", "return 4 +"),
     Proof("may_vote", HERE, "trmq.raft.election", "return request.for_term > self.term", "return request.for_term >= self.term"),
     Proof("committed_by_majority", HERE, "trmq.replica.commit", "end > self.start and", "end >= self.start and"),
+    Proof("resume_at", GUARD, GUARD, "else min(changed_at, finished)", "else max(changed_at, finished)"),
     Proof("epoch_at", HERE, "trmq.replica.epochs", "entries[-1].start <= offset else", "entries[-1].start <= offset + 1 else"),
 )
 BY_NAME = {proof.function: proof for proof in PROOFS}

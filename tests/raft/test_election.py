@@ -143,3 +143,18 @@ def test_a_wiped_member_follows_nobody_before_its_survey_and_gives_no_second_vot
     member.step(VoteRequest("b", "a", 6, 1, 6, Position(5, 9), pre=False), 0)
     vote, (answer,) = member.ready()
     assert (vote, answer.granted) == (Vote(6, "a"), False)
+
+
+@pytest.mark.parametrize(("mine", "theirs"), [(True, True), (True, False), (False, True)])
+def test_a_leader_is_sure_of_its_log_only_if_all_its_voters_were(mine, theirs):
+    election = Election("a", "abc", Vote(1), lambda: (1, 100), random.Random(0), 0.0)
+    election.intact = mine
+    election.tick(10.0)
+    for _ in ("pre-vote", "vote"):
+        request = election.ready().messages[0]
+        voter = Election("b", "abc", Vote(1), lambda: (1, 100), random.Random(0), 0.0)
+        voter.intact = theirs
+        voter.step(request, 10.0)
+        (answer,) = voter.ready().messages
+        election.step(answer, 10.0)
+    assert (election.role, election.won_intact) == (Role.LEADER, mine and theirs)

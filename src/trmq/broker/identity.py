@@ -88,14 +88,13 @@ class Identity(Body):
         self.parted_at, self.parted_ms, self.began_empty = (0, 0, False) if parted_at is None else (parted_at, now_ms, False)
         return True
 
-    def part(self, host: Host, how: str, end: int) -> bool:
-        """Set `partedAt` if consumers may have read beyond `end`, the end of this log. Returns whether `partedAt` applies now."""
-        now = host.wall_ms()
+    def part(self, now: int, end: int, *, lacks: bool, is_new: bool) -> bool:
+        """Set `partedAt` if this log, which ends at `end`, `lacks` messages that consumers may have read. Returns whether it applies."""
         self.parted_ms = min(self.parted_ms, now)  # if the clock was set back, the period starts again
         recently = now - self.parted_ms < (EMPTY_DOUBT_MS if self.began_empty else DOUBT_MS)
-        if self.may_lack(host, how):
+        if lacks:
             self.parted_at, self.parted_ms = min(self.parted_at, end) if recently else end, now
-            self.began_empty = how == "new" and not self.takes_over
+            self.began_empty = is_new
             return True
         return recently
 

@@ -120,15 +120,7 @@ async def prepare_master_tables(broker: BrokerState) -> None:
     broker.metadata.register(offsets.PATH, broker.offsets.encode)
     if broker.offsets.dirty:  # a slave's file may hold higher offsets than its table
         broker.metadata.mark(offsets.PATH)
-    guard = broker.offsets.guard
-    guard.doubtful = True
-    if broker.config.keeps_committed:  # consumers have read nothing that an earlier failover removed
-        identity.parted_ms = 0
-    parted = identity.part(broker.host, broker.last_stop, end)
-    if parted and not identity.began_empty:
-        guard.parted_at, guard.own_from = identity.parted_at, end
-    else:  # another broker may have been the master meanwhile, and this store would not show it
-        guard.parted_at, guard.began_ms, guard.empty_ms = end, broker.now_ms(), identity.parted_ms if parted else 0
+    _set_up_guard(broker)
     if broker.failover is not None:
         broker.topics.take_over(broker.failover.serving.epoch)
         broker.metadata.mark(topics.PATH)
@@ -137,6 +129,21 @@ async def prepare_master_tables(broker: BrokerState) -> None:
         await open_epoch(broker.host.disk, broker.topics.version.state_version, broker.store.min_phy, end)
         broker.metadata.mark(topics.PATH)
         logger.info("this broker takes over as the master of %s: its log ends at %d", broker.config.broker_name, end)
+
+
+def _set_up_guard(broker: BrokerState) -> None:
+    identity, guard, failover, end = broker.identity, broker.offsets.guard, broker.failover, broker.store.max_phy
+    keeps_committed = broker.config.keeps_committed
+    if failover is not None and keeps_committed:
+        lacks, is_new = not failover.serving.intact or not failover.position()[0], not end  # before the first epoch, nothing was committed
+    else:
+        lacks, is_new = identity.may_lack(broker.host, broker.last_stop), broker.last_stop == "new" and not identity.takes_over
+    parted = identity.part(broker.now_ms(), end, lacks=lacks, is_new=is_new)
+    guard.doubtful, guard.parted_at = parted or not keeps_committed, end
+    if parted and not identity.began_empty:
+        guard.parted_at, guard.own_from = identity.parted_at, end
+    elif guard.doubtful:  # another broker may have been the master meanwhile, and this store would not show it
+        guard.began_ms, guard.empty_ms = broker.now_ms(), identity.parted_ms if parted else 0
 
 
 async def _lower_offsets(broker: BrokerState, *, only_missing: bool) -> None:

@@ -3,11 +3,13 @@
 A queue offset is valid only in the log that assigned it. After a failover, a power loss or a lost disk, the offsets of lost messages are
 assigned again to new messages. A consumer that had read up to 30, in a queue that now ends at 20, would skip the new messages 20 to 29.
 
-So a broker whose log may be shorter (`doubtful`) remembers where the log ended when it became the master. It checks each consumer's first
-pull of each queue. An offset beyond that end is valid if it came from this broker: in an earlier answer to this client, as the queue's end,
-as the offset for a time, or as the group's committed offset. Otherwise PULL_OFFSET_MOVED sends the consumer back to where the logs diverge,
-or to a later commit of its group. Apache's clients store that offset and restart the queue. Commits get the same check, because a client
-may commit before it pulls.
+So a broker whose log may be shorter (`doubtful`) remembers where the log ended when it became the master. It tells its slaves, and they
+keep that offset for the next master. An elected master that has every committed record doubts nothing.
+
+A broker in doubt checks each consumer's first pull of each queue. An offset beyond that end is valid if it came from this broker: in an
+earlier answer to this client, as the queue's end, as the offset for a time, or as the group's committed offset. Otherwise a master answers
+PULL_OFFSET_MOVED (`resume_at`), and a slave sends the consumer to the master. Commits get the same check, because a client may commit
+before it pulls.
 
 trmq's consumers also send the log offsets of some messages that they have read (`trmq.wire.trail`). Masters and slaves compare these with
 their log (`compare`), and need not guess.
@@ -69,6 +71,23 @@ def compare(marks: Sequence[Mark], low: int, end: int, is_here: Callable[[Mark],
     return Compared(known[same - 1].offset + 1 if same else 0, known[same].offset if same < len(known) else None)
 
 
+def resume_at(offset: int, first: int, end: int, changed_at: int | None, finished: int | None) -> int:
+    """The offset at which a consumer goes on, if it asks for `offset` in a queue that spans `first` to `end`.
+
+    From `changed_at` on, it may have read other messages than this queue has. It has handled those below `finished`. Apache's clients drop
+    their fetched messages when they are moved, and commit the new offset. So a move must not pass `finished`.
+
+    pre: 0 <= first <= end and 0 <= offset and (changed_at is None or changed_at >= 0) and (finished is None or finished >= 0)
+    post: first <= __return__ <= end
+    post: __return__ == max(first, min(offset, end)) if changed_at is None or offset <= changed_at else __return__ <= max(first, changed_at)
+    post: changed_at is None or offset <= changed_at or finished is None or __return__ <= max(first, finished)
+    post: __return__ >= min(offset, end) or __return__ in (first, changed_at, finished)
+    """
+    if changed_at is not None and offset > changed_at:
+        offset = changed_at if finished is None else min(changed_at, finished)
+    return max(first, min(offset, end))
+
+
 class ConnectionHistory:
     """The queues and offsets that this broker has served on one connection. Queues are identified by their number."""
 
@@ -116,9 +135,14 @@ class OffsetGuard:
         """A slave expects consumers of the previous master until this time of the monotonic clock."""
         self._clients: dict[tuple[str, str, int], None] = {}
 
+    @property
+    def parted(self) -> bool:
+        """Whether this master knows that its log may lack messages, and does not only suspect it after a start."""
+        return self.doubtful and not self.began_ms
+
     def follow(self, parted_at: int | None, now: float) -> None:
         """Tell a slave where its master's log diverges from the previous master's. None means that it does not."""
-        if parted_at is not None and parted_at != self.parted_at:
+        if parted_at is not None and (parted_at != self.parted_at or not self.doubtful_until):
             self.parted_at, self.doubtful_until = parted_at, now + FAILOVER_CHECK_S
 
     def place(

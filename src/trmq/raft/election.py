@@ -108,6 +108,10 @@ class Election:
         """The member that is taking over. Meanwhile the leader must append nothing."""
         self.reluctant = False
         """Set while this member would serve badly. It takes no transfer, and as the leader it hands over to any willing follower."""
+        self.intact = True
+        """Cleared while this member's log may lack records that it has acknowledged, as after a power cut."""
+        self.won_intact = True
+        """For a leader: only intact members have elected it, so it has all committed records."""
         self.deadline = now
         """The time for the next `tick`. Any call may change it."""
         self._voted_for = saved.voted_for if saved else None
@@ -209,7 +213,7 @@ class Election:
         elif isinstance(message, VoteAnswer):
             self.see_term(message.term, now)
             if message.granted and message.token == self._token:
-                self._count(message.sender, now)
+                self._count(message.sender, message.intact, now)
         elif self.see_term(message.term, now) and self.role is Role.LEADER and message.sender in self.members:
             self._followers.answered(message)
             self._hand_over(message, now)
@@ -359,7 +363,7 @@ class Election:
             self._wait_for_votes(now)
         elif granted and self.role is Role.PRE_CANDIDATE and (request.position > self.position or request.sender < self.me):
             self._follow(None)  # two members campaign at once: one gives way, or they would split the vote
-        self._outbox.append(VoteAnswer(*self._to(request.sender), request.token, granted))
+        self._outbox.append(VoteAnswer(*self._to(request.sender), request.token, granted, self.intact))
 
     def _may_vote(self, request: VoteRequest) -> bool:
         return request.for_term > self.term or (request.for_term == self.term and self._voted_for in (None, request.sender))
@@ -378,10 +382,12 @@ class Election:
             self.term, self._voted_for = term, self.me
             self._wait_for_votes(now)
         self._outbox += [VoteRequest(*self._to(member), self._token, term, position, pre, transfer) for member in self._others]
-        self._count(self.me, now)
+        self.won_intact = True
+        self._count(self.me, self.intact, now)
 
-    def _count(self, voter: str, now: float) -> None:
+    def _count(self, voter: str, intact: bool, now: float) -> None:
         self._granted.add(voter)
+        self.won_intact &= intact
         if len(self._granted.intersection(self.members)) < self.majority:
             return
         if self.role is Role.PRE_CANDIDATE:

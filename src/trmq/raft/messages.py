@@ -54,8 +54,11 @@ class VoteRequest(Message, frozen=True):
 
 
 class VoteAnswer(Message, frozen=True):
+    """`intact` repeats the sender's `Election.intact`."""
+
     token: int
     granted: bool
+    intact: bool = False
 
 
 class Heartbeat(Message, frozen=True):

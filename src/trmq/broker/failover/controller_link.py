@@ -228,7 +228,8 @@ class ControllerTalk(ABC):
         failover, rule = self._failover, self._failover.mandate.rule
         if not isinstance(rule, SyncStateSet) or failover.mandate.epoch != epoch:
             rule = SyncStateSet(self._config, failover.own_id, failover.own_end, self._clock, failover.wake.set)
-            failover.assign(Mandate(epoch, self._broker.public_address, rule))
+            intact = failover.intact and len(members.sync_state_set) > 1  # a winner from outside the set begins alone
+            failover.assign(Mandate(epoch, self._broker.public_address, rule, intact))
             self._serve_by = self._clock() + self._serve_s
         failover.problem = ""
         rule.expect(alive)

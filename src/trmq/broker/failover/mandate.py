@@ -35,12 +35,17 @@ class Mandate:
     epoch: int = 0
     master: str = ""
     rule: CommitRule | None = None
+    intact: bool = False
+    """The election has shown that this master has every committed record."""
 
 
 class Failover:
-    """It lives as long as the store is open. The broker begins as a slave without a master. `end_round` ends the present round."""
+    """It lives as long as the store is open. The broker begins as a slave without a master. `end_round` ends the present round.
 
-    def __init__(self, store: Store, lost_tail: LostTail, end_round: Callable[[], None]) -> None:
+    `intact` says that the last stop cannot have lost a record that this broker had acknowledged.
+    """
+
+    def __init__(self, store: Store, lost_tail: LostTail, end_round: Callable[[], None], *, intact: bool = False) -> None:
         self.own_id = 0
         """The broker's id while it is a slave."""
         self.mandate = Mandate()
@@ -63,6 +68,8 @@ class Failover:
         """Tells the elector at once that `lost_tail` has changed."""
         self.problem = "no election yet"
         self._store, self._end_round = store, end_round
+        self._intact_at = 0 if intact and lost_tail.former is None else None
+        """The first commit that this broker heard of after a possible loss."""
 
     # --- mandates
 
@@ -112,6 +119,7 @@ class Failover:
     def lose_tail(self, at: int) -> None:
         """The log is damaged from `at` on, so this broker lacks what it may have been elected for."""
         self.lost_tail.note(at, *self.position())
+        self._intact_at = None
         if self.mandate.rule is not None:
             self.resign(self.mandate.rule)
         self.on_loss()
@@ -120,6 +128,13 @@ class Failover:
     def heard(self, committed: int) -> None:
         if committed > self.committed:
             self.committed = committed
+            if self._intact_at is None:
+                self._intact_at = committed
+
+    @property
+    def intact(self) -> bool:
+        """Whether the log has every committed record that this broker has acknowledged."""
+        return self._intact_at is not None and self._store.max_phy >= self._intact_at
 
     @property
     def unsure(self) -> bool:

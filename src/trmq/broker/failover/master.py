@@ -49,12 +49,11 @@ class ElectedMaster(MasterRole):
             rule.learners = sessions.learners
 
     async def prepare(self) -> None:
-        """Sends need not wait for the files of the new role, which cost nine syncs: every start begins as a slave. But if a failover can
-        remove records that consumers have read, the offset at which the logs part must be durable first."""
-        if self._broker.config.keeps_committed:
-            await prepare_master_tables(self._broker)
-        else:
-            await super().prepare()
+        """Sends need not wait for the files of the new role, which cost nine syncs: every start begins as a slave. But if this log may
+        lack records that consumers have read, the offset at which the logs part must be durable first."""
+        await prepare_master_tables(self._broker)
+        if self._broker.offsets.guard.parted:
+            await self._broker.note_role()
 
     async def start(self, nursery: trio.Nursery) -> None:
         await nursery.start(self._count_own_copy)

@@ -8,6 +8,7 @@ from typing import Protocol
 import attrs
 import trio
 
+from trmq.broker.identity import CLEAN
 from trmq.broker.state import BrokerState
 from trmq.broker.topic_copy import DeletionCopy
 from trmq.broker.version import next_version
@@ -92,7 +93,8 @@ async def prepare_store(broker: BrokerState) -> None:
     if not broker.config.enable_dleger_commit_log:
         await forget_vote(broker.host.disk)
     if broker.config.elects:
-        broker.failover = Failover(broker.store, broker.lost_tail, broker.rounds.restart_role)
+        intact = broker.last_stop in CLEAN or broker.store.config.sync_flush
+        broker.failover = Failover(broker.store, broker.lost_tail, broker.rounds.restart_role, intact=intact)
         _use_role(broker, 1)
         if broker.last_stop == "new" and not broker.identity.role and not broker.failover.epochs.entries:
             await forget_id(broker.host.disk)

@@ -49,7 +49,7 @@ class Voter:
     def on_message(self, message: ElectionMessage, now: float) -> None:
         if isinstance(message, MasterHeartbeat) and message.term >= self._leader_at[0]:
             self._leader_at = message.term, message.address
-        term = self._election.term
+        term, self._election.intact = self._election.term, self._failover.intact
         self._election.step(message, now)
         if isinstance(message, TakeOver) and self._election.term > term and self._election.role is Role.CANDIDATE:
             self._taking_over = self._election.term
@@ -62,7 +62,7 @@ class Voter:
 
     def tick(self, now: float) -> None:
         election, rule = self._election, self._rule
-        election.reluctant = self._failover.lacks_room
+        election.reluctant, election.intact = self._failover.lacks_room, self._failover.intact
         if rule is not None and election.role is Role.LEADER:
             if rule.has_majority:
                 self._majority_seen = now
@@ -101,7 +101,7 @@ class Voter:
             self._rule, self._majority_seen = Majority(failover.own_end, others), now
             if self._taking_over or now > self._failed_at + FORGET_S:
                 self._taking_over, self._lonely_s = 0, LONELY_S
-            failover.assign(Mandate(election.term, self._address(), self._rule))
+            failover.assign(Mandate(election.term, self._address(), self._rule, election.won_intact))
         elif term == election.term and not failover.mandate.master and election.leader is not None:
             failover.assign(Mandate(term, address))
         if election.awaited:

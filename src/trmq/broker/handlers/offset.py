@@ -24,6 +24,7 @@ from trmq.wire.headers import Header
 from trmq.wire.headers.pull import (
     BEGAN_MS,
     OFFSET_CHOSEN,
+    PULL_COMMIT_OFFSET,
     GetEarliestMsgStoretime,
     GetEarliestMsgStoretimeResponse,
     GetMaxOffset,
@@ -65,16 +66,16 @@ def query_consumer_offset(broker: BrokerState, conn: Connection, command: Comman
     if offset is None and header.set_zero_if_not_found is not False:
         if began is not None and began.isdecimal() and group in broker.clients.consumers and topic in broker.topics:
             broker.offsets.begin(group, topic, min(int(began), broker.now_ms()))
-        offset = 0 if _young(broker, topic, queue_id) else _beginning(broker, group, topic, queue_id)
+        offset = _start(broker, group, topic, queue_id)
     if offset is None:
         return encode_response(command, ResponseCode.QUERY_NOT_FOUND, remark="Not found, maybe this group consumer boot first")
     return encode_response(command, ResponseCode.SUCCESS, OffsetResponse(offset))
 
 
-def _beginning(broker: BrokerState, group: str, topic: str, queue_id: int) -> int | None:
-    """The first offset stored since the group subscribed, or None to let the client choose. A group that starts at a time or at the first
-    message chooses, unless the whole queue is newer than the group."""
-    if topic.startswith(RETRY_PREFIX):
+def _start(broker: BrokerState, group: str, topic: str, queue_id: int) -> int | None:
+    """Where a group without an offset begins: at 0 in a young queue, or at the first message stored since it subscribed. None lets the
+    client choose. A group that starts at a time or at the first message chooses, unless the whole queue is newer than the group."""
+    if _young(broker, topic, queue_id) or topic.startswith(RETRY_PREFIX):
         return 0
     known, queue, since_ms = broker.clients.consumers.get(group), broker.store.queue(topic, queue_id), broker.offsets.since_ms(group, topic)
     if known is None or queue is None or since_ms is None:
@@ -101,7 +102,29 @@ def _young(broker: BrokerState, topic: str, queue_id: int) -> bool:
 
 def in_doubt(broker: BrokerState, topic: str) -> bool:
     """Whether consumers may hold offsets of another log, or from before the topic was deleted."""
-    return broker.offsets.guard.doubtful or topic in broker.deleted.seen
+    return doubts_log(broker) or topic in broker.deleted.seen or (topic in broker.deleted.table and not broker.is_slave)
+
+
+def doubts_log(broker: BrokerState) -> bool:
+    """Whether consumers may hold offsets of another log. A slave takes its master's word for a while."""
+    guard = broker.offsets.guard
+    return guard.doubtful or (guard.doubtful_until > 0 and trio.current_time() < guard.doubtful_until)
+
+
+def finished_by(broker: BrokerState, header: PullMessage) -> int | None:
+    """The offset below which this consumer has handled all messages. None if it keeps its own position and does not say so."""
+    group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
+    known = broker.clients.consumers.get(group)
+    if header.sys_flag & PULL_COMMIT_OFFSET:
+        return max(0, header.commit_offset)
+    if header.own_place or (known is not None and known.broadcasting):
+        return None
+    committed = broker.offsets.query(group, topic, queue_id)
+    if header.commit_offset > 0:  # Java clears the flag, but not the field, while it takes this broker for a slave
+        return header.commit_offset if committed is None else min(header.commit_offset, committed)
+    if committed is None and known is not None and known.consume_type == "CONSUME_PASSIVELY":
+        return _start(broker, group, topic, queue_id)
+    return committed
 
 
 def compared(broker: BrokerState, queue: Queue, trail: str | None) -> Compared:
@@ -157,7 +180,7 @@ def valid_offset(
             return offset
         return max(same, _guess_offset(broker, conn, group, topic, queue_id, offset, early=early, own_place=own_place))
     committed = committed_here(broker, group, topic, queue_id, queue.index.max_offset)
-    parting = 0 if guard.began_ms else queue.index.find(guard.parted_at)
+    parting = queue.index.find(guard.parted_at) if doubts_log(broker) and not guard.began_ms else 0
     shared = parting if same <= parting <= differs else same
     return max(min(offset, shared), 0 if own_place else committed)  # it may have fetched further than it has consumed
 
@@ -172,7 +195,7 @@ def _guess_offset(
         return offset  # each member keeps its own offsets, which the broker cannot check
     member = None if known is None else known.members.get(conn)
     if known is None or member is None:
-        believed = not early and (guard.began_ms > 0 or not guard.doubtful)
+        believed = not early and (guard.began_ms > 0 or not doubts_log(broker))
     else:
         believed = 0 < max(guard.began_ms, deleted_ms) <= member.since_ms and not known.broadcasting
     if believed:

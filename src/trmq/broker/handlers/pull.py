@@ -21,6 +21,7 @@ from trmq.broker.cold import waits_for_the_disk
 from trmq.broker.deletion import without_deleted
 from trmq.broker.holds import Hold
 from trmq.broker.mappings import led_parts, place_of, readable_parts
+from trmq.broker.offset_guard import resume_at
 from trmq.broker.parts import is_physical
 from trmq.broker.sql_filter import switched_off
 from trmq.broker.state import BrokerState
@@ -45,7 +46,7 @@ from trmq.wire.headers.pull import (
 )
 from trmq.wire.names import TOOLS_GROUP
 
-from .offset import checked_commit, committed_here, in_doubt, mark_served, store_commit, valid_offset, was_served
+from .offset import checked_commit, committed_here, doubts_log, finished_by, in_doubt, mark_served, store_commit, valid_offset, was_served
 from .static_pull import PartPull, check_end, pull_older
 
 TRAIL_NEEDED = "SHOW_WHAT_WAS_READ"
@@ -150,9 +151,11 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
         if found != offset and broker.is_slave:
             if trail or broker.replication.link_is_up:  # only the master corrects the offset
                 return _moved_answer(broker, command, header, offset, OTHER_HISTORY, RETRY)
+            if broker.failover is not None:  # a new master comes soon; in a manual group, reading from the slave must go on
+                raise RemoteProtocolError(f"only a master can tell whether offset {offset} is of this log", ResponseCode.SYSTEM_BUSY)
         elif found != offset and OFFSET_CHOSEN not in command.ext:
+            found = _resume_at(broker, header, offset, found)
             if header.sys_flag & PULL_COMMIT_OFFSET:
-                found = min(found, header.commit_offset)  # it has not consumed all fetched messages yet
                 broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, found)
             return _moved_answer(broker, command, header, found, OTHER_HISTORY)
     try:
@@ -278,9 +281,25 @@ def look(broker: BrokerState, header: PullMessage, subscription: Subscription, o
         return replace(pull, next_offset=offset), RETRY if broker.replication.link_is_up else EMPTY
     if broker.is_slave and pull.status is PullStatus.NO_MATCHED_MESSAGE and subscription.filter is None:
         return pull, EMPTY  # retries of deleted topics: the consumer does not let a slave skip them, so it waits for the next message
-    if pull.status is PullStatus.OFFSET_OVERFLOW_BADLY:  # the consumer has read another log
-        pull = replace(pull, next_offset=_parting(broker, header))
+    if pull.status is PullStatus.OFFSET_OVERFLOW_BADLY:
+        changed_at = _parting(broker, header) if _history_changed(broker, header) else None
+        pull = replace(pull, next_offset=_resume_at(broker, header, offset, changed_at))
     return pull, code_of(pull, offset)
+
+
+def _resume_at(broker: BrokerState, header: PullMessage, offset: int, changed_at: int | None) -> int:
+    queue = broker.store.queue(header.topic, header.queue_id)
+    if queue is None:
+        return 0
+    first = broker.compaction.min_offset(header.topic, header.queue_id)
+    return resume_at(offset, first, queue.max_offset, changed_at, finished_by(broker, header))
+
+
+def _history_changed(broker: BrokerState, header: PullMessage) -> bool:
+    """Whether an offset beyond the queue's end is likely from another log or a deleted topic, and not a mistake."""
+    guard, deleted, known = broker.offsets.guard, broker.deleted, broker.clients.consumers.get(header.consumer_group)
+    outlives_the_log = header.own_place or (known is not None and known.broadcasting)
+    return guard.parted or header.topic in deleted.seen or header.topic in deleted.table or bool(guard.doubtful and outlives_the_log)
 
 
 def _parting(broker: BrokerState, header: PullMessage) -> int:
@@ -422,10 +441,12 @@ def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes 
         if hold.offset > parting and broker.is_slave:
             return _moved_answer(broker, command, header, hold.offset, OTHER_HISTORY, RETRY)
         if hold.offset > parting:
-            return _moved_answer(broker, command, header, parting, OTHER_HISTORY)
+            return _moved_answer(broker, command, header, _resume_at(broker, header, hold.offset, parting), OTHER_HISTORY)
         if header.topic not in broker.topics and not final:
             return None  # the topic may be created again
         held.deleted_ms = last_ms
+    if broker.is_slave and doubts_log(broker) and not was_served(broker, hold.conn, header.consumer_group, header.topic, header.queue_id):
+        return _moved_answer(broker, command, header, hold.offset, OTHER_HISTORY, RETRY)  # the doubt may be newer than the pull
     if type(header) is PartPull and header.topic in broker.topics.mappings:
         led_parts(broker.topics.mappings[header.topic], header.logical_id)  # the queue may have moved
     subscription = check(broker, header)

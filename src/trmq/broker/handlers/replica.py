@@ -35,7 +35,7 @@ def join(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     if answer.token:
         broker.replication.slave_joined(conn, identity_of(header))
     guard = broker.offsets.guard
-    parted_at = guard.parted_at if guard.doubtful and not guard.began_ms else None
+    parted_at = guard.parted_at if guard.parted else None
     return encode_response(command, ResponseCode.SUCCESS, replace(answer, parted_at=parted_at, ha_address=broker.registration.ha_address))
 
 

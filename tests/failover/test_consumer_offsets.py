@@ -1,0 +1,99 @@
+"""A consumer that sends no trail, as Java's: it is moved only if committed messages may be lost, and then never beyond its commit."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from broker.harness import bodies, numbers
+from failover.group import MODES, OK, group, until
+from trmq.wire.codes import ResponseCode
+
+pytestmark = pytest.mark.parametrize("mode", MODES)
+MOVED, RETRY = ResponseCode.PULL_OFFSET_MOVED, ResponseCode.PULL_RETRY_IMMEDIATELY
+NEVER_FLUSHES = {"flush_interval_commit_log": 600_000}
+
+
+async def send(made, master, name, count):
+    assert await made.send(master, *(b"%s%d" % (name, number) for number in range(count))) == [OK] * count
+
+
+async def commit(made, master, offset):
+    client = await made.client(master)
+    await client.pull()
+    await client.commit("g", "T", 0, offset)
+    await trio.sleep(2)
+
+
+async def pull(made, name, offset):
+    client = await made.client(name)
+    await client.heartbeat()
+    return await client.pull(offset=offset, sys_flag=4 | 2)
+
+
+async def cut_the_power(made):
+    for name in made.names:
+        made.crash(name, "power", kept="none")
+    for name in made.names:
+        await made.start(name)
+    return await made.master(within=30)
+
+
+async def read_beyond_a_power_cut(made):
+    """The group has committed 2 and read up to 7. The queue returns with 4 messages, and gets 6 new ones."""
+    master = await made.master()
+    await send(made, master, b"old", 4)
+    await commit(made, master, 2)
+    for name in made.names:
+        await made[name].store_service.flush()
+    await send(made, master, b"lost", 3)
+    master = await cut_the_power(made)
+    await send(made, master, b"new", 6)
+    await made.settled()
+    assert (await made.read(master))[3:5] == [b"old3", b"new0"]
+    return master
+
+
+@pytest.mark.parametrize("fault", ["kill", "power cut of all under SYNC_FLUSH"])
+async def test_an_offset_is_not_doubted_if_no_committed_message_can_be_lost(autojump_clock, mode, fault):
+    async with group(mode, flush_disk_type="ASYNC_FLUSH" if fault == "kill" else "SYNC_FLUSH") as made:
+        old = await made.master()
+        await send(made, old, b"old", 4)
+        await commit(made, old, 2)
+        if fault == "kill":
+            made.crash(old)
+        new = await (made.master() if fault == "kill" else cut_the_power(made))
+        await send(made, new, b"new", 3)
+        await trio.sleep(1)
+        assert [bodies(await pull(made, name, 6)) for name in made.lab.brokers] == [[b"new2"]] * len(made.lab.brokers)
+
+
+async def test_after_a_power_cut_no_broker_serves_the_old_offset_nor_does_the_next_master(autojump_clock, mode):
+    async with group(mode, **NEVER_FLUSHES) as made:
+        master = await read_beyond_a_power_cut(made)
+        for slave in made.others(master):
+            answer = await pull(made, slave, 7)
+            assert (answer.code, numbers(answer)[1]) == (RETRY, 7)
+            assert bodies(await pull(made, slave, 4))[0] == b"new0"
+        answer = await pull(made, master, 7)
+        assert (answer.code, numbers(answer)[1]) == (MOVED, 2)
+        made.crash(master)
+        answer = await pull(made, await made.master(), 7)
+        assert (answer.code, numbers(answer)[1]) == (MOVED, 2)
+
+
+async def test_a_slave_without_a_master_does_not_serve_the_old_offset(autojump_clock, mode):
+    async with group(mode, **NEVER_FLUSHES) as made:
+        slave = made.others(await read_beyond_a_power_cut(made))[0]
+        made.cut(slave)
+        await until(lambda: not made[slave].replication.link_is_up, 60)
+        assert (await pull(made, slave, 7)).code == ResponseCode.SYSTEM_BUSY
+
+
+async def test_the_doubt_ends_with_a_later_failover(autojump_clock, mode):
+    async with group(mode, **NEVER_FLUSHES) as made:
+        master = await read_beyond_a_power_cut(made)
+        for name in made.names:
+            made[name].host.clock.skew_ms = 601_000
+        made.crash(master)
+        assert bodies(await pull(made, await made.master(), 9)) == [b"new5"]
