@@ -189,11 +189,12 @@ async def test_a_manual_pair_moves_to_elections_and_back_by_its_configuration(au
         assert not made["2"].host.disk.exists("epochFileCheckpoint")
 
 
-async def test_a_master_whose_flush_hangs_is_replaced(autojump_clock, mode, seed):
-    async with group(mode, seed=seed, flush_disk_type="SYNC_FLUSH", slave_timeout=500, sync_flush_timeout=500) as made:
+@FLUSHES
+async def test_a_master_whose_flush_hangs_is_replaced(autojump_clock, mode, flush, seed):
+    async with group(mode, seed=seed, flush_disk_type=flush, slave_timeout=500, sync_flush_timeout=500) as made:
         old = await made.master()
         made[old].host.disk.latency = 1000
-        assert await made.send(old, b"1") != [OK]
+        assert (await made.send(old, b"1") == [OK]) == (flush == "ASYNC_FLUSH")
         new = await made.master(but=old, within=13)
         await trio.sleep(1)
         assert await made.send(new, b"2") == [OK]

@@ -29,7 +29,7 @@ logger = logging.getLogger("trmq.replica")
 FULL_DISK_S = 1.0
 """A master that cannot write resigns after this time. The pause keeps a group with only full disks from electing without end."""
 STALLED_S = 5.0
-"""Under SYNC_FLUSH, nothing is committed while the master's disk hangs. It resigns after twice this time."""
+"""A master whose disk hangs resigns after twice this time. Under ASYNC_FLUSH it would commit until the page cache holds up its writes."""
 
 
 class ElectedMaster(MasterRole):
@@ -109,10 +109,9 @@ class ElectedMaster(MasterRole):
                 await give_up(self._failover, self._rule, error)
             except UNUSABLE as error:  # its tables may lack changes, so no slave may copy them; as a slave, it repairs the queue
                 await give_up(self._failover, self._rule, error, pause_s=0)
-        if broker.store.config.sync_flush:
-            await self._until_stalled()
-            logger.error("a flush takes more than %g s, so this master lets the group elect again: check its disk", STALLED_S)
-            self._failover.resign(self._rule)
+        await self._until_stalled()
+        logger.error("a flush takes more than %g s, so this master lets the group elect again: check its disk", STALLED_S)
+        self._failover.resign(self._rule)
 
     def _append_first_record(self) -> Held | None:
         """Returns what to wait for if the log is busy. The disk's limit for sends does not apply: without this record, consumers could not
