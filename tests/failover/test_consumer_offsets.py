@@ -42,6 +42,7 @@ async def cut_the_power(made):
 async def read_beyond_a_power_cut(made):
     """The group has committed 2 and read up to 7. The queue returns with 4 messages, and gets 6 new ones."""
     master = await made.master()
+    await trio.sleep(61)  # a new group also doubts offsets from an earlier store
     await send(made, master, b"old", 4)
     await commit(made, master, 2)
     for name in made.names:
