@@ -108,7 +108,7 @@ async def test_two_changes_of_masters_hide_nothing_from_who_missed_the_first(aut
         two.lab.crash("a")
         await two.master()
         client = await two.client(name="consumer")
-        await client.heartbeat(version=1)
+        await client.heartbeat(version=1, kind="CONSUME_ACTIVELY")
         assert numbers(await client.pull("T", 8))[1] == 5
 
 
