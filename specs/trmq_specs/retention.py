@@ -6,7 +6,8 @@ always stays. A segment expires by the age of its *messages*, not by the file's 
 
 Above `diskSpaceCleanForciblyRatio` the broker deletes the oldest segments even before they expire, because a running broker is worth more
 than its oldest messages. Above `diskSpaceWarningLevelRatio` it refuses puts with a definite error, and producers use another broker.
-Consumers keep reading.
+Consumers keep reading. A slave deletes only the segments that its master has deleted, and stops copying when its disk is full. A master
+first copies the pending timers out of a segment. Each deletion of unexpired or unread messages is logged.
 
 Setting the wall clock forward does not age a message: earlier messages count by the earlier clock, also after a restart. Only the broker's
 running time ages a message, because only the wall clock could measure the rest. Unless the disk is too full, the broker keeps data until a
@@ -20,7 +21,9 @@ has not expired."
 
 - That an expired message is gone at a certain time. Its segment waits for the hour, for its other messages, for a newer segment, and
   additionally for the broker's downtime.
-- That a message is kept for the whole time when the disk is too full.
+- That a message is kept for the whole time when the master's disk is too full.
+- That a timer is kept, if its master refuses sends and cannot copy it for a minute.
+- That a slave keeps its oldest segment, after a minute without a master and without room for an election.
 - That an expired message is readable, or that it is not.
 - That disk usage stays below the limits.
 """

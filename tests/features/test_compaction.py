@@ -171,9 +171,9 @@ async def keeps_nothing(self: Compaction, wanted: int) -> int:
 
 
 @pytest.mark.parametrize(
-    ("owner", "name", "bug"), [(Compaction, "kept_from", keeps_nothing), (Snapshots, "_continue_queue", lambda *_: None)]
+    ("owner", "name", "bug", "story"), [(Compaction, "kept_from", keeps_nothing, 1), (Snapshots, "_continue_queue", lambda *_: None, 3)]
 )
-def test_a_seeded_bug_is_noticed(owner: type, name: str, bug: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_seeded_bug_is_noticed(owner: type, name: str, bug: Any, story: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(owner, name, bug)
     with pytest.raises(AssertionError, match=r"an offset was used again|, not \("):
-        tell(1, monkeypatch)
+        tell(story, monkeypatch)

@@ -61,7 +61,7 @@ class SlaveRole:
         self.follower = Follower(broker.store, broker.deleted.covers)
         self._joining = self._new_joining()
         self.slave = self._new_slave()
-        self._source = TableSource(broker.store_service, self._joining, self.slave)
+        self._source = TableSource(broker.config, broker.store_service, self._joining, self.slave)
         self.topics = TopicCopy(broker, self._source, self._deleted)
         self._progress = ProgressCopy(broker, self._source, self.follower)
         self._tables = (users.PATH, *TABLES) if broker.users.can_seal else TABLES
@@ -157,7 +157,9 @@ class SlaveRole:
             own.start_soon(self._reconnect)
             if (former := self._broker.lost_tail.former) is not None:
                 own.start_soon(self._regain_tail, former.end)
-            await self.slave.run()
+            self.slave.master_is_full = self._source.master_is_full
+            with self._broker.log_start.following(self._source.log_start):
+                await self.slave.run()
 
     async def _find(self) -> MasterAddress:
         master = await self._joining.find()

@@ -66,6 +66,7 @@ from .holds import HoldDriver, Holds
 from .identity import Identity, save_identity
 from .lite.service import LiteTopics
 from .locks import QueueLocks
+from .log_start import LogStart
 from .lost_tail import LostTail
 from .master_work import MasterWork
 from .metadata import Metadata
@@ -199,6 +200,22 @@ class BrokerState:
         self._make_pops()
         self.compaction: Compaction = Compaction(service, self.topics, self.deleted, self.put, self.commit, self._unsure)
         self.system_queues[COMPACTED_TOPIC], service.cleaner.kept_from = self.compaction.arrived, self.compaction.kept_from
+        self._make_log_start(service)
+
+    def _make_log_start(self, service: StoreService) -> None:
+        async def copied_out(end: int) -> bool:
+            return await self.timers.copied_out(end, refusing=bool(self.no_room.problem))
+
+        waiting = {
+            "delayed messages": self.delay.worker.needed_from,
+            "timers": self.timers.needed_from,
+            "open transactions": self.transactions.position.needed_from,
+        }
+        service.cleaner.needs += waiting.values()
+        self.log_start = LogStart(
+            self.store, self.offsets, self.topics, lambda: self.is_slave, copied_out, waiting, self.now_ms, elects=self.config.elects
+        )
+        service.cleaner.may_remove, service.cleaner.on_removed = self.log_start.may_remove, self.log_start.removed
 
     def use_store_host(self, store_host: bytes) -> None:
         """Put this encoded address into new records and message ids."""
@@ -216,13 +233,11 @@ class BrokerState:
         self.system_queues: dict[str, Callable[[int, int], None]] = {SCHEDULE_TOPIC: self.delay.arrived}
         """System topic -> its worker's `arrived`."""
         self.master_work: list[MasterWork] = [self.delay]
-        service.cleaner.needs.append(self.delay.worker.needed_from)
         self._add_timers(service)
 
     def _add_timers(self, service: StoreService) -> None:
         self.system_queues[TIMER_TOPIC] = self.timers.arrived
         self.master_work.append(self.timers)
-        service.cleaner.needs.append(self.timers.needed_from)
         service.cleaner.on_pressure = self.timers.disk_is_filling
 
     def _make_pops(self) -> None:
@@ -243,7 +258,6 @@ class BrokerState:
         self.detours.insert(0, self.transactions.detour)  # a delay begins at the commit
         self.system_queues[HALF_TOPIC] = self.transactions.arrived
         self.master_work.append(self.transactions)
-        service.cleaner.needs.append(self.transactions.position.needed_from)
 
     def begin_round(self) -> None:
         """Replace the parts that must not outlive a role."""

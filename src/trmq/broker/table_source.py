@@ -1,4 +1,4 @@
-"""A slave's requests for its master's tables.
+"""A slave's requests for its master's tables, and for the state of its disk.
 
 Offsets and delay progress are used only when the slave's log is as long as the master's was when it answered (apache/rocketmq #4771). A
 slave that always lags keeps a few answers until then.
@@ -6,18 +6,24 @@ slave that always lags keeps a few answers until then.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TypeVar
 
 import trio
 
-from trmq.errors import ConnectionLost, RemoteProtocolError
+from trmq.config import BrokerConfig
+from trmq.errors import ConnectionLost, RemoteProtocolError, TrmqError
 from trmq.log import StoreService
 from trmq.replica.slave import Slave
+from trmq.wire.bodies import decode_body
+from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 
 from . import offsets
 from .apache_master import ends_of
+from .cluster_lookup import is_master
+from .join_protocol import ASK_S
 from .joining import Joining
 
 T = TypeVar("T")
@@ -29,7 +35,8 @@ EARLY_MAX = 4
 
 
 class TableSource:
-    def __init__(self, service: StoreService, joining: Joining, slave: Slave) -> None:
+    def __init__(self, config: BrokerConfig, service: StoreService, joining: Joining, slave: Slave) -> None:
+        self._config = config
         self._service = service
         self._joining = joining
         self._slave = slave
@@ -56,6 +63,23 @@ class TableSource:
                 conn = await self._joining.connection()
                 return await conn.request(code, fields, timeout=timeout_s)
         raise ConnectionLost("this slave does not follow it any more", definite=True)
+
+    async def log_start(self) -> int | None:
+        """Where the master's log begins. None if no master answers."""
+        text = (await self._runtime_info()).get("commitLogMinOffset", "")
+        return int(text) if text.removeprefix("-").isdecimal() else None
+
+    async def master_is_full(self) -> bool:
+        return bool((await self._runtime_info()).get("storeProblem"))
+
+    async def _runtime_info(self) -> dict[str, str]:
+        """Empty if no master answers. This needs no HA link and compares no logs: a full slave may first need room to truncate."""
+        address = self._joining.master
+        with suppress(TrmqError):
+            if address and await is_master(self._joining.client, self._config, address):
+                answer = await self._joining.client.request(address, RequestCode.GET_BROKER_RUNTIME_INFO, timeout=ASK_S)
+                return decode_body(answer.body, KVTable).table
+        return {}
 
     async def newest_with_log(self, answer: Command, table: T, early: list[tuple[int, T]]) -> tuple[int, T | None]:
         """Wait a while for the log to catch up with `table`. Returns the newest table that the log covers, after its log end. The table is

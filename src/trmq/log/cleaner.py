@@ -48,6 +48,10 @@ class Cleaner:
         """Each returns the lowest log offset that is still needed, by a slave or by delayed messages."""
         self.kept_from: Callable[[int], Awaitable[int]] | None = None
         """Gets the log offset below which a round wants to remove segments. Returns the lowest one that must stay even on a full disk."""
+        self.may_remove: Callable[[int], Awaitable[bool]] | None = None
+        """Gets the end of the oldest segment before its removal. Returns False if it must stay even on a full disk."""
+        self.on_removed: Callable[[int, int], Awaitable[None]] | None = None
+        """Gets the log's former start and the number of unexpired segments that a round removed, before the queues follow."""
         self.on_pressure: Callable[[], None] = lambda: None
         """Called in each round while the disk is so full that files go at any hour."""
         self.needed_by_new_slaves: Callable[[], int] | None = None
@@ -114,7 +118,8 @@ class Cleaner:
 
     async def clean(self, now_ms: int, *, at_once: bool, due: bool | None) -> int:
         """One round: refuse or allow puts by disk usage, remove old segments, then their index entries. Returns the number removed.
-        `at_once` treats all segments but the last as expired. `due` says whether it is the hour of deletion (None: decide by `now_ms`)."""
+        `at_once` treats all segments but the last as expired, and skips `may_remove` and `on_removed`. `due` says whether it is the hour of
+        deletion (None: decide by `now_ms`)."""
         async with self._cleaning:
             return await self._clean(now_ms, at_once, self._is_hour(now_ms) if due is None else due)
 
@@ -134,13 +139,17 @@ class Cleaner:
             count = max(0, min(count, (kept - self._store.min_phy) // size))
         if count and self._store.min_phy + count * self._store.log.segment_size > self._durability.durable_flushed:
             await self._durability.marks.save()  # else recovery would conclude that the log's first file was lost
-        gone = 0
+        gone, start = 0, self._store.min_phy
         while gone < count and (gone < expired or at_once or self._pressure().level is Pressure.FORCE):
+            if not (at_once or self.may_remove is None or await self.may_remove(self._store.log.segments[0].end)):
+                break
             if not await self._remove_oldest(truncations, forced=forced):
                 break
             gone += 1
         if gone:
-            self._admit()  # the next step may take minutes
+            self._admit()  # the next steps may take minutes
+            if not at_once and self.on_removed is not None:
+                await self.on_removed(start, max(0, gone - expired))
             await self.follow_min()
         return gone
 

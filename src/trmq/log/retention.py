@@ -3,7 +3,7 @@
 A segment expires when the first message of the next segment is older than `reserve_ms`. Apache uses the file's modification time, so
 copying a store resets its age (ref:store#S23). The last segment is never deleted. Disk usage has three levels. Above `disk_max_ratio`,
 expired segments are deleted at any hour. Above `disk_force_ratio`, the oldest are deleted even if they have not expired (`clean_forcibly`).
-Above `disk_warn_ratio`, puts are refused as well.
+Above `disk_warn_ratio`, puts are refused as well. Halfway from there to a full disk, a slave stops copying.
 
 Source: `CleanCommitLogService`; ref:store#8. Upholds P-CLEAN-1, P-CLEAN-2.
 """
@@ -48,6 +48,20 @@ def pressure(config: StoreConfig, usage: float, total: int = 1 << 62) -> DiskVer
     if usage > config.disk_max_ratio:
         return DiskVerdict(Pressure.EXPIRED, refuse)
     return DiskVerdict(Pressure.NONE, refuse)
+
+
+def copying_stops(config: StoreConfig, usage: float) -> str | None:
+    """Why a slave must begin no further segment, None if it may.
+
+    The limit lies above the one for puts, so with equal disks the master stops first. The rest of the disk is for votes, tables and queues.
+    """
+    limit = (1 + config.disk_warn_ratio) / 2
+    if usage <= limit:
+        return None
+    return (
+        f"this slave has stopped copying, because its disk is more than {limit:.0%} full and it deletes only what its master has deleted: "
+        "free some space, or lower fileReservedTime on the master"
+    )
 
 
 def ages(stored_ms: Sequence[int | None], now_ms: int) -> list[int | None]:

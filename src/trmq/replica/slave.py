@@ -23,6 +23,7 @@ from trmq.host import Held, Host
 from trmq.log import StoreService
 from trmq.log.cold_reads import loaded
 from trmq.log.follower import Follower, UnreadLog
+from trmq.log.retention import copying_stops
 from trmq.nursery import first_cause
 from trmq.signals import Signal
 from trmq.tls import without_tls
@@ -114,6 +115,7 @@ class Slave:
         self.master: MasterAddress | None = None
         """The master that this slave is connected to."""
         self.problem = "not connected yet"
+        self.master_is_full: Callable[[], Awaitable[bool]] | None = None
         self._dispatcher = Dispatcher(self._follower)
         self._session: SlaveSession | None = None
         """The current session, or the last one."""
@@ -125,6 +127,8 @@ class Slave:
         self._retry = Signal()
         self._backoff = Backoff()
         self._link = trio.CancelScope()
+        self._no_room_for: tuple[str, int] | None = None
+        """The name and epoch of the master whose next records need a segment for which the disk was too full."""
 
     async def run(self) -> None:
         """Follow until cancelled. Raises `TruncationNeeded`, `DiskFailed`."""
@@ -191,6 +195,8 @@ class Slave:
     # --- one connection
 
     async def _follow(self, master: MasterAddress) -> None:
+        if self._no_room_for == (master.name, master.epoch):  # the master would count this slave for a moment, again and again
+            await self._check_room(master)
         if master.token is None or (self._session is not None and self._session.unproven is not None):
             await self.prove()  # the record that `find` fetched, or those of the last connection
         stream = await self._connect(master)
@@ -255,6 +261,8 @@ class Slave:
         """Append and report. The usual case has no checkpoint."""
         service = self._service
         if self._follower.needs_segment(records):
+            if self._follower.end is not None:
+                await self._check_room(session.master)
             await self._host.disk.ready()
         try:
             self._follower.append(offset, records)
@@ -266,6 +274,16 @@ class Slave:
             await self.prove()
         if unproven or not session.sync_flush:
             reporter.report()
+
+    async def _check_room(self, master: MasterAddress) -> None:
+        """A master that refuses sends writes only what it needs to free space, and that waits for its slaves."""
+        config = self._service.config
+        why = copying_stops(config, self._host.disk.usage(config.commit_log_path))
+        if why is not None and self.master_is_full is not None and await self.master_is_full():
+            why = None
+        self._no_room_for = None if why is None else (master.name, master.epoch)
+        if why is not None:
+            raise CannotFollow(why)
 
     async def prove(self) -> None:
         """Save a checkpoint at the log's end. Without it, recovery mistakes some properties that Apache accepts for a lost sector."""

@@ -27,7 +27,7 @@ def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Ans
     table = _about_broker(broker) | _about_store(broker) | _about_traffic(broker) | _absent_parts() | broker.delay.running_statistics()
     table |= broker.replication.report() | _about_loop() | broker.timers.running_statistics() | broker.clients.conflicts.report()
     table |= broker.transactions.running_statistics()
-    table |= broker.guard.report()
+    table |= broker.guard.report() | broker.log_start.report()
     if broker.failover is not None:
         table |= broker.failover.report()
     if broker.duplicates is not None:

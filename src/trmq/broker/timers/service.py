@@ -13,7 +13,7 @@ import trio
 from trmq.broker.detours import Draft, RealTopics
 from trmq.broker.master_work import Stoppable
 from trmq.config import BrokerConfig
-from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError
+from trmq.errors import DiskFull, MessageIllegal, OffsetOutOfRange, RemoteProtocolError
 from trmq.log import StoreService
 from trmq.log.cold_reads import loaded
 from trmq.log.index_files import UNUSABLE
@@ -36,6 +36,10 @@ TICK_S = 0.02
 SLEEP_MAX_S = 60.0
 """No event reports that the wall clock was corrected."""
 FULL_DISK_PAUSE_S, HELD_UP_PAUSE_S = 2.0, 60.0
+COPY_S = 2.0
+"""How long one round of retention waits for the copies of a file's timers. The copying goes on afterwards."""
+GIVE_UP_S = 60.0
+"""A broker that refuses sends gives up the timers of its oldest file if it could copy none for this long. Nothing else frees space."""
 ROLL_BYTES = 32
 """Room in the properties for TIMER_ROLL_TIMES."""
 
@@ -60,6 +64,9 @@ class TimerService(Stoppable):
         self._eras = self._new_eras()
         self._wake = Signal()
         self._roll_below = 0
+        self._holds_up: tuple[int, float] | None = None
+        """While retention waits for copies: the log offset of the oldest timer, and since when it is the oldest."""
+        self._progressed = Signal()
         self._series: tuple[Eras, int, int, int] | None = None
 
     def _new_eras(self) -> Eras:
@@ -104,6 +111,8 @@ class TimerService(Stoppable):
     def arrived(self, queue_id: int, max_offset: int) -> None:
         if queue_id == QUEUE or self.pending is None:
             self._wake.set()
+        if queue_id == PROGRESS_QUEUE:
+            self._progressed.set()
 
     # --- out of it
 
@@ -140,7 +149,8 @@ class TimerService(Stoppable):
             self._wake.clear()
             await self._queue.scan(pending)
             worker.roll_below = self._roll_below
-            wake_at = await worker.step(known_at) if self._store.writable else known_at + FULL_DISK_PAUSE_S
+            may_write = self._store.writable or self._holds_up is not None
+            wake_at = await worker.step(known_at) if may_write else known_at + FULL_DISK_PAUSE_S
             await self._sleep_until(min(wake_at, known_at + SLEEP_MAX_S) if wake_at < inf else inf, known_at)
 
     async def _sleep_until(self, wake_at: float, known_at: float) -> None:
@@ -169,25 +179,48 @@ class TimerService(Stoppable):
 
     def needed_from(self) -> int:
         """The log offset of the oldest record that is not done, or the log's end. Retention keeps the log from there on."""
+        return self._needed_from(self.pending)
+
+    def _needed_from(self, pending: Pending | None) -> int:
+        """Without `pending`, only the committed progress counts."""
         with suppress(*UNUSABLE):
-            span = self._queue.span()
-            if not span:
+            index = self._store.queue(TIMER_TOPIC, QUEUE)
+            if index is None or index.min_offset == index.max_offset:
                 return self._store.max_phy
-            if self.pending is not None:
-                floor, owed = self.pending.progress.floor, self.pending.progress.owed
+            if pending is not None:
+                floor, owed = pending.progress.floor, pending.progress.owed
             else:
                 progress, apache = self._queue.last_progress()
                 if apache is not None and self._config().is_slave:
                     return self._store.max_phy  # Apache's master rolls its timers in time
                 floor, owed = progress.floor, progress.owed
-            offset = max(span.start, min([floor, *owed]))
+            offset = max(index.find(self._store.min_phy), min([floor, *owed]))  # the queue's minimum follows only after a round
             return next((phy for phy, _, _ in self._queue.units(offset, offset + 1)), self._store.max_phy)
         return 0
 
     def disk_is_filling(self) -> None:
         """Roll the timers out of the oldest file of the log, because it may soon be deleted by force."""
-        if len(self._store.log.segments) > 2:
+        if len(self._store.log.segments) > 1:
             self.roll(self._store.log.segments[0].end)
+
+    async def copied_out(self, end: int, *, refusing: bool) -> bool:
+        """Roll the timers below log offset `end`, even above the disk's limit for sends. Returns whether that part of the log may go: the
+        copies are committed and durable, or they were given up. `refusing`: the disk is too full for sends."""
+        store = self._store
+        with trio.move_on_after(COPY_S) as waited:
+            while (needed := await loaded(store.disk, partial(self._needed_from, None))) < end:
+                if self._holds_up is None or self._holds_up[0] != needed:
+                    self._holds_up = needed, trio.current_time()
+                self.roll(end)
+                await self._progressed.wait()
+        if waited.cancelled_caught:
+            return refusing and self._holds_up is not None and trio.current_time() >= self._holds_up[1] + GIVE_UP_S
+        self._holds_up = None
+        if self.outlet.rolled:
+            with trio.move_on_after(GIVE_UP_S), suppress(OffsetOutOfRange):  # a flush may need space; a new role may truncate the log
+                self._service.request_flush(store.confirm)
+                await self._service.flushed.reach(store.confirm)
+        return True
 
     def roll(self, below: int) -> None:
         """Have the pending records below this log offset copied to the log's end."""

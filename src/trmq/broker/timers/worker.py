@@ -15,6 +15,7 @@ import msgspec
 import trio
 
 from trmq.broker.detours import Draft, RealTopics
+from trmq.broker.master_work import beyond_the_disk_limit
 from trmq.broker.patience import Patience
 from trmq.errors import DiskFull, MessageIllegal, Unreadable
 from trmq.host import Held
@@ -84,7 +85,8 @@ class Worker:
                 if (first := agenda.first()) is not None:
                     wake_at = min(wake_at, known_at + (first[0] - now_ms) / 1000)
         wake_at = min(wake_at, await self._forget_cancels(), await self._retry_owed(), await self._roll())
-        if not set(pending.progress.eras).issuperset(pending.eras.starts(pending.scanned)):
+        holds_up = self.roll_below > self._store.min_phy and pending.floor() != pending.progress.floor
+        if holds_up or not set(pending.progress.eras).issuperset(pending.eras.starts(pending.scanned)):
             await self.write([])
         pending.forget_eras()
         return wake_at
@@ -246,7 +248,8 @@ class Worker:
 
     def _try(self, append: Callable[[], None]) -> Held | None:
         try:
-            append()
+            with beyond_the_disk_limit(self._store):  # the service has decided that this step may write
+                append()
         except Held as held:
             return held
         except MessageIllegal as error:
