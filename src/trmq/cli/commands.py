@@ -84,7 +84,7 @@ NOUNS: dict[str, dict[str, str]] = {
         "demote": "Make a running master a slave.",
         "transfer": "Let an elected master hand over to one of its slaves.",
         "elect": "Ask the controller to elect a slave.",
-        "forget": "Remove the id of a lost broker from the controller.",
+        "forget": "Forget the id of a lost broker, or a group that is gone.",
         "controllers": "Add a node to the running controller, or remove one.",
         "epochs": "The epochs of a group's logs: which master wrote from where.",
     },

@@ -26,6 +26,7 @@ from trmq.wire.bodies.report import HARuntimeInfo
 
 from .common import ago, amount
 from .exit_codes import EXIT_FAILED, explain
+from .ha_cluster import describe_deletions, disk_problem, down_groups, forget_group, name_server_problems
 from .ha_elections import ask_controllers, controller_problems, describe_controller, show_controllers, voter_problems
 from .options import Format, NameServer
 from .output import Output, show
@@ -66,13 +67,11 @@ def status_ha(
     broker
         Only this broker group (brokerName).
     check
-        Exit code 1 if something is wrong: no master, a broker or a controller that is missing, a slave that is not in sync.
+        Exit code 1 if something is wrong: no master, a server or a group that is down, a slave that is not in sync, a nearly full disk.
     """
 
     async def work(mq: Client) -> int:
-        reports = await ask_all(mq, await members_of(mq, broker))
-        now = now_ms()
-        groups = describe(reports, now, await ask_controllers(mq, [report.config for report in reports]))
+        groups = await survey(mq, broker)
         if output is Output.table:
             show_groups(groups)
         else:
@@ -154,20 +153,24 @@ def elect_ha(address: str, /, *, namesrv: NameServer = None) -> int:
     return with_client(work, namesrv)
 
 
-def forget_ha(broker: str, broker_id: int, /, *, namesrv: NameServer = None) -> int:
-    """Remove the id of a broker whose store is gone from the controller. (mqadmin cleanBrokerMetadata)
+def forget_ha(broker: str, broker_id: int | None = None, /, *, namesrv: NameServer = None) -> int:
+    """Forget the id of a lost broker, or a group that is gone. (mqadmin cleanBrokerMetadata)
 
     Example: trmq ha forget a 3
 
     Parameters
     ----------
     broker
-        The broker group (brokerName). One of its brokers must run.
+        The broker group (brokerName).
     broker_id
-        The id at the controller, as `trmq ha status` shows it.
+        The id at the controller, as `trmq ha status` shows it. Without it, the name servers forget a group that is wholly down.
     """
 
     async def work(mq: Client) -> int:
+        if broker_id is None:
+            await forget_group(mq, broker)
+            print(f"the name servers have forgotten the group {broker}")
+            return 0
         reports = await ask_all(mq, await members_of(mq, broker))
         addresses = max(controller_addresses(report.config) for report in reports)
         if not addresses:
@@ -230,6 +233,15 @@ def epochs_ha(broker: str, /, *, namesrv: NameServer = None, output: Format = Ou
     return with_client(work, namesrv)
 
 
+async def survey(mq: Client, broker: str | None) -> list[dict[str, Any]]:
+    """One group, or all, as `describe` has them. A name server that is down is a problem of each."""
+    known, errors = await mq.admin.name_servers.groups()
+    down = down_groups(known, broker)
+    reports = [] if broker is not None and down else await ask_all(mq, await members_of(mq, broker))
+    groups = describe(reports, now_ms(), await ask_controllers(mq, [report.config for report in reports])) + down
+    return [group | {"problems": group["problems"] + name_server_problems(errors)} for group in groups]
+
+
 async def members_of(mq: Client, broker: str | None) -> list[BrokerInfo]:
     """The registered brokers of one group, or of all. Raises `ConfigError` for an unknown group."""
     infos = await mq.admin.cluster()
@@ -285,6 +297,8 @@ def describe(reports: Sequence[BrokerReport], now: int, controllers: Mapping[str
         end = next((max_offset(report) for report in mine if report.info.broker_id == 0), None)
         described = [describe_member(report, end, now) for report in mine]
         problems = problems_of(described) + voter_problems([report.config for report in mine])
+        disks = [(report.info, disk_problem(report.runtime, report.config)) for report in mine]
+        problems += [f"member {info.broker_id} at {info.address}: {problem}" for info, problem in disks if problem]
         group: dict[str, Any] = {"cluster": cluster, "broker": name, "problems": problems, "members": described}
         if controllers and name in controllers:
             group["controller"] = describe_controller(name, controllers[name])
@@ -312,6 +326,7 @@ def describe_member(report: BrokerReport, end: int | None, now: int) -> dict[str
         "problem": report.error or refuses(report) or ("" if is_master(report) else report.runtime.get("haProblem")) or report.ha_error,
         "refused": int(report.runtime.get("haRefused") or 0) if is_master(report) else None,
         "last_refusal": report.runtime.get("haProblem", "") if is_master(report) else "",
+        **describe_deletions(report.runtime),
     }
 
 
@@ -423,6 +438,9 @@ def show_groups(groups: Sequence[Mapping[str, Any]]) -> None:
         for member in group["members"]:
             if member["last_refusal"]:
                 print(f"{group['broker']}: member {member['id']} refused {member['refused']} so far, the last: {member['last_refusal']}")
+            if deleted := member.get("deletions"):
+                last = f"the last {ago(deleted['last_ms'], now_ms())}: {deleted['last']}"
+                print(f"{group['broker']}: member {member['id']} had {deleted['count']} deletions of unexpired or unread data, {last}")
 
 
 def rows(groups: Sequence[Mapping[str, Any]], now: int) -> tuple[list[dict[str, Any]], list[dict[str, Any]], list[dict[str, Any]]]:

@@ -37,6 +37,7 @@ class ClusterAdmin:
     def __init__(self, instance: Instance) -> None:
         self.access = Access(instance, self.cluster)
         self.elections = Elections(instance, self.broker_config)
+        self.name_servers = instance.name_servers
         self._instance = instance
         self._groups = BrokerGroups(instance)
 

@@ -10,7 +10,7 @@ from trmq.host import Address
 from trmq.message import AUTO_CREATE_TOPIC
 from trmq.remoting import RemotingClient
 from trmq.wire.bodies import decode_body
-from trmq.wire.bodies.route import TopicRouteData
+from trmq.wire.bodies.route import WITH_DOWN, BrokerData, ClusterInfo, TopicRouteData
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.route import TELL_NEW_MASTERS
@@ -84,6 +84,24 @@ class NameServers:
         _, failures = await ask_each(self.addresses, lambda address: call(self._remoting, address, code, fields, b"", API_TIMEOUT))
         for error in failures.values():
             raise error
+
+    async def groups(self) -> tuple[dict[str, BrokerData], dict[str, str]]:
+        """Ask every name server. Returns the broker groups by name, and the errors by address. A group has no addresses if a trmq name
+        server has seen its last broker leave, and no other lists one."""
+
+        async def one(address: Address) -> ClusterInfo:
+            answer = await self._ask_one(address, RequestCode.GET_BROKER_CLUSTER_INFO, {WITH_DOWN: "true"}, b"", API_TIMEOUT)
+            return decode_body(answer.body, ClusterInfo)
+
+        answers, failures = await ask_each(self.addresses, one)
+        listed = [entry for info in answers.values() for entry in info.broker_addr_table.items()]
+        found = dict(sorted(listed, key=lambda entry: len(entry[1].broker_addrs)))
+        return found, {f"{ip}:{port}": str(error) for (ip, port), error in failures.items()}
+
+    async def forget(self, group: BrokerData) -> None:
+        """Let every name server forget a group that is down. Raises the first failure."""
+        fields = {"brokerName": group.broker_name, "brokerAddr": "", "clusterName": group.cluster, "brokerId": "0"}
+        await self.ask_all(RequestCode.UNREGISTER_BROKER, fields)
 
     async def route_data(self, topic: str) -> TopicRouteData:
         """The route of a topic. A restarted name server knows few topics, so "no such topic" counts only if no other one knows it."""

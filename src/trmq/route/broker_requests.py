@@ -92,8 +92,12 @@ class BrokerRequests:
         return encode_response(command, ResponseCode.SUCCESS, told, body=body)
 
     def unregister(self, conn: Connection, command: Command) -> Steps:
+        """Without an address, an operator retires a group that is down. Apache's name server finds nothing to remove then."""
         header = command.header(headers.UnregisterBroker)
         member = _member(header)
+        if not member.address and self._registry.down.pop(member.broker_name, None) is not None:
+            log.info("the group %s is forgotten", member.broker_name)
+            return encode_response(command, ResponseCode.SUCCESS)
         log.info("broker %s (id %d) at %s unregistered", member.broker_name, member.broker_id, member.address)
         yield from self._remove(member)
         return encode_response(command, ResponseCode.SUCCESS)

@@ -51,6 +51,8 @@ FEW = 200
 """This many brokers and topics are removed in a fraction of a millisecond."""
 PART = 10_000
 """A trmq broker splits its registration into parts of this many topics."""
+DOWN_MAX = 1_000
+"""The most groups without a broker that are remembered. The oldest is forgotten."""
 
 
 @attrs.define(eq=False)
@@ -71,6 +73,8 @@ class Registry:
     """broker name -> the clusters of its members, usually one: the inverse of `_clusters`."""
     _live: dict[Key, LiveBroker] = attrs.field(factory=dict, init=False)
     _links: dict[Hashable, set[Key]] = attrs.field(factory=dict, init=False)
+    down: dict[str, str] = attrs.field(factory=dict, init=False)
+    """broker name -> cluster, of the groups whose last broker has left. Only monitoring asks for them."""
     groups_bytes: dict[str, int] = attrs.field(factory=dict, init=False)
     """broker name -> its `group_bytes`."""
     later: Callable[[str, Steps[None]], object] = lambda broker_name, steps: run(steps)
@@ -99,6 +103,7 @@ class Registry:
             self.unregister([former])  # nothing else would ever remove it
         if group is None:
             group = self._groups[member.broker_name] = BrokerData(member.broker_name, {}, member.cluster)
+            self.down.pop(member.broker_name, None)
         before = (dict(group.broker_addrs), group.enable_acting_master, group.zone_name)
         first = not group.broker_addrs
         group.enable_acting_master = bool(acting_master)
@@ -281,6 +286,9 @@ class Registry:
             yield
 
     def _remove_group(self, name: str) -> None:
+        self.down[name] = self._groups[name].cluster
+        if len(self.down) > DOWN_MAX:
+            del self.down[next(iter(self.down))]
         del self._groups[name], self.groups_bytes[name]
         for cluster in list(self._clusters_of.get(name, ())):
             self._leave_cluster(name, cluster)
@@ -331,8 +339,10 @@ class Registry:
         self.queues.answers.forget_all(topics)
 
     # ------------------------------------------------------------------------------------------------------- lists
-    def cluster_info(self) -> ClusterInfo:
+    def cluster_info(self, *, with_down: bool = False) -> ClusterInfo:
         groups = {name: msgspec.structs.replace(group, broker_addrs=dict(group.broker_addrs)) for name, group in self._groups.items()}
+        if with_down:
+            groups |= {name: BrokerData(name, {}, cluster) for name, cluster in self.down.items()}
         return ClusterInfo(groups, {cluster: list(names) for cluster, names in self._clusters.items()})
 
     def has_id(self, member: BrokerMember) -> bool:

@@ -24,7 +24,7 @@ from trmq.remoting import Answer, Budget, Connection, Deferred, Limits, Steps, s
 from trmq.tls import server_host
 from trmq.wire import fastjson
 from trmq.wire.bodies import encode_in_steps
-from trmq.wire.bodies.route import TopicList
+from trmq.wire.bodies.route import WITH_DOWN, TopicList
 from trmq.wire.codes import VERSION_STANDARD_JSON, RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import route as headers
@@ -156,7 +156,8 @@ class NameServer:
 
     def _cluster_info(self, conn: Connection, command: Command) -> Steps:
         yield  # thousands of requests may wait here, so copy the table afterwards
-        body = yield from encode_in_steps(self.registry.cluster_info(), quoted_keys=command.version >= VERSION_STANDARD_JSON)
+        info = self.registry.cluster_info(with_down=command.ext.get(WITH_DOWN) == "true")
+        body = yield from encode_in_steps(info, quoted_keys=command.version >= VERSION_STANDARD_JSON)
         return _ok(command, body)
 
     def _list(

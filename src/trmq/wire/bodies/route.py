@@ -61,6 +61,10 @@ class TopicRouteData(Body):
     topic_queue_mapping_by_broker: dict[str, Any] | None = None
 
 
+WITH_DOWN = "withDownGroups"
+"""A field of 106, trmq only: the answer also lists, without addresses, the groups whose last broker has left."""
+
+
 class ClusterInfo(Body):
     """Body of 106."""
 

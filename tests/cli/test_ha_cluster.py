@@ -1,0 +1,82 @@
+"""What `trmq ha status` says about name servers, groups that are down, and disks, in a simulated cluster."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+import trmq
+from client.lab import NAMES, running
+from trmq.cli.ha import show_groups, survey
+from trmq.cli.ha_cluster import disk_problem, forget_group
+from trmq.client import Client
+from trmq.errors import ConfigError
+from trmq.route import registry
+
+
+async def problems(mq: Client, broker: str | None = None) -> dict[str, list[str]]:
+    await trio.sleep(1)
+    return {group["broker"]: group["problems"] for group in await survey(mq, broker)}
+
+
+async def test_a_dead_name_server_is_a_problem(autojump_clock):
+    async with running() as lab:
+        dead = f"{lab.world.host('dead').ip}:9876"
+        async with trmq.connect(f"{NAMES}:9876;{dead}", host=lab.world.host("client")) as mq:
+            (problem,) = (await problems(mq))["a"]
+            assert problem.startswith(f"the name server at {dead} does not answer")
+
+
+async def test_a_group_that_is_wholly_down_is_a_problem_until_it_returns_or_is_forgotten(autojump_clock):
+    async with running("a", "b") as lab, lab.connect() as mq:
+        lab.crash("b")
+        found = await problems(mq)
+        assert found["a"] == []
+        assert found["b"][0].startswith("all brokers of this group are down")
+        assert (await problems(mq, "b"), await problems(mq, "a")) == ({"b": found["b"]}, {"a": []})
+        assert [info.broker_name for info in await mq.admin.cluster()] == ["a"]
+        await lab.start_broker("b")
+        assert await problems(mq) == {"a": [], "b": []}
+        with pytest.raises(ConfigError, match="are running"):
+            await forget_group(mq, "b")
+        lab.brokers["b"].stop()
+        assert (await problems(mq))["b"]
+        await forget_group(mq, "b")
+        assert await problems(mq) == {"a": []}
+
+
+async def test_a_name_server_remembers_only_the_newest_groups_that_are_down(autojump_clock, monkeypatch):
+    monkeypatch.setattr(registry, "DOWN_MAX", 1)
+    async with running("a", "b") as lab, lab.connect() as mq:
+        for name in "ab":
+            lab.crash(name)
+            assert (await problems(mq))[name]
+        assert list(await problems(mq)) == ["b"]
+
+
+async def test_a_disk_is_a_problem_before_messages_are_deleted_and_the_deletion_is_shown(autojump_clock, capsys):
+    async with running("other") as lab, lab.connect() as mq, mq.producer(compress_over=None) as producer:
+        lab.crash("other")
+        broker = await lab.start_broker("a", mapped_file_size_commit_log=1 << 16)
+        for _ in range(30):
+            await producer.send("T", bytes(20_000))
+        await trio.sleep(10)
+        disk = broker.host.disk
+        for share, count in (0.78, 0), (0.82, 1):
+            disk.capacity = int(disk.used / share)
+            await trio.sleep(10)
+            assert len(found := (await problems(mq))["a"]) == count
+        assert "its disk is 82% full, and above 85% (diskSpaceCleanForciblyRatio)" in found[0]
+        assert broker.store.min_phy == 0
+        disk.capacity = int(disk.used / 0.86)
+        await trio.sleep(10)
+        disk.capacity = None
+        assert (await problems(mq))["a"] == []
+        show_groups(await survey(mq, "a"))
+        assert "retention deleted the log from offset 0 to 65536, 1 of its files before they expired" in capsys.readouterr().out
+
+
+def test_without_forced_deletion_the_limit_of_a_disk_is_the_one_for_sends():
+    config = {"diskSpaceWarningLevelRatio": "90", "diskSpaceCleanForciblyRatio": "85", "cleanFileForciblyEnable": "false"}
+    assert disk_problem({"commitLogDiskRatio": "0.84"}, config) == ""
+    assert "sends are refused" in disk_problem({"commitLogDiskRatio": "0.86"}, config)
