@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -150,6 +152,37 @@ async def test_what_clients_committed_to_the_slave_is_handed_back(autojump_clock
         await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, 2))
         await trio.sleep(11)
         assert two.lab.brokers["a1"].offsets.query("g", "T", 0) == 2, "who is set back at the master is set back"
+
+
+@pytest.mark.parametrize("how", ["stop", "kill"])
+async def test_a_slave_that_restarts_hands_back_its_commits_and_only_once(autojump_clock: MockClock, how: str) -> None:
+    """A commit that stayed in the slave's file would undo a later move back."""
+
+    async def restart_slave(meanwhile: Callable[[], Awaitable[object]]) -> None:
+        if how == "stop":
+            two.lab.brokers["a1"].stop()
+        await trio.sleep(6)
+        two.lab.crash("a1")
+        await meanwhile()
+        await two.slave()
+        await trio.sleep(3)
+
+    async def commit(host: str, offset: int) -> None:
+        client = await two.client(host)
+        await client.heartbeat("g", {"T": "*"})
+        assert (await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, offset))).code == OK
+
+    async with pair() as two:
+        for _ in range(9):
+            await put(await two.client())
+        await commit("a", 4)
+        await trio.sleep(11)
+        two.lab.crash("a")
+        await commit("a1", 7)
+        await restart_slave(two.master)
+        assert [two.lab.brokers[name].offsets.query("g", "T", 0) for name in ("a", "a1")] == [7, 7]
+        await restart_slave(partial(commit, "a", 2))
+        assert [two.lab.brokers[name].offsets.query("g", "T", 0) for name in ("a", "a1")] == [2, 2]
 
 
 async def test_a_group_that_reads_from_the_slave_hears_of_a_reset(autojump_clock: MockClock) -> None:

@@ -92,6 +92,8 @@ class OffsetTable:
         self.unwritten: set[str] = set()
         """Topics and groups (`@` plus the name) that are being deleted. Their offsets are left out of the file."""
         self.slave_commits: SlaveCommits | None = None
+        self.owed: dict[str, dict[int, int]] = {}
+        """On a slave: the commits that its master may not know. They are in the file too."""
         self.heard: dict[str, dict[int, int]] = {}
         """On a slave: the master's latest offsets, which may be ahead of the local log. In memory only."""
         self.began: dict[str, int] = {}
@@ -119,7 +121,7 @@ class OffsetTable:
             if self.on_offsets is not None:
                 self.on_offsets(key, (queue_id,), before is None)
             if self.slave_commits is not None and hand_back:
-                self.slave_commits.kept.setdefault(key, {})[queue_id] = offset
+                self.owed.setdefault(key, {})[queue_id] = offset
         return True
 
     def since_ms(self, group: str, topic: str) -> int | None:
@@ -182,7 +184,7 @@ class OffsetTable:
 
     def become_slave(self) -> SlaveCommits:
         if self.slave_commits is None:
-            self.slave_commits = SlaveCommits(self._changed)
+            self.slave_commits = SlaveCommits(self.owed, self._changed)
             self.guard, self._resets_told = OffsetGuard(), {}
             self.lose_master()
         return self.slave_commits
@@ -194,6 +196,8 @@ class OffsetTable:
 
     def become_master(self) -> None:
         self.slave_commits, self.heard, self.guard = None, {}, OffsetGuard()
+        if self.owed:
+            self.owed, self.dirty = {}, True
 
     def _changed(self) -> None:
         self.dirty = True
@@ -207,7 +211,7 @@ class OffsetTable:
         """Lower each offset to at most `end_of(topic, queue_id)`, which returns None for an unknown end. Works in steps, and returns how
         many offsets were lowered."""
         lowered = 0
-        for table in (self.table, self.resets, self.slave_commits.kept if self.slave_commits else {}):
+        for table in (self.table, self.resets, self.owed):
             for count, (key, queues) in enumerate(list(table.items())):
                 topic = key.rpartition("@")[0]
                 for queue_id, offset in queues.items():
@@ -371,6 +375,8 @@ class OffsetTable:
         if data is not None:
             found = decode_offsets(data)
             self.table, self.resets, self.began, self.log_end = found.offset_table, found.resets, found.began, found.log_end
+            self.owed.clear()  # `slave_commits` shares it
+            self.owed.update(found.owed)
             self.version = found.data_version or self.version
             self._at_start = sum(map(len, self.table.values()))
 
@@ -379,9 +385,10 @@ class OffsetTable:
         Apache ignores. `quoted_keys` gives standard JSON, which a trmq slave decodes much faster."""
         yield b'{"dataVersion":' + encode_body(self.version) + b',"offsetTable":{'
         yield from joined(entries_of(self._parts(self.table), quoted_keys))
-        if complete and self.resets:
-            yield b'},"resets":{'
-            yield from joined(entries_of(self._parts(self.resets), quoted_keys))
+        for name, table in (b"resets", self.resets), (b"owed", self.owed):
+            if complete and table:
+                yield b'},"%b":{' % name
+                yield from joined(entries_of(self._parts(table), quoted_keys))
         if complete and self.began:
             yield b'},"began":{'
             yield from joined(msgspec.json.encode(part)[1:-1] for part in self._parts(self.began))
@@ -404,8 +411,8 @@ class OffsetTable:
         return self.pieces(complete=True, log_end=log_end)
 
     def _tables(self) -> tuple[dict[str, Any], ...]:
-        of_slave = (self.slave_commits.kept, self.slave_commits.last_merged) if self.slave_commits else ({}, {})
-        return self.table, self.began, self.pulled, self.resets, self._resets_told, *of_slave, self.heard
+        merged = self.slave_commits.last_merged if self.slave_commits else {}
+        return self.table, self.began, self.pulled, self.resets, self._resets_told, self.owed, merged, self.heard
 
     def _remove(self, choices: list[Choice]) -> None:
         for table, chosen in zip(self._tables(), choices, strict=True):

@@ -8,11 +8,11 @@ from .offset_text import KEYS_MAX, Offsets
 
 
 class SlaveCommits:
-    """`changed` is called when a merge changes the slave's table."""
+    """`owed` has the commits that the master may not know. `changed` is called when they or the slave's table change, because both are
+    saved. A commit that stayed in the file would be handed back again after a restart, and could undo a reset."""
 
-    def __init__(self, changed: Callable[[], None]) -> None:
-        self.kept: Offsets = {}
-        """Commits that the master may not know."""
+    def __init__(self, owed: Offsets, changed: Callable[[], None]) -> None:
+        self._owed = owed
         self.last_merged: Offsets = {}
         self._changed = changed
 
@@ -23,21 +23,21 @@ class SlaveCommits:
         local commit. In the `first` merge of a connection the greater offset wins, since the master may have restarted with older ones.
         A key that the master lacks was deleted there.
         """
-        keys = list(dict.fromkeys((*table, *master, *self.kept)))
+        keys = list(dict.fromkeys((*table, *master, *self._owed)))
         for start in range(0, len(keys), KEYS_MAX):
             found = {key: self._merge_key(table, key, master.get(key, {}), first) for key in keys[start : start + KEYS_MAX]}
             yield {key: ahead for key, ahead in found.items() if ahead}
         self.last_merged = master
 
     def _merge_key(self, table: Offsets, key: str, queues: dict[int, int], first: bool) -> dict[int, int]:
-        told, kept = self.last_merged.get(key, {}), self.kept.get(key, {})
+        told, owed = self.last_merged.get(key, {}), self._owed.get(key, {})
         ahead = {
             queue_id: own
-            for queue_id, own in kept.items()
+            for queue_id, own in owed.items()
             if queue_id not in queues or (own > queues[queue_id] and (first or told.get(queue_id) == queues[queue_id]))
         }
-        for queue_id in [queue_id for queue_id in kept if queue_id not in ahead]:
-            del kept[queue_id]
+        for queue_id in owed.keys() - ahead.keys():
+            self._forget(key, queue_id)
         now = queues | ahead
         if now != table.get(key, {}):
             self._changed()
@@ -49,7 +49,11 @@ class SlaveCommits:
 
     def handed_back(self, key: str, queue_id: int, offset: int) -> None:
         """The master knows this commit of a client now."""
-        if self.kept.get(key, {}).get(queue_id) == offset:
-            del self.kept[key][queue_id]
-            if not self.kept[key]:
-                del self.kept[key]
+        if self._owed.get(key, {}).get(queue_id) == offset:
+            self._forget(key, queue_id)
+
+    def _forget(self, key: str, queue_id: int) -> None:
+        del self._owed[key][queue_id]
+        if not self._owed[key]:
+            del self._owed[key]
+        self._changed()

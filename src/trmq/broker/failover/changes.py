@@ -119,8 +119,7 @@ class Offset(Entry, frozen=True):
         offsets = tables.offsets
         _put(offsets.table, self.name, self.queue_id, self.offset)
         _put(offsets.resets, self.name, self.queue_id, self.offset if self.reset else None)
-        if offsets.slave_commits is not None:
-            _put(offsets.slave_commits.kept, self.name, self.queue_id, None)
+        _put(offsets.owed, self.name, self.queue_id, None)
         offsets.dirty = True
 
 

@@ -70,6 +70,8 @@ class OffsetsAndResets(ConsumerOffsetWrapper):
     began: dict[str, int] = field(default_factory=dict)
     log_end: int | None = None
     """Only in a slave's file: the end offset of its log when the file was written."""
+    owed: dict[str, dict[int, int]] = field(default_factory=dict)
+    """Only in a slave's file: the commits of clients that its master may not know."""
 
 
 class DelayOffsetWrapper(Body):
