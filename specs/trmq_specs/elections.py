@@ -17,7 +17,8 @@ faults:
 | a slave truncates a damaged tail | one, with any faults of the first two rows | the same |
 
 The first row applies to the controller's nodes and the name servers too, and so do power cuts. Under a vote with ASYNC_FLUSH, the machine
-must take 5 s to restart after a power cut. The others have then elected a master.
+must take 5 s to restart after a power cut. The others have then elected a master. A fault may last longer than retention: the broker then
+copies the log again.
 
 **Not promised**:
 

@@ -117,7 +117,7 @@ async def test_large_messages_do_not_pile_up_before_a_send(autojump_clock):
         assert len(body) < ahead < 2 * writer.BYTES_AHEAD
 
 
-async def test_a_slave_that_was_away_too_long_keeps_its_keys_and_gets_all_after_a_resync(autojump_clock, caplog):
+async def test_a_slave_that_was_away_too_long_gets_all_keys_with_its_new_copy(autojump_clock, caplog):
     slave = EXPIRING | {"slave_read_enable": True}
     async with pair(broker_role="ASYNC_MASTER", slave=slave, **SMALL) as made:
         client, world = await made.client(), made.lab.world
@@ -131,11 +131,7 @@ async def test_a_slave_that_was_away_too_long_keeps_its_keys_and_gets_all_after_
         await made.slave(**slave)
         await trio.sleep(60)
         assert "the records between have expired" in caplog.text
-        assert await read(await made.client("a1")) == "0a 1a 2b"
-        world.host("broker-a1").crash("disk")
-        await made.slave(**slave)
-        await trio.sleep(60)
-        assert await read(await made.client("a1", "other client")) == "1a 3b 4c"
+        assert await read(await made.client("a1")) == "1a 3b 4c"
 
 
 async def test_a_slave_warns_if_its_master_writes_no_snapshot(autojump_clock, caplog, monkeypatch):

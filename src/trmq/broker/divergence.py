@@ -13,11 +13,11 @@ from functools import partial
 
 import trio
 
-from trmq.errors import Unreadable
+from trmq.errors import CorruptRecord, Unreadable
 from trmq.log.cold_reads import loaded
 from trmq.log.commit_log import CommitLog
 from trmq.log.segment import Segment
-from trmq.record import FIXED_SIZE, MAGIC_V1, MAGIC_V2
+from trmq.record import FIXED_SIZE, MAGIC_V1, MAGIC_V2, decode_record
 
 STEP = 1024
 """The number of records that are read between two checkpoints."""
@@ -34,6 +34,13 @@ class Records:
     async def read(self, start: int) -> bytes:
         """The record at `start`. Raises `Unreadable` if it has expired."""
         return await self._bytes(start, int.from_bytes(await self._bytes(start, 4), "big"))
+
+    async def store_ms(self, start: int) -> int:
+        """The store time of the record at `start`. Raises `Unreadable`."""
+        try:
+            return decode_record(await self.read(start)).store_ms
+        except CorruptRecord as error:
+            raise Unreadable(f"the record at log offset {start} is damaged: {error}") from None
 
     async def _bytes(self, start: int, size: int) -> bytes:
         return await loaded(self.log.disk, partial(self._read_at, start, size))

@@ -2,7 +2,7 @@
 
 The slave sends the end of its log and a digest of its last bytes. The master gives it a token if that log is a prefix of its own.
 Otherwise a former master saves its diverged tail and truncates. Any other slave waits for the operator, because it may hold acknowledged
-messages that its master lost.
+messages that its master lost. A slave whose log ends before the master's begins is refused with `EXPIRED`, and copies everything again.
 
 Source: ref:ha#3. Upholds P-HA-1.
 """
@@ -18,7 +18,7 @@ from trmq.errors import RemoteProtocolError
 from trmq.log.commit_log import CommitLog
 from trmq.log.store import Store
 from trmq.replica.master_session import MasterSessions, SlaveIdentity
-from trmq.replica.slave_session import CannotFollow, TruncationNeeded
+from trmq.replica.slave_session import CannotFollow, NewCopyNeeded, TruncationNeeded
 from trmq.wire.codes import ResponseCode
 from trmq.wire.headers.replica import Join, JoinResponse
 
@@ -30,6 +30,8 @@ ASK_S = 3.0
 TAIL_BYTES = 64 * 1024
 TAIL_BYTES_MAX = 1 << 20
 RESYNC = "stop it and run `trmq store resync` on its store"
+EXPIRED = ResponseCode.PULL_OFFSET_MOVED
+"""The code of the refusal for a slave that fits this master, but needs records that have expired."""
 
 
 def tail_digest(log: CommitLog, end: int, size: int) -> str:
@@ -75,11 +77,20 @@ def truncation_for(end: int, master: str, master_end: int, common: int | None, *
         )
     if common is None or not was_master:
         shared = "they have no record in common" if common is None else f"they are the same up to {common} only"
+        if end <= master_end:  # a promotion would give up more than it saves
+            raise CannotFollow(
+                f"{ends}, and {shared}: the master lacks a part of this slave's log, but has more of its own; to let this slave follow, "
+                f"{RESYNC}, which keeps its log in a folder"
+            )
         raise CannotFollow(
             f"{ends}, and {shared}: the master lacks a part of this slave's log, so make this slave the master (brokerRole, "
-            f"brokerId=0) to keep it, or {RESYNC} to give it up"
+            f"brokerId=0) to keep it, or {RESYNC} to give it up; a master that steps back keeps its own part only in a tail file"
         )
     return TruncationNeeded(common, f"{ends}; both are the same up to {common}", diverged=True)
+
+
+def expired(end: int, low: int) -> str:
+    return f"the slave's log ends at {end} but the master's begins at {low}: the records between have expired"
 
 
 class SlaveJoin:
@@ -102,8 +113,22 @@ class SlaveJoin:
 
     async def truncation(self, master: str, low: int, high: int, same: Same) -> TruncationNeeded:
         """Compare the log with the master's, which reaches from `low` to `high`. Raises `CannotFollow` if the operator must decide."""
-        common = await self.records.consistent_point(same, low)
-        return self.with_room(truncation_for(self._store.max_phy, master, high, common, was_master=self.was_master))
+        common, end = await self.records.consistent_point(same, low), self._store.max_phy
+        if common is None and self.was_master and end <= high:  # it came back with an empty store, and took messages
+            reason = f"this former master's log has no record in common with the longer one of its master at {master}"
+            return self.with_room(NewCopyNeeded(self._store.min_phy, reason))
+        return self.with_room(truncation_for(end, master, high, common, was_master=self.was_master))
+
+    async def new_copy(self, reason: str, has_expired: Callable[[int], bool]) -> TruncationNeeded:
+        """For a log that ends before the master's begins. The two cannot be compared, so this one may hold what the master has lost.
+        Raises `CannotFollow` until the store time of its last record `has_expired`."""
+        last = await self.records.last()
+        if last is not None and not has_expired(await self.records.store_ms(last)):
+            raise CannotFollow(
+                f"{reason}; this slave may have the only copy of its messages, so it copies everything again when they have expired "
+                f"too (fileReservedTime); to do that now, {RESYNC}"
+            )
+        return NewCopyNeeded(self._store.max_phy, reason)
 
     def with_room(self, truncation: TruncationNeeded) -> TruncationNeeded:
         """Return the truncation. Raises `CannotFollow` if the disk has no room for the tail."""
@@ -125,9 +150,12 @@ def identity_of(join: Join) -> SlaveIdentity:
 def answer_join(sessions: MasterSessions, join: Join, ip: str, refused: Callable[[str, str], None]) -> JoinResponse:
     """The master's answer. `refused` gets the slave's name and the reason. Raises `RemoteProtocolError` if the slave does not fit."""
     log, name = sessions.log, f"{join.broker_addr} (id {join.broker_id})"
-    if complaint := sessions.dismissed or _wrong_settings(sessions, join) or _wrong_offsets(log, join):
+    if complaint := sessions.dismissed or _wrong_settings(sessions, join) or _wrong_offsets(join):
         refused(name, complaint)
         raise RemoteProtocolError(complaint, ResponseCode.NO_PERMISSION)
+    if 0 < join.max_offset < log.min_phy:
+        refused(name, complaint := expired(join.max_offset, log.min_phy))
+        raise RemoteProtocolError(complaint, EXPIRED)
     verdict = may_follow(log, join)
     if verdict in ("longer", "diverged"):
         refused(name, f"its log ends at {join.max_offset}, this one at {log.max_phy}, and it is not a copy ({verdict})")
@@ -165,9 +193,7 @@ def _wrong_settings(sessions: MasterSessions, join: Join) -> str | None:
     return None
 
 
-def _wrong_offsets(log: CommitLog, join: Join) -> str | None:
-    if 0 < join.max_offset < log.min_phy:
-        return f"its log ends at {join.max_offset} but this master's begins at {log.min_phy}: the records between have expired; {RESYNC}"
+def _wrong_offsets(join: Join) -> str | None:
     if not 0 <= join.tail_size <= TAIL_BYTES_MAX or join.max_offset < 0:
         return f"it says that its log ends at {join.max_offset} with a tail of {join.tail_size} bytes"
     return None

@@ -27,7 +27,7 @@ from trmq.wire.headers.replica import Join, JoinResponse
 
 from .apache_master import ApacheMaster
 from .cluster_lookup import cluster_info, is_master
-from .join_protocol import ASK_S, RESYNC, SlaveJoin, join_request
+from .join_protocol import ASK_S, EXPIRED, SlaveJoin, expired, join_request
 from .state import BrokerState
 
 FIRST_ANSWER_S = 1.0
@@ -109,6 +109,8 @@ class Joining:
         return ha, known is not None
 
     async def _joined_master(self, ha: str, answer: Command) -> MasterAddress:
+        if answer.code == EXPIRED:
+            await self._outlived(answer.remark or "")
         if answer.code != ResponseCode.SUCCESS:
             self._broker.registration.refresh()  # it may have become a slave
             raise CannotFollow(f"the master at {self.master} refuses this slave: {answer.remark}")
@@ -165,7 +167,7 @@ class Joining:
                 )
         return (
             f"no master of broker {config.broker_name} in cluster {config.broker_cluster_name} is registered at {config.namesrv_addr}: "
-            "start it, or make this broker the master (brokerRole, brokerId=0)"
+            "start it; if its store is lost, make the slave with the longest log the master (brokerRole, brokerId=0)"
         )
 
     # --- comparing the logs
@@ -185,13 +187,21 @@ class Joining:
         if not await apache.continues(self.rules.records):
             await self._differs(high, low)
         if log.max_phy < low:
-            raise CannotFollow(expired(log.max_phy, low))
+            await self._outlived(expired(log.max_phy, low))
         return MasterAddress(parse_address(ha), self.master)
 
     async def _differs(self, high: int, low: int) -> None:
         """This log is longer than the master's, or has diverged. Raises `TruncationNeeded` or `CannotFollow`."""
         master = ApacheMaster(self.client, self.master)  # every broker answers these requests
         self._truncate(await self.rules.truncation(self.master, low, high, master.holds))
+
+    async def _outlived(self, reason: str) -> None:
+        """This log ends before the master's begins. Raises `TruncationNeeded` or `CannotFollow`."""
+        self._truncate(await self.rules.new_copy(reason, self._has_expired))
+
+    def _has_expired(self, stored_ms: int) -> bool:
+        kept_s = self._broker.config.file_reserved_time * 3600
+        return self._broker.store_service.now_ms(kept_s, stored_ms) >= stored_ms + kept_s * 1000
 
     def _truncate(self, truncation: TruncationNeeded) -> NoReturn:
         until, why = self._broker.rounds.truncation_failure
@@ -204,7 +214,3 @@ def client_address(ha_address: str) -> str:
     """The default client address of a broker with this HA address: one port below."""
     ip, _, port = ha_address.rpartition(":")
     return f"{ip}:{max(1, int(port) - 1)}"
-
-
-def expired(end: int, low: int) -> str:
-    return f"this slave's log ends at {end} but its master's begins at {low}: the records between have expired there; {RESYNC}"

@@ -6,6 +6,7 @@ A failed disk ends `run` with `DiskFailed`. The broker never retries, and leaves
 from __future__ import annotations
 
 import logging
+from functools import partial
 
 import trio
 
@@ -70,7 +71,7 @@ class Broker(BrokerState):
                 with trio.CancelScope(shield=True):
                     if not self.config.elects:
                         await refuse_duplicate_broker(self.host, self.config, self.public_address if self.address[1] else None)
-                    while not self.rounds.stopping.is_set():  # more than once only to repair the store
+                    while not self.rounds.stopping.is_set():  # more than once only to repair the store, or to drop its log
                         await self._open_and_serve()
                 frame.cancel_scope.cancel()
         except BaseExceptionGroup as group:
@@ -91,7 +92,9 @@ class Broker(BrokerState):
 
     async def _open_and_serve(self) -> None:
         store_host = encode_host((self.config.broker_ip1, self.address[1]))
-        service = await unless(self.rounds.stopping, open_store, self.host, store_config(self.config, store_host))
+        drop_log, self.rounds.drops_log = self.rounds.drops_log, False
+        opening = partial(open_store, self.host, store_config(self.config, store_host), drop_log=drop_log)
+        service = await unless(self.rounds.stopping, opening)
         if service is None:  # stopped during a long recovery
             return
         try:

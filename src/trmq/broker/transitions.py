@@ -37,6 +37,8 @@ class Transitions:
         """When a failed truncation may be retried, and why it failed. Each attempt closes the connections of consumers."""
         self.repairs = False
         """The store is damaged. The broker closes it, and recovery repairs it."""
+        self.drops_log = False
+        """The store is opened again without its log."""
         self.grace = trio.CancelScope()
         """The scope of all work on the open store. It gets a deadline when the store must be closed."""
 
@@ -63,6 +65,10 @@ class Transitions:
     def repair(self) -> None:
         self.repairs = True
         self._close_store()
+
+    def drop_log(self) -> None:
+        self.drops_log = True
+        self.repair()
 
     def stop(self, failure: DiskFailed | None = None) -> None:
         self.failure = self.failure or failure

@@ -3,6 +3,9 @@
 **No table refers to truncated records.** Consumer offsets, resets and the delay progress are lowered and made durable before the log is
 truncated (`end_tables`). After a crash between the two steps, some messages are delivered twice. The other order would skip messages. The
 log offsets of topic deletions are compared with the log's end at every start (`topic_removal.end_with_log`).
+
+**A log that the master cannot continue is dropped whole** (`trmq.log.dropping`). The tables are then lowered as at any start. The broker
+keeps its id and its vote, so `lost_tail` must keep it from becoming the master with less than it had.
 """
 
 from __future__ import annotations
@@ -19,9 +22,9 @@ from trmq.log.dispatch import UNQUEUED
 from trmq.log.durability import ReopenNeeded
 from trmq.log.index_files import UNUSABLE
 from trmq.log.scan import Scan, Scanned, good_after
-from trmq.log.truncate import remove_tail
+from trmq.log.truncate import remove_tail, save_tail
 from trmq.message import TRANSACTION_MASK
-from trmq.replica.slave_session import TruncationNeeded
+from trmq.replica.slave_session import NewCopyNeeded, TruncationNeeded
 
 from . import delay, offsets
 from .delayed_copy import source_of
@@ -41,10 +44,14 @@ IF_UNREADABLE = "if that lasts, stop this broker and run `trmq store resync --ma
 def note_damage(broker: BrokerState, cut: TruncationNeeded) -> None:
     """If `cut` removes a damaged tail, the broker cannot become the master from now on."""
     if not cut.diverged and cut.at < broker.store.max_phy:
-        if broker.failover is None:
-            broker.lost_tail.note(cut.at, 0, broker.store.max_phy)
-        else:
-            broker.failover.lose_tail(cut.at)
+        _lose_tail(broker, cut.at)
+
+
+def _lose_tail(broker: BrokerState, at: int) -> None:
+    if broker.failover is None:
+        broker.lost_tail.note(at, 0, broker.store.max_phy)
+    else:
+        broker.failover.lose_tail(at)
 
 
 async def truncate_log(broker: BrokerState, cut: TruncationNeeded) -> None:
@@ -57,15 +64,27 @@ async def truncate_log(broker: BrokerState, cut: TruncationNeeded) -> None:
     try:
         if broker.lost_tail.damaged_at is not None:
             await broker.lost_tail.save()
-        await remove_tail(broker.store.log, cut.at, saved, partial(_truncate, broker))
+        if isinstance(cut, NewCopyNeeded):
+            if cut.at < broker.store.max_phy:
+                saved(await save_tail(broker.host.disk, broker.store.log, cut.at))
+            await _drop_log(broker, cut)
+        else:
+            await remove_tail(broker.store.log, cut.at, saved, partial(_truncate, broker))
     except (DiskFull, OffsetOutOfRange, Unreadable, ReopenNeeded) as error:
-        if broker.store.max_phy > cut.at:
+        if broker.store.max_phy > cut.at or isinstance(cut, NewCopyNeeded):
             remedy = IF_UNREADABLE if isinstance(error, Unreadable) else "make room for it"
             pause_s = ELECTED_RETRY_S if broker.config.elects and cut.diverged else RETRY_S
             broker.rounds.truncation_failure = trio.current_time() + pause_s, f"{error}; {remedy}"
             logger.error("the log was not cut at %d: %s", cut.at, error)
         if isinstance(error, ReopenNeeded):
             raise
+
+
+async def _drop_log(broker: BrokerState, cut: NewCopyNeeded) -> None:
+    _lose_tail(broker, 0)
+    await broker.lost_tail.save()
+    logger.warning("%s: this broker drops its log, and copies its master's from the beginning", cut)
+    broker.rounds.drop_log()
 
 
 async def _truncate(broker: BrokerState, at: int) -> None:

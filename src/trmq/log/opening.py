@@ -6,6 +6,7 @@ from trmq.errors import DiskFull, StoreMismatch
 from trmq.host import Disk, Host
 from trmq.log.checkpoint import ABORT_PATH, LOCK_PATH, SPARE_PATH, Marks, disown_if_foreign
 from trmq.log.config import StoreConfig
+from trmq.log.dropping import begin_drop, finish_drop
 from trmq.log.durability import Durability
 from trmq.log.recovery import Recovered, Recovery
 from trmq.log.scheduling import Scheduling
@@ -15,8 +16,10 @@ FOLDERS = ("consumequeue", "index", "config", "trmq")
 """Folders that are written only later. The start checks that no file has their name."""
 
 
-async def open_store(host: Host, config: StoreConfig) -> StoreService:
-    """Lock, load and recover the store; return when all of it is durable. Raises `StoreLocked`, `StoreMismatch`, `CorruptRecord`."""
+async def open_store(host: Host, config: StoreConfig, *, drop_log: bool = False) -> StoreService:
+    """Lock, load and recover the store; return when all of it is durable. With `drop_log`, its log and its indexes are removed first.
+
+    Raises `StoreLocked`, `StoreMismatch`, `CorruptRecord`."""
     disk = host.disk
     disk.lock(LOCK_PATH)
     try:
@@ -29,6 +32,9 @@ async def open_store(host: Host, config: StoreConfig) -> StoreService:
                     f"{name} in the store is a log of Apache's DLedger, which trmq cannot read: start trmq on an empty store under another "
                     "brokerName, make the old group read-only, and let consumers drain it"
                 )
+        if drop_log:
+            begin_drop(disk)
+        await finish_drop(disk, config.commit_log_path)
         await disown_if_foreign(disk)
         recovered = await recover(Recovery(disk, config, host.wall_ms), TRIO_SCHEDULING)
         return StoreService(host, await begin_use(recovered, host.process_id, TRIO_SCHEDULING), recovered.report)

@@ -25,7 +25,7 @@ from trmq.log.commit_log import CommitLog
 
 from .quorum import Replicas
 from .tokens import Tokens
-from .transfer import BATCH_BYTES, SILENCE_SHARE_MIN, MasterEnd, PeerRefused
+from .transfer import BATCH_BYTES, NEW_COPY, SILENCE_SHARE_MIN, MasterEnd, PeerRefused
 
 UNIDENTIFIED_MAX = 64
 """The limit for peers that have shown no token."""
@@ -115,13 +115,12 @@ class MasterSession:
             self.end.next_offset = offset
             raise
         except Unreadable as error:
-            raise PeerRefused(f"it needs records that this master's disk cannot read: {error}; make the slave the master") from error
+            raise PeerRefused(f"it needs records that this master's disk cannot read: {error}; promote a slave that has them") from error
         except TooManyFiles as error:
             raise PeerRefused(f"it needs a segment that is closed, and this master {error}") from error
         if view is None:
             raise PeerRefused(
-                f"it needs offset {offset}, which has expired: this master's log begins at {self._log.min_phy}; "
-                "run `trmq store resync` on the slave"
+                f"it needs offset {offset}, which has expired: this master's log begins at {self._log.min_phy}; {NEW_COPY}"
             )
         return view
 

@@ -54,6 +54,13 @@ class TruncationNeeded(ReplicaError):
         return self.at <= confirm
 
 
+class NewCopyNeeded(TruncationNeeded):
+    """The master's log continues no part of this one. The slave saves the tail from `at` on, drops its whole log, and copies again."""
+
+    def __init__(self, at: int, reason: str) -> None:
+        super().__init__(at, reason, diverged=True)
+
+
 def repair_for(error: CorruptRecord | CorruptIndex, confirm: int) -> TruncationNeeded:
     """The repair for damage that dispatch found. A damaged or unreadable index costs no record: recovery builds it again."""
     if isinstance(error, CorruptIndex | Unreadable):

@@ -47,6 +47,7 @@ _FRONT = struct.Struct(">III16xqi44xi")  # size, magic, body CRC, own offset, fl
 _BODY_SIZE = struct.Struct(">i")
 TOPICS_MAX = 10_000
 """The size of the cache of checked topic names."""
+NEW_COPY = "a trmq slave copies everything again by itself; for Apache's, run `trmq store resync` on its store"
 DAMAGED = (
     "the master's record at offset {} is damaged, {}: run `trmq store check` on the master's store; if it is damaged there, make an "
     "undamaged slave the master"
@@ -154,8 +155,7 @@ class MasterEnd:
         start = beginning(self.requested, min_phy, max_phy, segment_size, last_segment)
         if start < min_phy:
             raise PeerRefused(
-                f"it ends at {start} but this master's log begins at {min_phy}: the records between have expired here; "
-                "run `trmq store resync` on the slave, it then copies everything from the beginning"
+                f"it ends at {start} but this master's log begins at {min_phy}: the records between have expired here; {NEW_COPY}"
             )
         self.next_offset = start
         return start

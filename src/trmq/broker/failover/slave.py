@@ -1,7 +1,7 @@
 """The role of a slave under elections: follow the master of the newest mandate, and truncate the log where their epochs part.
 
 Unlike a slave in a manual group, it needs no operator for that. An elected master has every committed record. That does not hold for
-records from a time without elections, so only an operator gives those up.
+records from a time without elections, so only an operator gives those up. A log that the master's cannot continue is copied again.
 
 Source: ref:ha#4.4; `AutoSwitchHAClient#doTruncate`.
 """
@@ -15,8 +15,8 @@ import trio
 
 from trmq.broker.apache_master import ApacheMaster
 from trmq.broker.cluster_lookup import broker_config
-from trmq.broker.join_protocol import ASK_S, RESYNC, truncation_for
-from trmq.broker.joining import Joining, expired
+from trmq.broker.join_protocol import ASK_S, RESYNC, expired, truncation_for
+from trmq.broker.joining import Joining
 from trmq.broker.slave_role import SlaveRole
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, ConnectionLost, DiskFull, RequestTimeout
@@ -25,7 +25,7 @@ from trmq.remoting import Connection, parse_address
 from trmq.replica.epoch_slave import EpochSlave
 from trmq.replica.epochs import Epoch, EpochList
 from trmq.replica.slave import Slave
-from trmq.replica.slave_session import CannotFollow, MasterAddress
+from trmq.replica.slave_session import CannotFollow, MasterAddress, NewCopyNeeded
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.controller import EpochEntryCache
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -88,7 +88,7 @@ class ElectedJoining(Joining):
         if log.max_phy and (self._common not in (None, log.max_phy) or not await apache.continues(self.rules.records)):
             await self._differs(high, low)
         if 0 < log.max_phy < low:
-            raise CannotFollow(expired(log.max_phy, low))
+            await self._outlived(expired(log.max_phy, low))
         theirs = await broker_config(self.client, self.master)
         return MasterAddress(parse_address(f"{theirs.get('brokerIP2', '')}:{theirs.get('haListenPort', '')}"), self.master)
 
@@ -96,14 +96,22 @@ class ElectedJoining(Joining):
         log, common = self._broker.store.log, self._common
         if common is None:  # no election has shown that these records are uncommitted
             same = await self.rules.records.consistent_point(ApacheMaster(self.client, self.master).holds, low)
+            keep = f"to keep the rest instead of the master's own part, make this slave the master ({self._how_to_promote}); "
             raise CannotFollow(
                 f"this log was written without elections and ends at {log.max_phy}, but the elected master at {self.master} has "
-                f"{'none of it' if same is None else f'it only up to {same}'}: to keep the rest, make this slave the master "
-                f"({self._how_to_promote}); to give it up, {RESYNC} with --master-too"
+                f"{'none of it' if same is None else f'it only up to {same}'}: {keep if log.max_phy > high else ''}"
+                f"to move this log to a folder and follow, {RESYNC} with --master-too"
             )
         if common < log.min_phy:
-            raise CannotFollow(f"this slave's log diverged from its master's at {common}, before its oldest record: {RESYNC}")
+            await self._outlived(f"this slave's log diverged from its master's at {common}, before its oldest record")
         self._truncate(self.rules.with_room(truncation_for(log.max_phy, self.master, high, common, was_master=True)))
+
+    async def _outlived(self, reason: str) -> None:
+        """The epochs show which part of this log was the group's. That part has expired, whatever its age. The rest is a diverged tail."""
+        if self._common is None:
+            await super()._outlived(reason)
+        else:
+            self._truncate(self.rules.with_room(NewCopyNeeded(max(self._common, self._broker.store.min_phy), reason)))
 
     async def _common_end(self) -> int | None:
         """Ask on the connection of the JOIN. After a restart, the same address may show a log that has lost its end."""

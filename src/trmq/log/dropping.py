@@ -1,0 +1,61 @@
+"""Removes the log and the indexes of a closed store, so that a slave can copy its master's log from the beginning.
+
+The tables, the id, the vote and the tail files stay. `trmq/dropping` exists from before the first removal until after the last. A start
+that finds it does the rest, so recovery never sees a part of a log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+import trio
+
+from trmq.durable_file import remove_file, sync_name
+from trmq.host import Disk
+from trmq.log.batch_queues import BATCH_FOLDER
+from trmq.log.checkpoint import ABORT_PATH, APACHE_PATH, OWN_PATH
+from trmq.log.checksums import FOLDER as CHECKSUM_FOLDER
+from trmq.log.queue_ends import ENDS_PATH, topic_names
+from trmq.log.recovery import INDEX_FOLDER
+from trmq.log.store import QUEUE_FOLDER
+
+PATH = "trmq/dropping"
+
+
+def begin_drop(disk: Disk) -> None:
+    """The file is empty, so it fits on a full disk. Raises `DiskFull`, `DiskFailed`."""
+    disk.open(PATH).close()
+
+
+async def finish_drop(disk: Disk, log_folder: str) -> None:
+    """Does nothing unless a drop has begun. The top folders stay, because they may be links or mount points. Raises `DiskFailed`."""
+    if not disk.exists(PATH):
+        return
+    await sync_name(disk, PATH)
+    tops, queues = [QUEUE_FOLDER, BATCH_FOLDER], list(_queue_folders(disk))
+    folders = [log_folder, CHECKSUM_FOLDER, INDEX_FOLDER, *queues]
+    for folder in folders:
+        for name in disk.names(folder):
+            if (name.isdecimal() or folder != log_folder) and not disk.is_folder(f"{folder}/{name}"):
+                await _remove(disk, f"{folder}/{name}")
+    for path in (OWN_PATH, ENDS_PATH, APACHE_PATH, ABORT_PATH):
+        disk.remove(path)
+    await disk.sync_all((), [folder for folder in (*folders, "trmq", "") if not folder or disk.is_folder(folder)])
+    topics = list(dict.fromkeys(queue.rpartition("/")[0] for queue in queues))
+    for folder in (*queues, *topics):
+        with suppress(OSError):  # it holds files of another program
+            await _remove(disk, folder)
+    await disk.sync_all((), [folder for folder in (*topics, *tops) if disk.is_folder(folder)])
+    await remove_file(disk, PATH)
+
+
+def _queue_folders(disk: Disk) -> Iterator[str]:
+    for top in (QUEUE_FOLDER, BATCH_FOLDER):
+        for topic in topic_names(disk, top):
+            yield from (f"{top}/{topic}/{name}" for name in disk.names(f"{top}/{topic}") if name.isdecimal())
+
+
+async def _remove(disk: Disk, path: str) -> None:
+    await trio.lowlevel.checkpoint()
+    disk.remove(path)
