@@ -23,6 +23,19 @@ async def test_voters_elect_although_each_vote_takes_longer_than_an_election_tim
         assert await made.send(await made.master(within=60), b"1") == [OK]
 
 
+async def test_a_longer_election_timeout_keeps_a_master_that_stalls_but_not_a_dead_one(autojump_clock, seed):
+    async with group("vote", seed=seed, voter_election_timeout_ms=8000) as made:
+        old = await made.master()
+        epoch = made[old].failover.mandate.epoch
+        made[old].host.pause()
+        await trio.sleep(6)
+        made[old].host.resume()
+        assert await made.send(old, b"1") == [OK]
+        assert {made[name].failover.mandate.epoch for name in made.names} == {epoch}
+        made.crash(old)
+        await made.master(within=1)
+
+
 async def test_a_preferred_voter_that_loses_its_votes_tries_less_and_less_often(autojump_clock, seed):
     async with group("vote", seed=seed, preferred_leader_id="n1") as made:
         await trio.sleep(2)

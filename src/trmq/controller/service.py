@@ -40,7 +40,6 @@ from .watch import MasterWatch
 
 log = logging.getLogger("trmq.controller")
 
-HEARTBEATS_PER_TIMEOUT = 10
 BODY_BYTES_MAX = 64 * 1024
 """A body is a list of ids or of broker names. It is kept while its request waits."""
 WITHOUT_BODY: dict[int, tuple[type[Header], Callable[[Rules, Any, float], Decision]]] = {
@@ -89,8 +88,7 @@ class Controller:
             self._host.disk.unlock(f"{name}.lock")
 
     async def _start_raft(self, nursery: trio.Nursery, path: str) -> None:
-        seconds = self.config.controller_election_timeout_ms / 1000
-        timeouts = Timeouts(seconds / HEARTBEATS_PER_TIMEOUT, seconds)
+        timeouts = Timeouts.of_ms(self.config.controller_election_timeout_ms)
         self.node = await Node.open(self._host, nursery, self.group, path, self.state, timeouts, self.config.inner_credentials)
         self._watch = MasterWatch(self._host, nursery, self.node, self._rules, notify=self.config.notify_broker_role_changed)
         nursery.start_soon(self.node.run, self._watch.on_change)

@@ -40,6 +40,7 @@ from .messages import (
     VoteRequest,
 )
 
+HEARTBEATS_PER_TIMEOUT = 10
 TRANSFER_BEATS = 10
 """Heartbeats are this many times more frequent during a transfer, because their answers show when the follower has caught up."""
 PREFERRED_PAUSE = 5
@@ -69,6 +70,10 @@ class Timeouts:
     """A follower campaigns after this much silence. A leader steps down if no majority has answered for this long."""
     hurry: float = 0.03
     """The wait when the leader is known to be gone. It doubles with each failed attempt, up to `election`."""
+
+    @classmethod
+    def of_ms(cls, election_ms: int) -> Timeouts:
+        return cls(election_ms / 1000 / HEARTBEATS_PER_TIMEOUT, election_ms / 1000)
 
 
 class Ready(NamedTuple):

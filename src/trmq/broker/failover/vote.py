@@ -14,10 +14,11 @@ from functools import partial
 import trio
 
 from trmq.broker.state import BrokerState
+from trmq.broker.transitions import STOP_GRACE_S
 from trmq.durable_file import remove_file
 from trmq.errors import ConfigError, DiskFull
 from trmq.host import Disk
-from trmq.raft.election import Election
+from trmq.raft.election import Election, Timeouts
 from trmq.raft.group import Group, parse_group
 from trmq.raft.messages import ElectionMessage, Position, Vote
 from trmq.raft.peers import Peers
@@ -56,8 +57,8 @@ class GroupVote:
         self._ids = broker_ids(group)
         preferred = self._known(config.preferred_leader_id, "preferredLeaderId") if config.preferred_leader_id else None
         self._file = VoteFile(host.disk, PATH, group)
-        saved, now = self._file.load(), trio.current_time()
-        self._election = Election(group.me, group.addresses, saved, failover.position, host.random, now, preferred=preferred)
+        saved, now, timeouts = self._file.load(), trio.current_time(), Timeouts.of_ms(config.voter_election_timeout_ms)
+        self._election = Election(group.me, group.addresses, saved, failover.position, host.random, now, timeouts, preferred)
         self._election.term = max(self._election.term, self._file.term)
         self._voter = Voter(self._election, failover, self._ids, lambda: broker.public_address)
         failover.transfer, failover.on_loss = self._transfer, self._note_loss
@@ -135,7 +136,7 @@ class GroupVote:
         election, term = self._election, self._election.term
         election.resign(trio.current_time())
         self._failover.wake.set()
-        with trio.move_on_after(election.timeouts.election):
+        with trio.move_on_after(min(election.timeouts.election, STOP_GRACE_S / 4)):
             while election.term == term and election.transferring is not None:
                 await self._sent.wait()
 

@@ -18,7 +18,8 @@ from .mandate import Failover, Mandate
 
 LONELY_S, LONELY_MAX_S = 5.0, 80.0
 """A master steps down if no majority is connected to its HA port for this long, although the votes reach it. If it had no commit, the time
-doubles for its next election, because all may be slow. A transfer gets no more time, because another master works."""
+doubles for its next election, because all may be slow. A transfer gets no more time, because another master works. An election timeout
+above one second lengthens these times in proportion."""
 FORGET_S = 600.0
 """A failure that is older than this does not lengthen that time."""
 DECLINE_MIN_S, DECLINE_MAX_S = 10.0, 3600.0
@@ -68,7 +69,7 @@ class Voter:
                 self._majority_seen = now
             if rule.committed:
                 self._decline_s, self._lonely_s = DECLINE_MIN_S, LONELY_S
-            if rule.over or now > self._majority_seen + self._lonely_s:
+            if rule.over or now > self._majority_seen + self._lonely_s * max(1.0, election.timeouts.election):
                 election.see_term(election.term + 1, now)
                 if not rule.committed:
                     self._lonely_s, self._failed_at = min(2 * self._lonely_s, LONELY_MAX_S), now
