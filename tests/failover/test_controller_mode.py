@@ -115,25 +115,22 @@ async def test_brokers_whose_promotions_all_take_long_get_a_master(autojump_cloc
         await until(lambda: any(made[name].failover.mandate.rule and made[name].replication.master for name in made.others(old)), 60)
 
 
-@pytest.mark.parametrize(("late_s", "code"), [(0.3, OK), (1.5, ResponseCode.SLAVE_NOT_AVAILABLE)])
-async def test_a_new_master_waits_a_moment_for_a_live_member(autojump_clock, seed, late_s, code):
-    async with group("controller", seed=seed) as made, trio.open_nursery() as nursery:
-        old = await made.master()
-        await until(lambda: waits_for(made, old) == 2, 2)
-        assert await made.send(old, b"0") == [OK]
-        await trio.sleep(0.1)
-        one, other = made.others(old)
-        made.cut(one, f"broker-{other}")
-        made.crash(old)
-        await until(lambda: not (made[one].is_slave and made[other].is_slave), 1)
-
-        async def heal() -> None:
-            await trio.sleep(late_s)
-            made.world.net.heal()
-
-        nursery.start_soon(heal)
-        await trio.sleep(0.05)
-        assert await made.send(other if made[one].is_slave else one, b"1") == [code]
+@pytest.mark.parametrize(("size", "late_s", "stays"), [(3, 4, True), (3, 7, False), (4, 1, True), (4, 2.5, False)])
+async def test_a_new_master_waits_for_a_live_member_and_longer_for_its_last_one(autojump_clock, seed, size, late_s, stays):
+    async with group("controller", size, seed, start=False) as made:
+        for name in made.names:
+            await made.start(name, broker_election_priority=int(name))
+        await until(lambda: waits_for(made, "0") == size - 1, 2)
+        assert await made.send("0", b"0") == [OK]
+        await trio.sleep(1)
+        made.cut("1", "broker-2")
+        made.crash("0")
+        await until(lambda: not made["1"].is_slave, 1)
+        await trio.sleep(late_s)
+        assert (made["2"].failover.own_id in made["1"].failover.mandate.rule.members) == stays
+        made.world.net.heal()
+        if stays:
+            assert await made.send("1", b"1") == [OK]
 
 
 async def test_without_the_controller_sends_go_on_until_a_slave_fails(autojump_clock, seed):

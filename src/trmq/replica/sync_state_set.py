@@ -24,8 +24,9 @@ from .quorum import Quorum, TooFewCopies
 
 NEAR_S = 0.25
 """A slave nearly keeps up if it reaches, within this time, an offset that was the log's end."""
-CONNECT_S = 0.5
-"""A new master keeps a live member in the set for this long, although it is not connected yet."""
+NEEDED_LAGS = 4
+"""A new master gives a live member the time of one lag to connect and catch up. It gives this many if too few members would remain:
+without that member no send gets SEND_OK, and no broker can take over."""
 
 
 class SyncStateSet(CommitRule):
@@ -53,7 +54,9 @@ class SyncStateSet(CommitRule):
         self._awaited: dict[int, int] = {}
         """Slave outside the set -> the report that may let it join."""
         self._expected: Collection[int] = ()
-        self._expected_until = math.inf
+        self._arrived: set[int] = set()
+        """The slaves that have caught up with this master once."""
+        self._serves_since = math.inf
         self._shrink_refused = False
         self._additions_refused = 0
         self._quorum = Quorum(1)
@@ -113,11 +116,12 @@ class SyncStateSet(CommitRule):
         """Give each slave that has reached its goal a new one. Returns those that lag, are disconnected, or have become learners."""
         now, end, acks, learners = self._clock(), self._own_end(), self.replicas.identified, self.learners()
         self._goals = {slave: self._goals.get(slave, (end, now)) for slave in acks}
-        self._awaited, self._expected_until = {}, min(self._expected_until, now + CONNECT_S)
+        self._awaited, self._serves_since = {}, min(self._serves_since, now)
         for slave, (goal, since) in self._goals.items():
             outside = slave not in self.members and slave not in learners
             if acks[slave] >= goal:
                 self._goals[slave] = end, now
+                self._arrived.add(slave)
                 if outside and (now - since <= NEAR_S or acks[slave] >= end):
                     self._joining.add(slave)
             if outside and slave not in self._joining:
@@ -132,9 +136,12 @@ class SyncStateSet(CommitRule):
         goal, since = self._goals.get(slave, (0, now))
         if ack is not None and 0 <= ack < self.committed and slave in self.members and self._config.all_ack_in_sync_state_set:
             return True  # it has lost the end of its log
-        if ack is None:
-            return slave not in self._expected or now >= self._expected_until
-        return ack < goal and now - since > self._config.ha_max_time_slave_not_catchup / 1000
+        lag_s = self._config.ha_max_time_slave_not_catchup / 1000
+        if slave in self._expected and slave not in self._arrived:
+            enough = 1 + len(self._arrived & self.members) >= max(2, self._copies)
+            if now < self._serves_since + lag_s * (1 if enough else NEEDED_LAGS):
+                return False
+        return ack is None or (ack < goal and now - since > lag_s)
 
     def _waited_for(self) -> frozenset[int]:
         return (self.members | self._unsettled | self._joining) - self._alone
