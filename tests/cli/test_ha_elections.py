@@ -84,3 +84,13 @@ async def test_a_transfer_from_apaches_master_names_the_command_that_works(autoj
         master.handlers = {code: handler for code, handler in master.handlers.items() if code != RequestCode.TRMQ_TRANSFER_MASTER}
         with pytest.raises(ConfigError, match="trmq ha elect"):
             await mq.admin.elections.transfer(master.public_address, made[made.others(name)[0]].public_address)
+
+
+async def test_a_wiped_broker_that_is_back_is_no_problem(autojump_clock):
+    async with group("controller") as made, made.lab.connect() as mq:
+        old = await made.master()
+        await trio.sleep(1)
+        made.crash(old, "disk")
+        await made.start(old)
+        await trio.sleep(5)
+        assert await problems(mq) == []

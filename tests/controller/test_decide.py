@@ -83,6 +83,15 @@ def test_the_state_has_limits_and_a_name_belongs_to_one_cluster(monkeypatch):
     assert [desk.apply_id(1, "x:1;0", name) for name in "hi"] == [0, Code.CONTROLLER_INVALID_REQUEST]
 
 
+def test_the_id_of_a_wiped_broker_stays_valid_until_its_place_is_needed(monkeypatch):
+    desk = Desk()
+    monkeypatch.setattr(decide, "MEMBERS_MAX", 5)
+    desk.kill(2, 3)
+    assert desk.apply_id(4, "b2:1;1") == desk.apply_id(5, "b3:1;1") == desk.register(3, "b3:1") == 0
+    assert desk.apply_id(6, "b3:1;2") == 0
+    assert (2 in desk.group.members, 3 in desk.group.members) == (True, False), "2 is in the set"
+
+
 def test_a_copy_is_refused_while_the_original_lives_and_its_heartbeats_do_not_count():
     desk = Desk()
     assert desk.register(2, "copy:1") == Code.CONTROLLER_BROKER_ID_INVALID

@@ -70,6 +70,8 @@ class Rules:
         if id not in group.members:
             if not 1 <= id < ID_MAX or (name not in self.state.groups and id != 1):
                 return refusal(Code.CONTROLLER_BROKER_ID_INVALID, f"{name} cannot give the id {id}: ask for the next id")
+            if len(group.members) >= MEMBERS_MAX:
+                group = replace(group, members=self.elector(group, now).present)
             if len(group.members) >= MEMBERS_MAX or self.state.brokers >= BROKERS_MAX:
                 limits = f"the controller keeps {MEMBERS_MAX} brokers of one name and {BROKERS_MAX} in all"
                 return refusal(Code.CONTROLLER_INVALID_REQUEST, f"{limits}: remove old ids with cleanBrokerMetadata")
@@ -180,7 +182,7 @@ class Rules:
         table = {}
         for group in [self.state.groups[name] for name in sorted(self.state.groups.keys() & names)]:
             info = table[group.name] = ReplicasInfo(group.master, group.master_address, group.master_epoch, group.set_epoch)
-            for id, member in sorted(group.members.items()):
+            for id, member in sorted(self.elector(group, now).present.items()):
                 replicas = info.in_sync_replicas if id in group.in_sync else info.not_in_sync_replicas
                 replicas.append(ReplicaIdentity(group.name, id, member.address, self.liveness.alive(group, id, now)))
         return Decision(body=BrokerReplicasInfo(table))

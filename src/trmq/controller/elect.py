@@ -11,7 +11,7 @@ import attrs
 from msgspec.structs import replace
 
 from .liveness import Liveness
-from .state import BrokerGroup
+from .state import BrokerGroup, Member
 
 EPOCH_MAX = 1 << 30
 """A higher epoch in a heartbeat is ignored, because epochs must fit 32 bits."""
@@ -35,6 +35,14 @@ class Elector:
     @property
     def has_master(self) -> bool:
         return self.group.master is not None and not self.dead(self.group.master)
+
+    @property
+    def present(self) -> dict[int, Member]:
+        """The members without those that were wiped: dead, outside the set, and with a later id at their address. Such an id stays
+        valid while the group has room for it, because its store may only have been out of reach."""
+        members = self.group.members
+        latest = {member.address: id for id, member in sorted(members.items())}
+        return {id: one for id, one in members.items() if latest[one.address] == id or id in self.group.in_sync or not self.dead(id)}
 
     @property
     def awaited(self) -> list[int]:
