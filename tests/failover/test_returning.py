@@ -126,6 +126,21 @@ async def test_a_full_disk_only_delays_the_new_copy(autojump_clock, seed):
         await until(lambda: is_copy(back, made[master]), 20)
 
 
+@pytest.mark.parametrize("how", ["kill", "stop"])
+@pytest.mark.parametrize("short", [0, 1])
+@pytest.mark.parametrize("mode", MODES)
+async def test_a_broker_whose_log_begins_later_is_not_elected_while_another_can_be(autojump_clock, mode, short, how, seed):
+    async with group(mode, seed=seed, **SMALL) as made:
+        master = await made.master()
+        await trio.sleep(2)
+        assert await made.send(master, *FILLER) == [OK] * 12
+        await trio.sleep(10)
+        made[made.others(master)[short]].store.log.drop_first()
+        await trio.sleep(1)
+        made.crash(master) if how == "kill" else made[master].stop()
+        assert await made.master(but=master) == made.others(master)[1 - short]
+
+
 # --- without elections
 
 

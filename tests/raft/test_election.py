@@ -143,3 +143,15 @@ def test_a_wiped_member_follows_nobody_before_its_survey_and_gives_no_second_vot
     member.step(VoteRequest("b", "a", 6, 1, 6, Position(5, 9), pre=False), 0)
     vote, (answer,) = member.ready()
     assert (vote, answer.granted) == (Vote(6, "a"), False)
+
+
+def test_a_member_with_older_records_that_cannot_win_does_not_block_the_others(seed):
+    group = Voters(seed, "abcde")
+    leader = group.elect()
+    whole, first, second, third = group.others(leader)
+    for name in group.names.replace(whole, ""):
+        group.up[name].begins = 100
+    group.kill(leader)
+    group.kill(third)
+    group.cut(whole, second)
+    assert group.elect(15) == first

@@ -60,9 +60,12 @@ class Elector:
         return self.alive(id) and (id in self.group.in_sync or self.unclean or not self.group.in_sync)
 
     def best(self, ids: Iterable[int]) -> int | None:
-        """The live broker with the newest epoch, then the longest log, then the lowest priority number (ref:ha#H22)."""
+        """The live broker with the newest epoch, then the latest end of its log (ref:ha#H22), then the earliest start, then the lowest
+        priority number. A broker that names no start, such as Apache's, makes the starts of all count as equal."""
         heard = {id: last for id in ids if self.alive(id) and (last := self.liveness.last(self.group, id))}
-        return min(heard, key=lambda id: (-heard[id].epoch, -heard[id].max_offset, heard[id].priority, id), default=None)
+        known = all(one.min_offset is not None for one in heard.values())
+        start = {id: one.min_offset if known else 0 for id, one in heard.items()}
+        return min(heard, key=lambda id: (-heard[id].epoch, -heard[id].max_offset, start[id], heard[id].priority, id), default=None)
 
     def successor(self) -> int | None:
         if self.awaited:

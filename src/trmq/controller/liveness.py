@@ -32,6 +32,7 @@ class Heard:
     closed: bool = False
     keeps_set: bool = False
     has_room: bool | None = None
+    min_offset: int | None = None
     linked_at: float = NEVER
     """The time of the first heartbeat on `link`. The broker may have restarted just before."""
 
@@ -60,7 +61,7 @@ class Liveness:
         timeout = max(0, beat.heartbeat_timeout_mills or 0) / 1000 or TIMEOUT_SECONDS
         priority = LAST_PRIORITY if beat.election_priority is None else beat.election_priority
         heard = Heard(member.address, link, timeout, now + timeout, beat.epoch or 0, beat.max_offset or 0, priority)
-        heard.keeps_set, heard.has_room = bool(beat.trmq_keeps_set), beat.trmq_has_room
+        heard.keeps_set, heard.has_room, heard.min_offset = bool(beat.trmq_keeps_set), beat.trmq_has_room, beat.trmq_min_offset
         before = self.last(group, beat.broker_id or 0)
         heard.linked_at = before.linked_at if before is not None and before.link is link else now
         self._heard.setdefault(group.name, {})[beat.broker_id or 0] = heard

@@ -113,6 +113,8 @@ class Election:
         """The member that is taking over. Meanwhile the leader must append nothing."""
         self.reluctant = False
         """Set while this member would serve badly. It takes no transfer, and as the leader it hands over to any willing follower."""
+        self.begins = 0
+        """The start of the log. Of two logs with the same end, the one that begins earlier is preferred."""
         self.deadline = now
         """The time for the next `tick`. Any call may change it."""
         self._voted_for = saved.voted_for if saved else None
@@ -126,7 +128,7 @@ class Election:
         self._survey_token = dice.getrandbits(62)
         self._survey: dict[str, SurveyAnswer] = {}
         self._followers = Followers(now)
-        self._leader_heard = NEVER
+        self._leader_heard, self._started = NEVER, now
         self._patience = self.timeouts.hurry
         self._vote_wait = VOTE_WAIT_MIN
         self._transfer_ends = self._preferred_after = self._declines_until = NEVER
@@ -318,8 +320,10 @@ class Election:
     def _on_heartbeat(self, message: Heartbeat, now: float) -> None:
         """An old leader learns the new term from the answer. That answer confirms no heartbeat: its receiver may lead the new term too."""
         beat, sent = (message.beat, message.sent) if self.from_leader(message, now) else (0, NEVER)
-        willing = self.eligible and not self.reluctant and now >= self._declines_until
-        self._outbox.append(HeartbeatAnswer(*self._to(message.sender), beat, sent, self.position, willing))
+        self._outbox.append(HeartbeatAnswer(*self._to(message.sender), beat, sent, self.position, self._willing(now), self.begins))
+
+    def _willing(self, now: float) -> bool:
+        return self.eligible and not self.reluctant and now >= self._declines_until
 
     # --- a member without saved state
 
@@ -357,7 +361,7 @@ class Election:
         if request.transfer or not has_leader:
             if not request.pre:
                 self.see_term(request.for_term, now)
-            granted = self._may_vote(request) and request.position >= self._best_position()
+            granted = self._may_vote(request) and request.position >= self._best_position() and not self._goes_first(request, now)
         if granted and not request.pre:
             self._voted_for = request.sender
             self._follow(None)
@@ -365,6 +369,12 @@ class Election:
         elif granted and self.role is Role.PRE_CANDIDATE and (request.position > self.position or request.sender < self.me):
             self._follow(None)  # two members campaign at once: one gives way, or they would split the vote
         self._outbox.append(VoteAnswer(*self._to(request.sender), request.token, granted))
+
+    def _goes_first(self, request: VoteRequest, now: float) -> bool:
+        """This member has the sender's log and older records too. It insists only for a while, because it may be unable to win."""
+        has_more = request.begins > self.begins and request.position == self.position
+        until = max(self._leader_heard, self._started) + PREFERRED_PAUSE * self.timeouts.election
+        return request.pre and has_more and self._willing(now) and now < until
 
     def _may_vote(self, request: VoteRequest) -> bool:
         return request.for_term > self.term or (request.for_term == self.term and self._voted_for in (None, request.sender))
@@ -382,7 +392,7 @@ class Election:
         if not pre:
             self.term, self._voted_for = term, self.me
             self._wait_for_votes(now)
-        self._outbox += [VoteRequest(*self._to(member), self._token, term, position, pre, transfer) for member in self._others]
+        self._outbox += [VoteRequest(*self._to(member), self._token, term, position, pre, transfer, self.begins) for member in self._others]
         self._count(self.me, now)
 
     def _count(self, voter: str, now: float) -> None:
@@ -417,7 +427,7 @@ class Election:
     def _hand_over(self, answer: HeartbeatAnswer, now: float) -> None:
         if not answer.eligible:
             return
-        wanted = self.reluctant or answer.sender == self.preferred
+        wanted = self.reluctant or (answer.sender == self.preferred and answer.begins <= self.begins)
         if answer.sender == self.transferring:
             if answer.position >= self.position:
                 self._outbox.append(TakeOver(*self._to(answer.sender)))

@@ -45,6 +45,6 @@ class Followers:
         return answer.position >= self._positions[0]
 
     def best(self, since: float) -> str | None:
-        """The eligible follower with the best log, of those that have answered after `since`."""
+        """The eligible follower with the best log, of those that have answered after `since`. If several keep up, the start counts."""
         fresh = [answer for answer in self.answers.values() if answer.eligible and answer.sent > since]
-        return max(fresh, key=lambda answer: (answer.position, answer.beat)).sender if fresh else None
+        return max(fresh, key=lambda one: (self.keeps_up(one), -one.begins, one.position, one.beat)).sender if fresh else None

@@ -44,13 +44,14 @@ class SurveyAnswer(Message, frozen=True):
 
 class VoteRequest(Message, frozen=True):
     """With `pre`, it only asks whether the receiver would vote in `for_term`, and changes no state. With `transfer`, the leader has asked
-    the sender to take over."""
+    the sender to take over. `begins` is the start of the sender's log."""
 
     token: int
     for_term: int
     position: Position
     pre: bool
     transfer: bool = False
+    begins: int = 0
 
 
 class VoteAnswer(Message, frozen=True):
@@ -66,12 +67,13 @@ class Heartbeat(Message, frozen=True):
 
 
 class HeartbeatAnswer(Message, frozen=True):
-    """`eligible` says whether the follower could take over."""
+    """`eligible` says whether the follower could take over. `begins` is the start of its log."""
 
     beat: int
     sent: float
     position: Position
     eligible: bool
+    begins: int = 0
 
 
 class TakeOver(Message, frozen=True):

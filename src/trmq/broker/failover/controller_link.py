@@ -124,6 +124,7 @@ class ControllerTalk(ABC):
             heartbeat_timeout_mills=config.controller_heartbeat_timeout_ms,
             election_priority=config.broker_election_priority,
             trmq_keeps_set=True,
+            trmq_min_offset=failover.begins,
             trmq_has_room=None if declines and not failover.lacks_room else not failover.lacks_room,
         )
         await self._controller.tell(address, RequestCode.BROKER_HEARTBEAT, fields)

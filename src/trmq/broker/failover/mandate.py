@@ -104,6 +104,11 @@ class Failover:
         """Whether the disk is so full that this broker would refuse sends."""
         return self._store.refuse_writes is not None
 
+    @property
+    def begins(self) -> int:
+        """The start of the log. A master that lacks old records makes consumers skip them."""
+        return self._store.min_phy
+
     def position(self) -> tuple[int, int]:
         """The epoch of the last record, and the end of the undamaged log. Elections compare logs by it."""
         end = self._store.max_phy if self.lost_tail.damaged_at is None else self.lost_tail.damaged_at

@@ -63,7 +63,7 @@ class Voter:
 
     def tick(self, now: float) -> None:
         election, rule = self._election, self._rule
-        election.reluctant = self._failover.lacks_room
+        election.reluctant, election.begins = self._failover.lacks_room, self._failover.begins
         if rule is not None and election.role is Role.LEADER:
             if rule.has_majority:
                 self._majority_seen = now

@@ -71,7 +71,8 @@ class QueryDataVersionResponse(Header):
 class BrokerHeartbeat(Header):
     """904 (sic: `heartbeatTimeoutMills`). With `trmqKeepsSet`, the broker can become the master of a SyncStateSet with other members.
 
-    `trmqHasRoom` is false if its disk is too full for sends, and true if it can take over from such a master.
+    `trmqHasRoom` is false if its disk is too full for sends, and true if it can take over from such a master. `trmqMinOffset` is the start
+    of its log.
     """
 
     cluster_name: str
@@ -85,6 +86,7 @@ class BrokerHeartbeat(Header):
     election_priority: Int32 | None = None
     trmq_keeps_set: bool | None = None
     trmq_has_room: bool | None = None
+    trmq_min_offset: Int64 | None = None
 
 
 class GetBrokerMemberGroup(Header):
