@@ -108,8 +108,8 @@ async def test_a_former_master_saves_its_uncommitted_tail_first(autojump_clock, 
         with trio.move_on_after(0.2):
             await made.send(old, b"doubtful")
         made.crash(old)
-        made.world.net.heal()
         master = await made.master()
+        made.world.net.heal()
         assert await made.send(master, *FILLER) == [OK] * 12
         await expire(made[master])
         back = await made.start(old)

@@ -119,9 +119,7 @@ class MasterSession:
         except TooManyFiles as error:
             raise PeerRefused(f"it needs a segment that is closed, and this master {error}") from error
         if view is None:
-            raise PeerRefused(
-                f"it needs offset {offset}, which has expired: this master's log begins at {self._log.min_phy}; {NEW_COPY}"
-            )
+            raise PeerRefused(f"it needs offset {offset}, which has expired: this master's log begins at {self._log.min_phy}; {NEW_COPY}")
         return view
 
     def heartbeat(self, now: float) -> bytes:
