@@ -75,6 +75,7 @@ SHELL_MODULES = {
     "log/cleaner.py",
     "log/index_keeper.py",
     "log/opening.py",
+    "log/dropping.py",
     "log/cold_reads.py",
     "log/durability.py",
     "log/draining.py",
