@@ -88,7 +88,8 @@ async def test_it_is_not_elected_with_its_empty_log(autojump_clock, mode, seed):
         dropping = trio.Event()
         made.world.host(f"broker-{away}").next_disk.on_call = lambda call: dropping.set() if call.path == "trmq/dropping" else None
         made.lab.nursery.start_soon(made.start, away)
-        await dropping.wait()
+        with trio.fail_after(10):
+            await dropping.wait()
         made.crash(master)
         made.crash(other)
         await trio.sleep(10)
