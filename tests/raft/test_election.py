@@ -158,3 +158,15 @@ def test_a_leader_is_sure_of_its_log_only_if_all_its_voters_were(mine, theirs):
         (answer,) = voter.ready().messages
         election.step(answer, 10.0)
     assert (election.role, election.won_intact) == (Role.LEADER, mine and theirs)
+
+
+def test_a_member_with_older_records_that_cannot_win_does_not_block_the_others(seed):
+    group = Voters(seed, "abcde")
+    leader = group.elect()
+    whole, first, second, third = group.others(leader)
+    for name in group.names.replace(whole, ""):
+        group.up[name].begins = 100
+    group.kill(leader)
+    group.kill(third)
+    group.cut(whole, second)
+    assert group.elect(15) == first

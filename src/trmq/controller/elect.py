@@ -11,7 +11,7 @@ import attrs
 from msgspec.structs import replace
 
 from .liveness import Liveness
-from .state import BrokerGroup
+from .state import BrokerGroup, Member
 
 EPOCH_MAX = 1 << 30
 """A higher epoch in a heartbeat is ignored, because epochs must fit 32 bits."""
@@ -37,6 +37,14 @@ class Elector:
         return self.group.master is not None and not self.dead(self.group.master)
 
     @property
+    def present(self) -> dict[int, Member]:
+        """The members without those that were wiped: dead, outside the set, and with a later id at their address. Such an id stays
+        valid while the group has room for it, because its store may only have been out of reach."""
+        members = self.group.members
+        latest = {member.address: id for id, member in sorted(members.items())}
+        return {id: one for id, one in members.items() if latest[one.address] == id or id in self.group.in_sync or not self.dead(id)}
+
+    @property
     def awaited(self) -> list[int]:
         """The silent members of the set that may still run. An election waits for them, because one may have the best log."""
         return [id for id in self.group.in_sync if not self.alive(id) and self.now < self.liveness.missed_until(self.group, id, self.now)]
@@ -52,9 +60,12 @@ class Elector:
         return self.alive(id) and (id in self.group.in_sync or self.unclean or not self.group.in_sync)
 
     def best(self, ids: Iterable[int]) -> int | None:
-        """The live broker with the newest epoch, then the longest log, then the lowest priority number (ref:ha#H22)."""
+        """The live broker with the newest epoch, then the latest end of its log (ref:ha#H22), then the earliest start, then the lowest
+        priority number. A broker that names no start, such as Apache's, makes the starts of all count as equal."""
         heard = {id: last for id in ids if self.alive(id) and (last := self.liveness.last(self.group, id))}
-        return min(heard, key=lambda id: (-heard[id].epoch, -heard[id].max_offset, heard[id].priority, id), default=None)
+        known = all(one.min_offset is not None for one in heard.values())
+        start = {id: one.min_offset if known else 0 for id, one in heard.items()}
+        return min(heard, key=lambda id: (-heard[id].epoch, -heard[id].max_offset, start[id], heard[id].priority, id), default=None)
 
     def successor(self) -> int | None:
         if self.awaited:
