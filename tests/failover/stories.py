@@ -149,6 +149,7 @@ async def the_second_copy_is_wiped(run: Run) -> None:
 
 @story("controller", "vote")
 async def the_second_copy_is_damaged(run: Run) -> None:
+    await trio.sleep(0.5)  # before its second heartbeat, a controller would wait for the dead master
     servers, (old, near, far) = run.servers, roles(run)
     part(run, old, far)
     await run.clients.send(old)
