@@ -39,7 +39,7 @@ from . import (
     timer,
     transactions,
 )
-from .clause import REGISTRY
+from .clause import ELECTED, REGISTRY
 
 STORE_PAGES = (log_format, flush, recovery, dispatch, key_index, retention)
 """The pages about one broker's store."""
@@ -66,7 +66,9 @@ FEATURE_PAGES: tuple[ModuleType, ...] = (access, transactions, pop, filters, tim
 """Each of these pages has its own events and its own story."""
 PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections, raft, controller, *FEATURE_PAGES)
 STORE = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in STORE_PAGES})
-ELECTIONS = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == elections.__name__)
+ELECTIONS = tuple(
+    id for id, clause in REGISTRY.items() if clause.page == "elections" or (clause.page == "order" and clause.modes == ELECTED)
+)
 """These clauses have their own events and their own search."""
 RAFT = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == raft.__name__)
 CONTROLLER = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == controller.__name__)

@@ -6,7 +6,7 @@ for each answer.
 
 An orderly consumer group keeps this order. One member at a time holds the queue's lock at the master. It handles one message, and takes the
 next only when that one is finished. A failed message blocks its queue and is retried. A lock is a lease: it lasts 60 s at the broker and
-30 s at the member, which renews it every 20 s.
+30 s at the member, which renews it every 20 s. Under elections, the log carries the locks to the next master.
 
 Other sources: `ConsumeMessageOrderlyService` and `RebalanceLockManager` of Apache RocketMQ 5.4.0; ref:ha-semantics#P-ORD-1, #P-ORD-2;
 ref:client#6.
@@ -16,15 +16,17 @@ ref:client#6.
 - Order across queues, or across a change in the number of queues.
 - Order between messages that were in flight at the same time.
 - Order for a group that does not ask for it.
-- That only one member handles a message of a queue after the first could not renew its lock for 30 s, or during the 30 s after a restart of
-  the broker, which forgets its locks.
-- Progress without the master. No other broker grants locks.
+- That only one member handles a message of a queue after the first could not renew its lock for 30 s.
+- The same during the 30 s after a restart or a promotion in a group without elections, because its master forgets its locks. An elected
+  master of Apache's forgets them too, and passes on none.
+- Progress without the master, or while an elected master cannot commit. No other broker grants locks.
 """
 
 from __future__ import annotations
 
-from .clause import PAIRS, Witnesses, clause
+from .clause import ELECTED, PAIRS, Witnesses, clause
 from .delivery import GroupQueue
+from .elections import FAULTS, promised_from
 from .history import (
     AnswerReceived,
     BrokerStarted,
@@ -215,3 +217,28 @@ def only_with_a_lock(history: History) -> Witnesses:
         elif isinstance(event, MessageDelivered) and event.consumer_group in turn.groups:
             at = granted.get((event.consumer, event.consumer_group, event.group, event.queue), float("-inf"))
             yield event, event.at - at <= LEASE_S + SLACK_S
+
+
+@clause(
+    "P-LCK-4",
+    "Under elections, no master grants a queue's lock while another member's lease of it runs, if the group survives the faults since that"
+    " member's grant. The lease ends with a release, or after 30 s.",
+    source=f"{LOCKS}; ref:client#6",
+    upstream="broken: a new master has no locks, unless `lockInStrictMode` makes the master ask the other brokers",
+    modes=ELECTED,
+    faults=FAULTS,
+    visible="client",
+    mutants=("a_new_master_has_no_locks", "locks_are_granted_before_their_commit"),
+)
+def one_lease_across_masters(history: History) -> Witnesses:
+    last: dict[tuple[str, QueueName], QueuesLocked] = {}
+    for event in history.of(QueuesLocked, QueuesUnlocked):
+        assert isinstance(event, QueuesLocked | QueuesUnlocked)
+        for queue in sorted(event.queues):
+            grant = last.get(key := (event.consumer_group, queue))
+            if isinstance(event, QueuesLocked):
+                if grant is not None and grant.at > promised_from(history):
+                    yield (event, grant), grant.client == event.client or event.at - grant.at >= LEASE_S
+                last[key] = event
+            elif grant is not None and grant.client == event.client:
+                del last[key]

@@ -13,6 +13,7 @@ from trmq.broker import join_protocol, state
 from trmq.broker.failover import change_reader, mandate
 from trmq.broker.failover.change_reader import ChangeReader
 from trmq.broker.failover.change_writer import ChangeWriter
+from trmq.broker.failover.lock_journal import LockJournal
 from trmq.broker.failover.mandate import Failover
 from trmq.broker.failover.master import ElectedMaster
 from trmq.broker.failover.slave import ElectedJoining
@@ -39,6 +40,7 @@ MUTANTS: dict[str, Mutant] = {}
 CUT_OFF, ONE_SLAVE = "the_master_is_cut_off/controller", "a_record_reaches_one_of_two_slaves/controller"
 EMPTY_EPOCH, ADDED = "the_master_dies_in_an_empty_epoch/controller", "the_master_misses_that_a_slave_was_added/controller"
 CHANGED = "the_tables_change_before_a_failover/vote"
+LOCKED = "two_members_want_the_queues_across_a_failover/vote"
 BLACKOUT = "the_power_fails_at_an_election/vote"
 
 
@@ -207,6 +209,19 @@ def slaves_confirm_offsets(patch: Patch) -> None:
         return encode_response(command, 0) if broker.is_slave else confirmed(broker, command, *rest)
 
     patch.setattr(offset, "_confirmed", anywhere)
+
+
+# --- locks
+
+
+@mutant("P-LCK-4", story=LOCKED)
+def a_new_master_has_no_locks(patch: Patch) -> None:
+    patch.setattr(LockJournal, "_take_over", nothing)
+
+
+@mutant("P-LCK-4", story=LOCKED)
+def locks_are_granted_before_their_commit(patch: Patch) -> None:
+    patch.setattr(LockJournal, "granted", lambda self, *lock: self._write_all(*lock, released=False))
 
 
 # --- votes

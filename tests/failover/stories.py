@@ -8,6 +8,7 @@ from typing import Any
 import trio
 
 from failover.group import damaging
+from trmq_lab.elections.locks import Members
 from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.play import Run, Story, play
 from trmq_lab.elections.servers import Stop, until
@@ -296,3 +297,18 @@ async def the_tables_change_before_a_failover(run: Run) -> None:
     new = await new_master(run, old)
     for entry in ENTRIES:
         await operator.read(new, entry)
+
+
+@story("controller", "vote", config={"slave_timeout": 100})
+async def two_members_want_the_queues_across_a_failover(run: Run) -> None:
+    """The master grants one lock, and is asked for another while it is cut off."""
+    members, old = Members(run.servers, run.clients), roles(run)[0]
+    await members.lock(old, "first", 0)
+    run.faults.cut(old)
+    await members.lock(old, "first", 1)
+    run.servers.crash(old)
+    part(run, old)
+    new = await new_master(run, old)
+    for member in ("second", "first"):
+        for queue_id in (0, 1):
+            await members.lock(new, member, queue_id)

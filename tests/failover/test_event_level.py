@@ -24,8 +24,8 @@ IN_A_TASK = {
     "the_floor_ends_before_the_flush",
 }
 """These bugs are seeded in code that only the whole broker runs, or need a damaged log."""
-TABLES = "P-EL-12"
-"""The simulator has no tables, so it cannot judge this clause."""
+TABLES = {"P-EL-12", "P-LCK-4"}
+"""The simulator has no tables and no locks, so it cannot judge these clauses."""
 ALSO_HERE = {
     "a_timeout_is_a_success": (master, "committed_frames", lambda rule, batch, flushed, held: batch.frames(flushed, held)),
     "old_records_are_committed_by_count": (master.MasterRound, "begin_epoch", lambda self: None),
@@ -40,7 +40,7 @@ WINDOW_BUGS = {name: (plant, {"P-ONCE-1"}) for name, plant in STORE_TWICE.items(
 }
 
 
-@pytest.mark.parametrize("name", [name for name in MUTANTS if name not in IN_A_TASK and TABLES not in MUTANTS[name].kills])
+@pytest.mark.parametrize("name", [name for name in MUTANTS if name not in IN_A_TASK and TABLES.isdisjoint(MUTANTS[name].kills)])
 def test_a_seeded_bug_breaks_a_clause_that_lists_it(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     mutant, first = MUTANTS[name], RARE.get(name, 0)
     seeds = (seed for seed in range(first, first + TRIES) if mutant.scenarios[0].endswith(draw(seed).mode))
@@ -69,7 +69,7 @@ def test_random_faults_break_no_clause(profile: str, seed: int) -> None:
     """The long profile uses fresh seeds and requires every coverage goal."""
     tally = search.search(range(seed, seed + ENOUGH[search.LEVEL]) if profile == "long" else range(150))
     assert tally.violations == []
-    assert {id for id in ELECTIONS + CLAUSES if "-R" not in id} - {TABLES} <= set(tally.witnesses)
+    assert {id for id in ELECTIONS + CLAUSES if "-R" not in id} - TABLES <= set(tally.witnesses)
     assert tally.sometimes["a run with a failover"] > 0.8 * tally.seeds
     assert tally.sometimes["a new master recognised a retry"]
     assert profile != "long" or never(search.LEVEL, tally.sometimes) == []

@@ -12,6 +12,7 @@ import trio
 from trmq.sim.determinism import run_seeded
 from trmq_lab.elections.clients import Clients
 from trmq_lab.elections.faults import Faults
+from trmq_lab.elections.locks import Members
 from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.servers import Servers
 from trmq_lab.elections.tables import Operator
@@ -45,6 +46,7 @@ async def random_faults(run: Run) -> None:
     nursery = run.servers.nursery
     nursery.start_soon(run.clients.keep_sending)
     nursery.start_soon(Operator(run.servers, run.clients).keep_changing)
+    nursery.start_soon(Members(run.servers, run.clients).keep_competing)
     for node in run.servers.brokers:
         nursery.start_soon(run.clients.keep_reading, node)
     await run.faults.run()

@@ -1,8 +1,9 @@
 """Queue locks for orderly consumers: one client of a group consumes a queue at a time. No I/O; times are ms of a monotonic clock.
 
 A lock expires 60 s after it was last taken (`QUEUE_LOCK_MS`). Its holder refreshes it every 20 s, or unlocks it. Any client may take an
-expired lock. Each group has its own locks. They are in memory only, as in Apache RocketMQ, so clients lock again after a restart. Expired
-locks are removed when the table grows. At `LOCKS_MAX`, no new lock is granted.
+expired lock. Each group has its own locks. Without elections they are in memory only, as in Apache RocketMQ, so a restart forgets
+them. An elected master writes them into the log (`failover.lock_journal`). Expired locks are removed when the table grows. At
+`LOCKS_MAX`, no new lock is granted.
 
 Source: ref:client#6; `RebalanceLockManager`.
 """
@@ -58,7 +59,7 @@ class QueueLocks:
             elif held.client_id != client_id and not self._expired(held, now_ms):
                 held.wanted = True
                 continue
-            weight = 1 + (len(group) + len(client_id) + len(queue.topic) + len(queue.broker_name)) // CHARS_A_LOCK
+            weight = _weight(group, queue, client_id)
             if self._count + weight - held.weight > LOCKS_MAX:
                 self._sweep_at = min(self._sweep_at, self._count)
                 continue
@@ -70,6 +71,15 @@ class QueueLocks:
         if table:
             self._groups[group] = table
         return taken
+
+    def restore(self, group: str, queues: Iterable[MessageQueue], client_id: str, taken_ms: int) -> None:
+        """An earlier master granted these locks, so neither a holder nor the limit stands in the way. Restore the oldest locks first."""
+        for queue in queues:
+            table = self._groups.setdefault(group, {})
+            if (former := table.pop(queue, None)) is not None:
+                self._count -= former.weight
+            table[queue] = held = QueueLock(client_id, taken_ms, _weight(group, queue, client_id))
+            self._count += held.weight
 
     def unlock(self, group: str, queues: Iterable[MessageQueue], client_id: str) -> bool:
         """Release the locks that `client_id` holds on `queues`. Returns True if another client wants one of them."""
@@ -111,3 +121,7 @@ class QueueLocks:
 
     def _expired(self, held: QueueLock, now_ms: int) -> bool:
         return now_ms - held.taken_ms > self.lease_ms
+
+
+def _weight(group: str, queue: MessageQueue, client_id: str) -> int:
+    return 1 + (len(group) + len(client_id) + len(queue.topic) + len(queue.broker_name)) // CHARS_A_LOCK

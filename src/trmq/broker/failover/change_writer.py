@@ -39,6 +39,7 @@ from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
 
 from .changes import Began, Delay, Deletion, Forbidden, Group, Key, Mode, Offset, Tables, Topic, User, all_entries, log_topic
+from .lock_journal import LockJournal
 
 logger = logging.getLogger("trmq.replica")
 
@@ -58,8 +59,17 @@ class ChangeWriter:
     """One per round of an elected master. It watches the tables while `run` runs."""
 
     def __init__(
-        self, config: BrokerConfig, service: StoreService, commits: Commits, rule: CommitRule, tables: Tables, deleted: DeletedTopics
+        self,
+        config: BrokerConfig,
+        service: StoreService,
+        commits: Commits,
+        rule: CommitRule,
+        tables: Tables,
+        deleted: DeletedTopics,
+        locks: LockJournal,
     ) -> None:
+        self.locks = locks
+        """Queue locks expire, so they have records of their own."""
         self._service, self._store, self._commits, self._rule = service, service.store, commits, rule
         self._tables, self._deleted = tables, deleted
         self._topic, self._timeout_s = log_topic(config), config.slave_timeout / 1000

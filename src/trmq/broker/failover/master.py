@@ -9,6 +9,7 @@ import trio
 
 from trmq.broker.detours import Draft
 from trmq.broker.loading import prepare_master_tables
+from trmq.broker.locks import QueueLocks
 from trmq.broker.master_role import MasterRole
 from trmq.broker.master_work import beyond_the_disk_limit
 from trmq.broker.state import BrokerState
@@ -22,6 +23,8 @@ from trmq.replica.sync_state_set import SyncStateSet
 from .change_reader import ChangeReader
 from .change_writer import ChangeWriter
 from .confirming import confirming
+from .lock_journal import QUEUE_ID as LOCK_QUEUE
+from .lock_journal import LockJournal
 from .mandate import Failover
 
 logger = logging.getLogger("trmq.replica")
@@ -39,7 +42,9 @@ class ElectedMaster(MasterRole):
         super().__init__(broker)
         self._failover, self._rule, self._reader = failover, rule, reader
         self._resumed = trio.Event()
-        self._writer = ChangeWriter(broker.config, broker.store_service, broker.commits, rule, reader.tables, broker.deleted)
+        broker.locks = QueueLocks()
+        locks = LockJournal(broker.config, broker.store_service, broker.commits, rule, broker.locks, broker.clock_ms)
+        self._writer = ChangeWriter(broker.config, broker.store_service, broker.commits, rule, reader.tables, broker.deleted, locks)
         broker.changes, broker.handlers = self._writer, confirming(broker.handlers, self._writer)
         broker.system_queues[reader.topic] = self._changes_committed
         sessions = self.master.sessions
@@ -59,11 +64,15 @@ class ElectedMaster(MasterRole):
     async def start(self, nursery: trio.Nursery) -> None:
         await nursery.start(self._count_own_copy)
         await nursery.start(self._writer.run)
+        await nursery.start(self._writer.locks.run)
         await super().start(nursery)
 
     def _changes_committed(self, queue_id: int, max_offset: int) -> None:
-        self._writer.arrived(queue_id, max_offset)
-        self._reader.move_to(self._broker.store.confirm)
+        if queue_id == LOCK_QUEUE:
+            self._writer.locks.committed.advance(max_offset)
+        else:
+            self._writer.arrived(queue_id, max_offset)
+            self._reader.move_to(self._broker.store.confirm)
 
     async def _count_own_copy(self, *, task_status: trio.TaskStatus[None]) -> None:
         """The master's own copy may be the last one that a record needs."""

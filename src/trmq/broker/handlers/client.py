@@ -5,6 +5,9 @@ Source: ref:client#2, #5, #6; `ClientManageProcessor`, `ConsumerManageProcessor`
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from functools import partial
+
 import trio
 
 from trmq.broker.clients import ClientMembership, weight
@@ -14,7 +17,7 @@ from trmq.broker.subscription import add_codes
 from trmq.errors import RemoteProtocolError
 from trmq.message import UNIT_SUBSCRIPTION, MessageQueue
 from trmq.message_filter import TAG
-from trmq.remoting import Answer, Connection, Steps
+from trmq.remoting import Answer, Connection, Job, Steps
 from trmq.wire.bodies import decode_in_steps, encode_body
 from trmq.wire.bodies.client import (
     CheckClientRequestBody,
@@ -33,7 +36,7 @@ from trmq.wire.names import retry_topic
 NAME_CHARS_MAX = 1_000
 """The longest client id, group name, topic or broker name in a request."""
 PRODUCERS_A_STEP = 500
-QUEUES_A_STEP = 2_000
+QUEUES_A_STEP = 1_000
 WEIGHT_A_STEP, GROUP_WEIGHT = 1_000, 20
 """The `clients.weight` that one step registers, and the weight of a group without its subscriptions."""
 
@@ -164,7 +167,7 @@ def consumer_list(broker: BrokerState, conn: Connection, command: Command) -> An
 
 
 def lock_queues(broker: BrokerState, conn: Connection, command: Command) -> Steps:
-    """Lock queues for an orderly consumer; the answer lists the ones it holds now."""
+    """Lock queues for an orderly consumer; the answer lists the ones it holds now. Under elections, it waits for their commit."""
     request = yield from decode_in_steps(command.body, LockBatchRequestBody)
     names = request.client_id, request.consumer_group, *(name for one in request.mq_set for name in (one.topic, one.broker_name))
     if max(map(len, names)) > NAME_CHARS_MAX:
@@ -176,16 +179,35 @@ def lock_queues(broker: BrokerState, conn: Connection, command: Command) -> Step
             yield
         queues = [one.queue for one in request.mq_set[first : first + QUEUES_A_STEP]]
         taken += broker.locks.lock(request.consumer_group, queues, request.client_id, broker.clock_ms())
-    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(LockBatchResponseBody([WireQueue.of(queue) for queue in taken])))
+    answer = encode_response(
+        command, ResponseCode.SUCCESS, body=encode_body(LockBatchResponseBody([WireQueue.of(queue) for queue in taken]))
+    )
+    if broker.changes is None or not taken:
+        return answer
+    return _after(partial(broker.changes.locks.granted, request.consumer_group, request.client_id, taken), answer)
 
 
 def unlock_queues(broker: BrokerState, conn: Connection, command: Command) -> Steps:
     """Release queue locks. If another member was refused one of them, notify the group, so that the member need not poll."""
     request = yield from decode_in_steps(command.body, UnlockBatchRequestBody)
+    group, client_id, released = request.consumer_group, request.client_id, list[MessageQueue]()
     for first in range(0, len(request.mq_set), QUEUES_A_STEP):
         if first:
             yield
         queues = [one.queue for one in request.mq_set[first : first + QUEUES_A_STEP]]
-        if broker.locks.unlock(request.consumer_group, queues, request.client_id):
-            broker.notices.changed(request.consumer_group)
-    return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
+        now_ms = broker.clock_ms()
+        released += [queue for queue in queues if broker.locks.holder(group, queue, now_ms) == client_id]
+        if broker.locks.unlock(group, queues, client_id):
+            broker.notices.changed(group)
+    answer = None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
+    if broker.changes is None or not released:
+        return answer
+    return _after(partial(broker.changes.locks.released, group, client_id, released), answer)
+
+
+def _after(write: Callable[[], Awaitable[None]], answer: bytes | None) -> Job:
+    async def written() -> bytes | None:
+        await write()
+        return answer
+
+    return Job(written)
