@@ -42,3 +42,48 @@ async def test_sends_pause_for_at_most_300_ms_and_all_get_two_copies(autojump_cl
                 await mq.admin.elections.transfer(made.lab.address(old), made.lab.address(made.others(old)[0]))
         assert max(later[0] - earlier[0] for earlier, later in pairwise(acks)) <= 0.3
         assert {sent.status for _, sent in acks} == {SendStatus.SEND_OK}
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+@pytest.mark.parametrize("how", ["stop", "transfer"])
+@pytest.mark.parametrize("mode", MODES)
+async def test_a_hand_over_of_the_only_group_refuses_no_send(autojump_clock, mode, how, key, seed):
+    """A send with a key has one try. It fails only if that try is under way when the connection ends, and then the outcome is unknown."""
+    async with group(mode, seed=seed) as made, made.lab.connect() as mq, mq.producer(group="p") as producer:
+        old, failures = await made.master(), []
+        await producer.send("T", b"first")
+        await trio.sleep(0.6)
+        for host in made.world.hosts.values():
+            host.disk.latency = SYNC_S
+
+        async def send(after_s: float) -> None:
+            await trio.sleep(after_s)
+            try:
+                await producer.send("T", b"x", sharding_key=key)
+            except SendFailed as error:
+                failures.append(error)
+
+        async with trio.open_nursery() as nursery:
+            for number in range(100):
+                nursery.start_soon(send, number * 0.004)
+            await trio.sleep(0.015)
+            if how == "stop":
+                made[old].stop()
+            else:
+                await mq.admin.elections.transfer(made.lab.address(old), made.lab.address(made.others(old)[0]))
+        assert await made.master() != old
+        assert [error for error in failures if not (key and error.unknown)] == []
+
+
+@pytest.mark.parametrize("other_group", [False, True])
+async def test_a_send_waits_for_the_end_of_a_failing_transfer_unless_another_group_takes_it(autojump_clock, other_group):
+    async with group("vote") as made, made.lab.connect() as mq, mq.producer(group="p") as producer:
+        master = await made.master()
+        if other_group:
+            await made.lab.start_broker("b")
+        await mq.admin.create_topic("T", queues=1)
+        await made.begin_a_failing_transfer(master)
+        began = trio.current_time()
+        for _ in range(2):
+            assert (await producer.send("T", b"x")).status is SendStatus.SEND_OK
+        assert (trio.current_time() - began < 0.05) == other_group

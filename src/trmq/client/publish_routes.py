@@ -21,6 +21,8 @@ CREATE_S = 1.0
 """A send that created its topic waits this long for the other broker groups to create it too."""
 LOOK_S = 1.0
 """A send looks this long for a new master. Then it goes on as if there were none."""
+HAND_OVER_S = 0.1
+"""A send asks a master that is handing over again after this time. No notice says that a hand-over has failed."""
 
 
 class _RouteSearch:
@@ -121,6 +123,18 @@ class PublishRoutes:
             await health.wait_for_change()
             return True
         return False
+
+    async def wait_for_successor(self, deadline: float) -> bool:
+        """Pause until there is news of a master. Returns False at once if too little time would be left for another try."""
+        if deadline - trio.current_time() < 2 * HAND_OVER_S:
+            return False
+        with trio.move_on_after(HAND_OVER_S):
+            await self._instance.health.wait_for_change()
+        return True
+
+    def has_other_group(self, topic: str, tried: tuple[str, ...]) -> bool:
+        route = self._instance.known_route(topic)
+        return route is not None and bool({queue.broker_name for queue in route.targets}.difference(tried, self.lost(route)))
 
     async def queue_is_gone(self, queue: MessageQueue, timeout: float) -> bool:
         """Refresh the route, and say whether the topic has lost this queue."""

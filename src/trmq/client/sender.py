@@ -6,7 +6,8 @@ twice, with the same UNIQ_KEY.
 
 All sends of a producer avoid a lost master (`BrokerHealth`) until it answers, and a master that timed out for ten seconds. Java does this
 only with `sendLatencyFaultEnable`. Connecting never uses up the time of later tries. If no master is left, a send that certainly stored
-nothing waits for one until its `timeout`. So a short restart fails no send, even in a program that is just starting.
+nothing waits for one until its `timeout`. So a short restart fails no send, even in a program that is just starting. A send also
+waits while its last master is handing over.
 
 `Window` limits the sends in flight to each broker. The other sends wait in line, and that wait does not count for their `timeout`.
 """
@@ -34,7 +35,7 @@ from .options import check_group_name
 from .packing import COMPRESS_OVER, compress
 from .parallel import NO_ANSWER
 from .publish_routes import PublishRoutes
-from .retry import Verdict, is_definite, shard
+from .retry import Verdict, is_definite, master_is_changing, shard
 from .routes import TopicRoute
 from .window import Window
 
@@ -261,13 +262,21 @@ class Sender:
             return
         send.problem = RemoteRefused(answer.code, answer.remark, definite=is_definite(answer.code, answer.remark))
         if verdict is Verdict.TRY_ANOTHER:
-            if await self.routes.was_replaced(answer.code, target, address):
+            if await self.routes.was_replaced(answer.code, target, address) or await self._waited_for_successor(send, answer):
                 send.tries.master_changed()
         elif answer.code == ResponseCode.NOT_LEADER_FOR_QUEUE:
             await self.routes.follow_leader(target)
             send.tries.queue_moved()
         elif send.queue is None and answer.code == ResponseCode.INVALID_PARAMETER and await self.routes.queue_is_gone(target, self.timeout):
             send.tries.queue_removed()
+
+    async def _waited_for_successor(self, send: Send, answer: Command) -> bool:
+        """A hand-over lasts longer than all tries of a send. So a send that can go nowhere else waits for its end."""
+        if not master_is_changing(answer.code, answer.remark):
+            return False
+        if send.tries.left and self.routes.has_other_group(send.message.topic, send.tries.avoid):
+            return False
+        return await self.routes.wait_for_successor(send.deadline)
 
     async def _unanswered(self, send: Send, target: MessageQueue | None, error: TrmqError) -> None:
         send.problem = error
