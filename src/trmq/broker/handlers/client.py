@@ -36,7 +36,7 @@ from trmq.wire.names import retry_topic
 NAME_CHARS_MAX = 1_000
 """The longest client id, group name, topic or broker name in a request."""
 PRODUCERS_A_STEP = 500
-QUEUES_A_STEP = 2_000
+QUEUES_A_STEP = 1_000
 WEIGHT_A_STEP, GROUP_WEIGHT = 1_000, 20
 """The `clients.weight` that one step registers, and the weight of a group without its subscriptions."""
 
