@@ -259,6 +259,8 @@ async def test_a_pull_beyond_the_end_is_moved_to_the_end_unless_its_offset_may_b
         for number in range(3):
             await put(client, b"%d" % number)
         assert numbers(await client.pull(offset=100))[1] == 3
+        assert numbers(await client.pull(offset=100, commit_offset=2))[1] == 2, "it has not handled message 2"
+        assert numbers(await client.pull(offset=100, commit_offset=90))[1] == 0, "it has handled messages of another log"
         await client.heartbeat(model="BROADCASTING")
         assert numbers(await client.pull(offset=100, **WAITS))[1] == 0
 

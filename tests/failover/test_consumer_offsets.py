@@ -31,15 +31,17 @@ async def pull(made, name, offset):
     return await client.pull(offset=offset, sys_flag=4 | 2)
 
 
-async def cut_the_power(made):
+async def cut_the_power(made, restarts=False):
     for name in made.names:
         made.crash(name, "power", kept="none")
+    for name in made.names if restarts else ():
+        await (await made.start(name)).stop()
     for name in made.names:
         await made.start(name)
     return await made.master(within=30)
 
 
-async def read_beyond_a_power_cut(made):
+async def read_beyond_a_power_cut(made, restarts=False):
     """The group has committed 2 and read up to 7. The queue returns with 4 messages, and gets 6 new ones."""
     master = await made.master()
     await trio.sleep(61)  # a new group also doubts offsets from an earlier store
@@ -48,7 +50,7 @@ async def read_beyond_a_power_cut(made):
     for name in made.names:
         await made[name].store_service.flush()
     await send(made, master, b"lost", 3)
-    master = await cut_the_power(made)
+    master = await cut_the_power(made, restarts)
     await send(made, master, b"new", 6)
     await made.settled()
     assert (await made.read(master))[3:5] == [b"old3", b"new0"]
@@ -80,6 +82,12 @@ async def test_after_a_power_cut_no_broker_serves_the_old_offset_nor_does_the_ne
         assert (answer.code, numbers(answer)[1]) == (MOVED, 2)
         made.crash(master)
         answer = await pull(made, await made.master(), 7)
+        assert (answer.code, numbers(answer)[1]) == (MOVED, 2)
+
+
+async def test_a_clean_restart_before_the_election_keeps_the_doubt(autojump_clock, mode):
+    async with group(mode, **NEVER_FLUSHES) as made:
+        answer = await pull(made, await read_beyond_a_power_cut(made, restarts=True), 7)
         assert (answer.code, numbers(answer)[1]) == (MOVED, 2)
 
 

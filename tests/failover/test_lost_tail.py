@@ -94,7 +94,7 @@ async def test_an_operator_cannot_promote_it_by_mistake(autojump_clock):
             await trio.sleep(0.01)
         two.lab.crash("a")
         for _ in ("the promotion finds the damage", "it is known"):
-            with pytest.raises(ConfigError, match="has lost the damaged end of its log"):
+            with pytest.raises(ConfigError, match="lacks a part of its log"):
                 await slave.change_role("SYNC_MASTER")
         assert slave.is_slave
         two.lab.crash("a1")

@@ -208,6 +208,9 @@ async def test_a_former_master_keeps_the_history_that_an_empty_master_lacks(auto
         await trio.sleep(10)
         assert await bodies(two, "a") == [b"history"]
         assert "make this slave the master" in old.replication.report()["haProblem"]
+        await put(await two.client("a1"), bytes(1000))
+        await trio.sleep(60)
+        assert await bodies(two, "a") == [b"history"], "the other log is longer now, but younger"
 
 
 async def test_a_slave_with_less_than_its_master_is_not_advised_to_take_over(autojump_clock):

@@ -8,11 +8,14 @@ Source: ref:protocol#11.6, ref:ha#1 (ref:ha#H1, ref:ha#H6).
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from trmq.config import BrokerConfig
-from trmq.errors import ConnectionLost, RemoteProtocolError, RequestTimeout
+from trmq.errors import ConnectionLost, CorruptRecord, RemoteProtocolError, RequestTimeout, Unreadable
 from trmq.host import Held
 from trmq.log import StoreService
 from trmq.log.follower import Follower
+from trmq.record import decode_record
 from trmq.remoting import RemotingClient
 from trmq.replica.slave_session import CannotFollow
 from trmq.wire.bodies import decode_body
@@ -72,6 +75,13 @@ class ApacheMaster:
     async def holds(self, offset: int, record: bytes) -> bool:
         """Whether the master has exactly this record at this offset."""
         return await self.record(offset) == record
+
+    async def begins_before(self, records: Records, low: int) -> bool:
+        """Whether the master's first record, at `low`, was stored before the first one of `records`."""
+        log, first = records.log, await self.record(low)
+        with suppress(CorruptRecord, Unreadable):
+            return first is not None and log.min_phy < log.max_phy and decode_record(first).store_ms < await records.store_ms(log.min_phy)
+        return False
 
     async def continues(self, records: Records) -> bool:
         """Whether the master's log continues this one. Only the ends and the last record are compared."""

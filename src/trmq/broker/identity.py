@@ -4,7 +4,7 @@ The store id distinguishes two stores with the same broker id. The role matters 
 master may save the extra tail to a file and truncate. A former slave may not, because its master has lost data.
 
     {"role": "SLAVE", "clusterName": …, "brokerName": …, "brokerId": …, "storeId": …, "offsetsFollowLog": true,
-     "bootId": …, "partedAt": 8192, "partedMs": …, "beganEmpty": false, "stoodBack": false}
+     "bootId": …, "partedAt": 8192, "partedMs": …, "beganEmpty": false, "stoodBack": false, "catchesUp": false}
 
 * `offsetsFollowLog`: the consumer offsets never became durable before their messages.
 * `bootId` shows whether the machine has rebooted. Only then can a crash have lost the end of the log.
@@ -13,6 +13,7 @@ master may save the extra tail to a file and truncate. A former slave may not, b
 * `beganEmpty`: `partedAt` was noted when the store was created. An earlier log was lost with its disk, and consumers that started later
   have read only this log.
 * `stoodBack`: this was a master's store, then another broker was the master, and this store has not followed it yet.
+* `catchesUp`: under elections, the broker stopped cleanly before it had copied again what an unclean stop may have lost.
 """
 
 from __future__ import annotations
@@ -52,6 +53,7 @@ class Identity(Body):
     parted_ms: int = 0
     began_empty: bool = False
     stood_back: bool = False
+    catches_up: bool = False
 
     @property
     def was_master(self) -> bool:
@@ -74,6 +76,7 @@ class Identity(Body):
             parted_at=self.parted_at,
             parted_ms=self.parted_ms,
             began_empty=self.began_empty,
+            catches_up=self.catches_up,
         )
 
     def may_lack(self, host: Host, how: str) -> bool:

@@ -111,10 +111,12 @@ class SlaveJoin:
         """The master has accepted this log. The driver saves the `Identity` before it copies a record."""
         self.was_master = False
 
-    async def truncation(self, master: str, low: int, high: int, same: Same) -> TruncationNeeded:
-        """Compare the log with the master's, which reaches from `low` to `high`. Raises `CannotFollow` if the operator must decide."""
+    async def truncation(self, master: str, low: int, high: int, same: Same, *, is_younger: bool = False) -> TruncationNeeded:
+        """Compare the log with the master's, which reaches from `low` to `high`. Raises `CannotFollow` if the operator must decide.
+
+        `is_younger`: the master has a record that is older than all records here."""
         common, end = await self.records.consistent_point(same, low), self._store.max_phy
-        if common is None and self.was_master and end <= high:  # it came back with an empty store, and took messages
+        if common is None and self.was_master and is_younger and end <= high:  # it came back with an empty store, and took messages
             reason = f"this former master's log has no record in common with the longer one of its master at {master}"
             return self.with_room(NewCopyNeeded(self._store.min_phy, reason))
         return self.with_room(truncation_for(end, master, high, common, was_master=self.was_master))

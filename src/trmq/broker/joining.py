@@ -193,7 +193,8 @@ class Joining:
     async def _differs(self, high: int, low: int) -> None:
         """This log is longer than the master's, or has diverged. Raises `TruncationNeeded` or `CannotFollow`."""
         master = ApacheMaster(self.client, self.master)  # every broker answers these requests
-        self._truncate(await self.rules.truncation(self.master, low, high, master.holds))
+        is_younger = self.rules.was_master and await master.begins_before(self.rules.records, low)
+        self._truncate(await self.rules.truncation(self.master, low, high, master.holds, is_younger=is_younger))
 
     async def _outlived(self, reason: str) -> None:
         """This log ends before the master's begins. Raises `TruncationNeeded` or `CannotFollow`."""

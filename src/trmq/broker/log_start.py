@@ -54,7 +54,7 @@ class LogStart:
     ) -> None:
         self._elects = elects
         self._blocked = -inf, -inf
-        """When retention first and last found neither a master nor room for an election."""
+        """When retention first and last found neither a master nor room for an election. Infinite after that has cost a file."""
         self._store, self._offsets, self._topics = store, offsets, topics
         self._is_slave, self._copied_out, self._waiting, self._now_ms = is_slave, copied_out, waiting, now_ms
         self._masters_start: Callable[[], Awaitable[int | None]] | None = None
@@ -84,20 +84,25 @@ class LogStart:
 
     async def _is_spare(self, end: int) -> bool:
         if not self._is_slave():
+            self._blocked = -inf, -inf
             return await self._copied_out(end) and not self._is_slave()
         if self._masters_start is not None:
             with trio.CancelScope() as self._asking:
                 if (start := await self._masters_start()) is not None:
+                    self._blocked = -inf, -inf
                     return end <= start
         return self._elects and self._blocks_elections()
 
     def _blocks_elections(self) -> bool:
         config, now, (first, last) = self._store.config, trio.current_time(), self._blocked
         total, free = self._store.disk.space(config.commit_log_path)
-        if not total or free >= ELECTION_BYTES:
+        if not total or free >= ELECTION_BYTES or first == inf:
             return False
         self._blocked = first if now < last + config.clean_interval_s + MASTERLESS_S else now, now
-        return now >= self._blocked[0] + MASTERLESS_S
+        if now < self._blocked[0] + MASTERLESS_S:
+            return False
+        self._blocked = inf, inf  # if one file does not help, another program takes the space
+        return True
 
     async def removed(self, start: int, unexpired: int) -> None:
         """The log began at `start` before this round. The queues must still have the units of the removed records."""

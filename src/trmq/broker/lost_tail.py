@@ -44,7 +44,7 @@ class LostTail:
         if self.former is None:
             return None
         return (
-            f"this broker has lost the damaged end of its log, up to offset {self.former.end}, so it cannot be the master: "
+            f"this broker lacks a part of its log, up to offset {self.former.end}, so it cannot be the master: "
             f"let it copy from a broker that has the whole log; {GIVE_UP}"
         )
 

@@ -100,7 +100,7 @@ class Rounds:
                     await self._round(change)
                 first = False
             if self._elected is not None and broker.rounds.failure is None:
-                await self._elected.changes.save()
+                await self._elected.save()
         if broker.rounds.failure is not None:  # it came while the round was ending
             raise broker.rounds.failure
 

@@ -70,7 +70,9 @@ class TableSource:
         return int(text) if text.removeprefix("-").isdecimal() else None
 
     async def master_is_full(self) -> bool:
-        return bool((await self._runtime_info()).get("storeProblem"))
+        """Whether the master refuses sends, or needs this slave to free space."""
+        table = await self._runtime_info()
+        return bool(table.get("storeProblem") or table.get("trmqRetentionWaits"))
 
     async def _runtime_info(self) -> dict[str, str]:
         """Empty if no master answers. This needs no HA link and compares no logs: a full slave may first need room to truncate."""

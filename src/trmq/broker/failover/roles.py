@@ -77,6 +77,13 @@ class ElectedRoles:
             if broker.offsets.log_end is not None:
                 broker.offsets.log_end = max(broker.offsets.log_end, changes.applied_end)
 
+    async def save(self) -> None:
+        """Call this before the store is closed."""
+        await self.changes.save()
+        if (identity := self._broker.identity).catches_up == self._failover.intact:
+            identity.catches_up = not self._failover.intact
+            await self._broker.note_role(stands_back=identity.stood_back, changed=True)
+
     def role(self) -> ElectedMaster | ElectedSlave:
         broker, failover, rule = self._broker, self._failover, self._failover.serving.rule
         return ElectedSlave(broker, failover, self.changes) if rule is None else ElectedMaster(broker, failover, rule, self.changes)
@@ -93,7 +100,7 @@ async def prepare_store(broker: BrokerState) -> None:
     if not broker.config.enable_dleger_commit_log:
         await forget_vote(broker.host.disk)
     if broker.config.elects:
-        intact = broker.last_stop in CLEAN or broker.store.config.sync_flush
+        intact = (broker.last_stop in CLEAN or broker.store.config.sync_flush) and not broker.identity.catches_up
         broker.failover = Failover(broker.store, broker.lost_tail, broker.rounds.restart_role, intact=intact)
         _use_role(broker, 1)
         if broker.last_stop == "new" and not broker.identity.role and not broker.failover.epochs.entries:

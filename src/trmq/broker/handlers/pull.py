@@ -150,7 +150,8 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
         )
         if found != offset and broker.is_slave:
             if trail or broker.replication.link_is_up:  # only the master corrects the offset
-                return _moved_answer(broker, command, header, offset, OTHER_HISTORY, RETRY)
+                elsewhere = _moved_answer(broker, command, header, offset, OTHER_HISTORY, RETRY)
+                return elsewhere if trail or not header.sys_flag & PULL_SUSPEND else Job(partial(_after_a_pause, elsewhere))
             if broker.failover is not None:  # a new master comes soon; in a manual group, reading from the slave must go on
                 raise RemoteProtocolError(f"only a master can tell whether offset {offset} is of this log", ResponseCode.SYSTEM_BUSY)
         elif found != offset and OFFSET_CHOSEN not in command.ext:
@@ -169,6 +170,11 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
     if waits and header.sys_flag & PULL_SUSPEND and _hold(broker, conn, command, header, pull):
         return None
     return answer(broker, conn, command, header, pull, code)
+
+
+async def _after_a_pause(frame: bytes) -> bytes:
+    await trio.sleep(ELSEWHERE_MS / 1000)
+    return frame
 
 
 def _stored(broker: BrokerState, header: PullMessage) -> str:
@@ -282,8 +288,7 @@ def look(broker: BrokerState, header: PullMessage, subscription: Subscription, o
     if broker.is_slave and pull.status is PullStatus.NO_MATCHED_MESSAGE and subscription.filter is None:
         return pull, EMPTY  # retries of deleted topics: the consumer does not let a slave skip them, so it waits for the next message
     if pull.status is PullStatus.OFFSET_OVERFLOW_BADLY:
-        changed_at = _parting(broker, header) if _history_changed(broker, header) else None
-        pull = replace(pull, next_offset=_resume_at(broker, header, offset, changed_at))
+        pull = replace(pull, next_offset=_resume_at(broker, header, offset, _changed_at(broker, header, pull.max_offset)))
     return pull, code_of(pull, offset)
 
 
@@ -295,11 +300,13 @@ def _resume_at(broker: BrokerState, header: PullMessage, offset: int, changed_at
     return resume_at(offset, first, queue.max_offset, changed_at, finished_by(broker, header))
 
 
-def _history_changed(broker: BrokerState, header: PullMessage) -> bool:
-    """Whether an offset beyond the queue's end is likely from another log or a deleted topic, and not a mistake."""
+def _changed_at(broker: BrokerState, header: PullMessage, end: int) -> int | None:
+    """From where a consumer beyond the queue's `end` may have read other messages. None if its offset is likely a mistake."""
     guard, deleted, known = broker.offsets.guard, broker.deleted, broker.clients.consumers.get(header.consumer_group)
-    outlives_the_log = header.own_place or (known is not None and known.broadcasting)
-    return guard.parted or header.topic in deleted.seen or header.topic in deleted.table or bool(guard.doubtful and outlives_the_log)
+    outlives_the_log = header.own_place or header.commit_offset > end or (known is not None and known.broadcasting)
+    if guard.parted or header.topic in deleted.seen or header.topic in deleted.table or (guard.doubtful and outlives_the_log):
+        return _parting(broker, header)
+    return end if header.commit_offset > 0 else None  # a slave may have served it records that are not flushed here yet
 
 
 def _parting(broker: BrokerState, header: PullMessage) -> int:

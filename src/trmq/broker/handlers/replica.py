@@ -8,6 +8,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from trmq.broker.cold import waits_for_the_disk
+from trmq.broker.identity import DOUBT_MS
 from trmq.broker.join_protocol import answer_join, identity_of
 from trmq.broker.role_change import request_change
 from trmq.broker.state import BrokerState
@@ -35,7 +36,7 @@ def join(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     if answer.token:
         broker.replication.slave_joined(conn, identity_of(header))
     guard = broker.offsets.guard
-    parted_at = guard.parted_at if guard.parted else None
+    parted_at = guard.parted_at if guard.parted and broker.now_ms() - broker.identity.parted_ms < DOUBT_MS else None
     return encode_response(command, ResponseCode.SUCCESS, replace(answer, parted_at=parted_at, ha_address=broker.registration.ha_address))
 
 

@@ -28,6 +28,8 @@ def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Ans
     table |= broker.replication.report() | _about_loop() | broker.timers.running_statistics() | broker.clients.conflicts.report()
     table |= broker.transactions.running_statistics()
     table |= broker.guard.report() | broker.log_start.report()
+    if broker.timers.holds_up_retention:
+        table["trmqRetentionWaits"] = "for the copies of timers"
     if broker.failover is not None:
         table |= broker.failover.report()
     if broker.duplicates is not None:

@@ -203,6 +203,10 @@ class TimerService(Stoppable):
         if len(self._store.log.segments) > 1:
             self.roll(self._store.log.segments[0].end)
 
+    @property
+    def holds_up_retention(self) -> bool:
+        return self._holds_up is not None
+
     async def copied_out(self, end: int, *, refusing: bool) -> bool:
         """Roll the timers below log offset `end`, even above the disk's limit for sends. Returns whether that part of the log may go: the
         copies are committed and durable, or they were given up. `refusing`: the disk is too full for sends."""
