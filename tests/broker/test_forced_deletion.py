@@ -59,8 +59,8 @@ async def test_a_file_stays_until_a_slave_has_the_copies_of_its_timers(autojump_
         two.lab.world.host("broker-a1").pause()
         master.host.disk.capacity = int(master.host.disk.used / 0.86)
         await trio.sleep(80)
-        assert (master.timers.outlet.rolled, master.store.min_phy) == (1, 0)
         two.lab.world.host("broker-a1").resume()
+        assert (master.timers.outlet.rolled, master.store.min_phy) == (1, 0)
         await trio.sleep(15)
         assert master.store.min_phy
 

@@ -216,7 +216,7 @@ async def test_a_master_that_gave_way_to_one_that_had_lost_its_power_takes_over_
         assert (await put(client, b"again")).code == NO_SLAVE
         await put(client, b"and again", DELAY="1")
         await trio.sleep(2)
-        await client.heartbeat()
+        await client.heartbeat(kind="CONSUME_ACTIVELY")
         assert numbers(await client.pull(offset=4, sys_flag=6))[1] == 1, "who had read on at the other gets all of it"
         assert bodies(await client.pull(offset=1, sys_flag=6)) == [b"again", b"and again"]
         await two.slave(1)

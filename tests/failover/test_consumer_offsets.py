@@ -35,7 +35,8 @@ async def cut_the_power(made, restarts=False):
     for name in made.names:
         made.crash(name, "power", kept="none")
     for name in made.names if restarts else ():
-        await (await made.start(name)).stop()
+        (await made.start(name)).stop()
+        await trio.sleep(5)
     for name in made.names:
         await made.start(name)
     return await made.master(within=30)
