@@ -37,6 +37,7 @@ async def cut_the_power(made, restarts=False):
     for name in made.names if restarts else ():
         (await made.start(name)).stop()
         await trio.sleep(5)
+        made.crash(name)
     for name in made.names:
         await made.start(name)
     return await made.master(within=30)
