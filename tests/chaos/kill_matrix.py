@@ -1,4 +1,4 @@
-"""The kill matrix: which clause catches which seeded bug, after how many hiscenarios.
+"""The kill matrix: which clause catches which seeded bug, after how many stories.
 
     PYTHONPATH=tests python -m chaos.kill_matrix             # all of it, for reports/runs/kill-matrix.json and reports/kill-matrix.md
     PYTHONPATH=tests python -m chaos.kill_matrix --stale     # only new bugs, and bugs whose clauses changed

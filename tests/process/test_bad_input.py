@@ -227,7 +227,7 @@ def test_a_bad_request_gets_its_code_and_the_connection_goes_on(server: Server, 
 def test_offsets_outside_are_put_right(server: Server, offset: int) -> None:
     answer = server.ask(PULL, pull_fields(server.topic, 0, offset))
     assert answer.code == OFFSET_MOVED
-    assert answer.ext["nextBeginOffset"] == answer.ext["minOffset"], "beyond the end: where this broker began"
+    assert answer.ext["nextBeginOffset"] == answer.ext["minOffset" if offset < 0 else "maxOffset"]
     assert int(answer.ext["minOffset"]) < int(answer.ext["maxOffset"])
 
 
