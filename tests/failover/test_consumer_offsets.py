@@ -101,6 +101,15 @@ async def test_a_slave_without_a_master_does_not_serve_the_old_offset(autojump_c
         assert (await pull(made, slave, 7)).code == ResponseCode.SYSTEM_BUSY
 
 
+async def test_a_master_that_has_committed_since_its_crash_is_sure_after_a_clean_restart(autojump_clock, mode):
+    async with group(mode, **NEVER_FLUSHES) as made:
+        master = await read_beyond_a_power_cut(made)
+        made[master].stop()
+        await trio.sleep(10)
+        made.crash(master)
+        assert (await made.start(master)).failover.intact
+
+
 async def test_the_doubt_ends_with_a_later_failover(autojump_clock, mode):
     async with group(mode, **NEVER_FLUSHES) as made:
         master = await read_beyond_a_power_cut(made)

@@ -13,7 +13,7 @@ master may save the extra tail to a file and truncate. A former slave may not, b
 * `beganEmpty`: `partedAt` was noted when the store was created. An earlier log was lost with its disk, and consumers that started later
   have read only this log.
 * `stoodBack`: this was a master's store, then another broker was the master, and this store has not followed it yet.
-* `catchesUp`: under elections, the broker stopped cleanly before it had copied again what an unclean stop may have lost.
+* `catchesUp`: under elections, the broker may not have copied again yet what an unclean stop has lost.
 """
 
 from __future__ import annotations

@@ -80,9 +80,12 @@ class ElectedRoles:
     async def save(self) -> None:
         """Call this before the store is closed."""
         await self.changes.save()
-        if (identity := self._broker.identity).catches_up == self._failover.intact:
-            identity.catches_up = not self._failover.intact
-            await self._broker.note_role(stands_back=identity.stood_back, changed=True)
+        broker, failover = self._broker, self._failover
+        if failover.serving.rule is not None:
+            failover.heard(failover.serving.rule.committed)
+        if broker.identity.catches_up or not failover.intact:
+            broker.identity.catches_up = not failover.intact
+            await broker.note_role(stands_back=broker.is_slave and broker.identity.was_master, changed=True)
 
     def role(self) -> ElectedMaster | ElectedSlave:
         broker, failover, rule = self._broker, self._failover, self._failover.serving.rule
@@ -101,6 +104,7 @@ async def prepare_store(broker: BrokerState) -> None:
         await forget_vote(broker.host.disk)
     if broker.config.elects:
         intact = (broker.last_stop in CLEAN or broker.store.config.sync_flush) and not broker.identity.catches_up
+        broker.identity.catches_up = not intact  # saved with the new boot id, before a port is opened
         broker.failover = Failover(broker.store, broker.lost_tail, broker.rounds.restart_role, intact=intact)
         _use_role(broker, 1)
         if broker.last_stop == "new" and not broker.identity.role and not broker.failover.epochs.entries:

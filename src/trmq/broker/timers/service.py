@@ -64,6 +64,7 @@ class TimerService(Stoppable):
         self._eras = self._new_eras()
         self._wake = Signal()
         self._roll_below = 0
+        self._asked_at = 0.0
         self._holds_up: tuple[int, float] | None = None
         """While retention waits for copies: the log offset of the oldest timer, and since when it is the oldest."""
         self._progressed = Signal()
@@ -205,12 +206,13 @@ class TimerService(Stoppable):
 
     @property
     def holds_up_retention(self) -> bool:
-        return self._holds_up is not None
+        """Whether a recent round of retention has waited in vain."""
+        return self._holds_up is not None and trio.current_time() < self._asked_at + COPY_S + 2 * self._store.config.clean_interval_s
 
     async def copied_out(self, end: int, *, refusing: bool) -> bool:
         """Roll the timers below log offset `end`, even above the disk's limit for sends. Returns whether that part of the log may go: the
         copies are committed and durable, or they were given up. `refusing`: the disk is too full for sends."""
-        store = self._store
+        store, self._asked_at = self._store, trio.current_time()
         with trio.move_on_after(COPY_S) as waited:
             while (needed := await loaded(store.disk, partial(self._needed_from, None))) < end:
                 if self._holds_up is None or self._holds_up[0] != needed:
