@@ -196,6 +196,6 @@ async def test_a_master_whose_flush_hangs_is_replaced(autojump_clock, mode, flus
         made[old].host.disk.latency = 1000
         assert (await made.send(old, b"1") == [OK]) == (flush == "ASYNC_FLUSH")
         new = await made.master(but=old, within=13)
-        await trio.sleep(1)
+        await trio.sleep(2)  # the winner waits haMaxTimeSlaveNotCatchup for the old master, which is alive
         assert await made.send(new, b"2") == [OK]
         made.crash(old)
