@@ -171,7 +171,7 @@ async def keeps_nothing(self: Compaction, wanted: int) -> int:
 
 
 @pytest.mark.parametrize(
-    ("owner", "name", "bug", "story"), [(Compaction, "kept_from", keeps_nothing, 1), (Snapshots, "_continue_queue", lambda *_: None, 3)]
+    ("owner", "name", "bug", "story"), [(Compaction, "kept_from", keeps_nothing, 1), (Snapshots, "_continue_queue", lambda *_: None, 5)]
 )
 def test_a_seeded_bug_is_noticed(owner: type, name: str, bug: Any, story: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(owner, name, bug)
