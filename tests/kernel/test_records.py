@@ -16,7 +16,9 @@ from trmq.errors import CorruptRecord, RemoteProtocolError
 from trmq.log import StoreConfig, open_store, recovery, unit_gatherer
 from trmq.log.dispatch import tags_and_keys
 from trmq.log.follower import Follower
+from trmq.log.index_file import PACKED_KEY
 from trmq.log.index_files import CorruptIndex
+from trmq.log.key_index import key_hash
 from trmq.log.scan import Scan
 from trmq.replica import SlaveEnd
 from trmq.replica.transfer import encode_header
@@ -92,6 +94,17 @@ def test_a_slave_copies_any_log(seed):
         assert tuned == pure
 
     check()
+
+
+@pytest.mark.parametrize("packed", [False, True])
+def test_a_key_with_an_earlier_time_inside_a_run_is_found_by_its_time(packed):
+    _, store = trio.run(filled, [], None)
+    index, now = store.index, store.last_store_ms
+    index.put_more()
+    records = [("T", [f"k{n}"], 1000 + n, store_ms) for n, store_ms in enumerate((now, now - 100_000, now))]
+    keys = b"".join(PACKED_KEY.pack(key_hash(topic, key), phy, store_ms) for topic, (key,), phy, store_ms in records)
+    index.put_all([keys] if packed else records)
+    assert index.query("T", "k1", 1, now - 101_000, now - 99_000) == [1001]
 
 
 def test_recovery_reads_any_log(seed):

@@ -37,6 +37,7 @@ ENTRY = struct.Struct(">iqii")
 ENTRY_SIZE = 20
 PACKED_KEY = struct.Struct(">iqq")
 """Key hash, log offset and store time, as the kernel gives them."""
+PACKED_TIME = struct.Struct(">12xq")
 PAGE_SLOTS = 1024
 WALK_MAX = 256
 """Entries of a chain that one step reads."""

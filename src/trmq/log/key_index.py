@@ -27,7 +27,7 @@ from typing import Any, TypeAlias
 
 from trmq.errors import LogError, Unreadable
 from trmq.host import Disk, File, NotInMemory
-from trmq.log.index_file import PACKED_KEY, IndexFile
+from trmq.log.index_file import PACKED_KEY, PACKED_TIME, IndexFile
 from trmq.log.index_files import CorruptIndex, FileCache, ToSync
 from trmq.message import java_hash_extend
 
@@ -181,7 +181,7 @@ class KeyIndex:
 
     def _put_keys(self, records: list[Keys]) -> None:
         entries = [(key_hash(topic, key), phy, store_ms) for topic, keys, phy, store_ms in records for key in keys]
-        if entries and self._takes(len(entries), entries[0], entries[-1]):
+        if entries and self._takes(len(entries), entries[0][1], min(record[3] for record in records)):
             self._put(entries)
             self._end = entries[-1][1]
         else:
@@ -189,19 +189,19 @@ class KeyIndex:
                 self.put(*record)
 
     def _put_packed(self, keys: bytes) -> None:
-        last = PACKED_KEY.unpack_from(keys, len(keys) - PACKED_KEY.size)
-        if self._takes(len(keys) // PACKED_KEY.size, PACKED_KEY.unpack_from(keys), last):
+        first, last = PACKED_KEY.unpack_from(keys), PACKED_KEY.unpack_from(keys, len(keys) - PACKED_KEY.size)
+        if self._takes(len(keys) // PACKED_KEY.size, first[1], min(PACKED_TIME.iter_unpack(keys))[0]):
             self._put(keys)
             self._end = last[1]
         else:
             for (phy, store_ms), entries in groupby(PACKED_KEY.iter_unpack(keys), itemgetter(1, 2)):
                 self._put_hashes([entry[0] for entry in entries], phy, store_ms)
 
-    def _takes(self, count: int, first: tuple[int, ...], last: tuple[int, ...]) -> bool:
-        """Whether all these entries of (hash, log offset, store time) are new, and belong into the newest file."""
-        if not self._files or first[1] <= self._end:
+    def _takes(self, count: int, first_phy: int, earliest_ms: int) -> bool:
+        """Whether all these entries are new, and belong into the newest file. A clock may step back and forth between them."""
+        if not self._files or first_phy <= self._end:
             return False
-        return self._files[-1].room >= count and min(first[2], last[2]) >= self._files[-1].begin_ms - SECOND_MS
+        return self._files[-1].room >= count and earliest_ms >= self._files[-1].begin_ms - SECOND_MS
 
     def _put(self, entries: list[tuple[int, int, int]] | bytes) -> None:
         """Put into the newest file. If its slots are unreadable, begin a new file, which needs no disk access. A stored message must be
