@@ -26,7 +26,8 @@ from trmq.wire.bodies.report import HARuntimeInfo
 
 from .common import ago, amount
 from .exit_codes import EXIT_FAILED, explain
-from .ha_cluster import describe_deletions, disk_problem, down_groups, forget_group, name_server_problems
+from .ha_cluster import describe_deletions, disk_problem, down_groups, name_server_problems
+from .ha_cluster import retire_ha as retire_ha
 from .ha_elections import ask_controllers, controller_problems, describe_controller, show_controllers, voter_problems
 from .options import Format, NameServer
 from .output import Output, show
@@ -153,24 +154,20 @@ def elect_ha(address: str, /, *, namesrv: NameServer = None) -> int:
     return with_client(work, namesrv)
 
 
-def forget_ha(broker: str, broker_id: int | None = None, /, *, namesrv: NameServer = None) -> int:
-    """Forget the id of a lost broker, or a group that is gone. (mqadmin cleanBrokerMetadata)
+def forget_ha(broker: str, broker_id: int, /, *, namesrv: NameServer = None) -> int:
+    """Remove the id of a broker whose store is gone from the controller. (mqadmin cleanBrokerMetadata)
 
     Example: trmq ha forget a 3
 
     Parameters
     ----------
     broker
-        The broker group (brokerName).
+        The broker group (brokerName). One of its brokers must run.
     broker_id
-        The id at the controller, as `trmq ha status` shows it. Without it, the name servers forget a group that is wholly down.
+        The id at the controller, as `trmq ha status` shows it.
     """
 
     async def work(mq: Client) -> int:
-        if broker_id is None:
-            await forget_group(mq, broker)
-            print(f"the name servers have forgotten the group {broker}")
-            return 0
         reports = await ask_all(mq, await members_of(mq, broker))
         addresses = max(controller_addresses(report.config) for report in reports)
         if not addresses:

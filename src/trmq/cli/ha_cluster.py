@@ -10,6 +10,9 @@ from trmq.client import Client
 from trmq.errors import ConfigError
 from trmq.wire.bodies.route import BrokerData
 
+from .options import NameServer
+from .session import with_client
+
 NEAR_PERCENT = 5
 """A disk is a problem from this many percent below the limit at which the broker deletes unexpired files or refuses sends."""
 
@@ -24,11 +27,30 @@ def down_groups(known: Mapping[str, BrokerData], only: str | None) -> list[dict[
 
 
 def _is_down(name: str) -> str:
-    return f"all brokers of this group are down: start them, or run `trmq ha forget {name}` if the group is gone for good"
+    return f"all brokers of this group are down: start them, or run `trmq ha retire {name}` if the group is gone for good"
 
 
 def name_server_problems(errors: Mapping[str, str]) -> list[str]:
     return [f"the name server at {address} does not answer: {error}" for address, error in errors.items()]
+
+
+def retire_ha(broker: str, /, *, namesrv: NameServer = None) -> int:
+    """Let the name servers forget a broker group that is gone.
+
+    Example: trmq ha retire a
+
+    Parameters
+    ----------
+    broker
+        The broker group (brokerName). All its brokers must be down.
+    """
+
+    async def work(mq: Client) -> int:
+        await forget_group(mq, broker)
+        print(f"the name servers have forgotten the group {broker}")
+        return 0
+
+    return with_client(work, namesrv)
 
 
 async def forget_group(mq: Client, name: str) -> None:
@@ -39,7 +61,7 @@ async def forget_group(mq: Client, name: str) -> None:
     if name not in known:
         raise ConfigError(f"no name server knows a broker group {name}")
     if known[name].broker_addrs:
-        raise ConfigError(f"brokers of {name} are running: stop them, or name the id that its controller shall forget")
+        raise ConfigError(f"brokers of {name} are running: stop them first")
     await mq.admin.name_servers.forget(known[name])
 
 
