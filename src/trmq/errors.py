@@ -89,6 +89,10 @@ class DiskFailed(LogError):
     definite = False
 
 
+class ReadFailed(DiskFailed):
+    """The disk refused a read of a running broker, which therefore stops. The message names the file and the remedy."""
+
+
 class StoreLocked(LogError):
     """Another process holds the store."""
 
@@ -102,7 +106,7 @@ class CorruptRecord(LogError):
 
 
 class Unreadable(CorruptRecord):
-    """The disk cannot read some bytes of a file (a bad sector). Only requests that need these bytes fail."""
+    """The disk cannot read some bytes of a file (a bad sector). A running broker gets `ReadFailed` instead."""
 
 
 class OffsetOutOfRange(LogError):

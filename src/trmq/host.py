@@ -17,6 +17,8 @@ from typing import Protocol, TypeAlias, TypeVar
 
 import trio.abc
 
+from trmq.errors import Unreadable
+
 T = TypeVar("T")
 Buffer: TypeAlias = bytes | bytearray | memoryview
 Address: TypeAlias = tuple[str, int]
@@ -87,6 +89,8 @@ class Disk(Protocol):
     memory_only: bool
     """While this is set, `File.read_at` raises `NotInMemory` instead of waiting for the disk. Set and reset it with no checkpoint in
     between. So a handler can try a whole request, and load missing bytes in a thread."""
+    on_unreadable: Callable[[str, Unreadable], None] | None
+    """Gets the path and the error of each failed read, before that is raised. It may raise another error."""
 
     @property
     def files_max(self) -> int:
@@ -231,3 +235,10 @@ class Host(Protocol):
     def local_ip(self) -> str:
         """The best guess of this host's address, as other machines see it."""
         ...
+
+
+def reported(disk: Disk, path: str, error: Unreadable) -> Unreadable:
+    """A disk raises the result of this for each failed read."""
+    if disk.on_unreadable is not None:
+        disk.on_unreadable(path, error)
+    return error

@@ -9,13 +9,14 @@ import trio
 
 from broker.harness import BrokerRig, Client, running
 from broker.pair import pair
+from broker.stopping import does_not_serve
 from broker.test_compaction import SEGMENT, SMALL, create, expire, fill, late_slave, read, send, with_snapshot
 from trmq.broker.compaction import service, writer
 from trmq.broker.compaction.snapshots import OFFSET_AT, SEALS, Snapshots
 from trmq.broker.loading import COMPACTION_LOGS
 from trmq.broker.queue_cursor import unit_at
 from trmq.broker.service import Broker
-from trmq.errors import Unreadable
+from trmq.errors import TooManyFiles
 from trmq.message import COMPACTED_TOPIC, KEYS
 from trmq.record import decode_records
 from trmq.sim.world import World
@@ -241,8 +242,7 @@ async def test_a_bad_sector_in_the_queue_of_the_seals_fails_no_pull(autojump_clo
         assert await read(client) == "1a 2b 3c"
 
 
-@pytest.mark.parametrize("fault", ["spoil", "flip"])
-async def test_a_damaged_seal_fails_only_the_pulls_that_need_a_snapshot(autojump_clock, fault):
+async def test_a_damaged_seal_fails_only_the_pulls_that_need_a_snapshot(autojump_clock):
     world = World(7)
     async with running(world, **SMALL) as lab:
         client = await with_snapshot(lab)
@@ -251,7 +251,7 @@ async def test_a_damaged_seal_fails_only_the_pulls_that_need_a_snapshot(autojump
         at = seals.end_phy - 50
         await fill(client)
         await send(client, "c")
-    getattr(lab.disk, fault)(f"commitlog/{at - at % SEGMENT:020}", at % SEGMENT)
+    lab.disk.flip(f"commitlog/{at - at % SEGMENT:020}", at % SEGMENT)
     async with running(world, **SMALL) as lab:
         client = await lab.client()
         assert await read(client, 3) == "3c"
@@ -274,19 +274,18 @@ async def test_a_pull_skips_no_snapshot_whose_seal_was_unreadable_at_the_start(a
         at = unit_at(seals, 0).phy + 100
         await fill(client)
     lab.disk.spoil(f"commitlog/{at - at % SEGMENT:020}", at % SEGMENT)
+    await does_not_serve(world, "cannot read", **SMALL)
     async with running(world, **SMALL) as lab:
         client = await lab.client()
-        assert (await client.pull("S", 0)).code == ResponseCode.SYSTEM_ERROR
-        lab.disk.heal()
         assert await read(client) == "1a 2b"
 
 
-async def test_a_new_master_that_cannot_read_a_seal_at_first_uses_no_offset_again(autojump_clock, monkeypatch):
+async def test_a_new_master_that_has_no_descriptor_for_a_seal_at_first_uses_no_offset_again(autojump_clock, monkeypatch):
     record = Snapshots.record
 
     def failing(self: Snapshots, phy: int, size: int) -> memoryview:
         if trio.current_time() < heals:
-            raise Unreadable("the disk cannot read it")
+            raise TooManyFiles("cannot open it")
         return record(self, phy, size)
 
     async with pair(slaves=0, broker_role="ASYNC_MASTER", **SMALL) as made:

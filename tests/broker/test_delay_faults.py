@@ -10,8 +10,13 @@ from trio.testing import MockClock
 
 from broker.delayed import QUICK, lateness, send_delayed
 from broker.harness import bodies, running
+from broker.stopping import stops
+from trmq.broker import delay
+from trmq.durable_file import replace_file
 from trmq.errors import DiskFull
 from trmq.sim.world import World
+from trmq.wire.bodies import encode_body
+from trmq.wire.bodies.group import DelayOffsetWrapper
 
 
 async def test_a_full_disk_only_postpones_delivery(autojump_clock: MockClock) -> None:
@@ -99,20 +104,21 @@ async def test_a_disk_that_fills_in_the_middle_of_a_batch_leaves_no_copies(autoj
 
 
 async def test_a_read_that_fails_once_loses_no_delayed_message(autojump_clock: MockClock) -> None:
-    async with running(**QUICK) as lab:
+    async with stops(world := World(7), "commitlog/", **QUICK) as lab:
         client = await lab.client()
         await send_delayed(lab, client, 1)
         lab.disk.fail("read", path="commitlog/*")
+    async with running(world, **QUICK) as lab:
         await trio.sleep(5)
-        assert lab.disk.struck["io-error"] == 1
-        assert bodies(await client.pull()) == [b"later"]
+        assert bodies(await (await lab.client()).pull()) == [b"later"]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("trouble", ["a read fails", "the file is cut"])
 async def test_a_message_whose_unit_cannot_be_read_for_a_while_is_kept(trouble: str, autojump_clock: MockClock) -> None:
     """Neither retention nor delivery treats its level as empty."""
-    async with running(file_reserved_time=1, mapped_file_size_commit_log=1 << 16) as lab:
+    settings: dict[str, Any] = {"file_reserved_time": 1, "mapped_file_size_commit_log": 1 << 16}
+    async with stops(world := World(7), "SCHEDULE_TOPIC_XXXX/17", **settings) as lab:
         client, path = await lab.client(), f"consumequeue/SCHEDULE_TOPIC_XXXX/17/{0:020d}"
         await send_delayed(lab, client, 18)
         for _ in range(10):
@@ -125,8 +131,9 @@ async def test_a_message_whose_unit_cannot_be_read_for_a_while_is_kept(trouble: 
             file.truncate(0)
         await lab.broker.store_service.cleaner.expire(any_hour=True)
         await trio.sleep(1900)
-        file.write_at(0, units)
-        await trio.sleep(100)
+    world.host("broker").disk.open(path).write_at(0, units)
+    async with running(world, **settings) as lab:
+        await trio.sleep(1900)
         assert bodies(await (await lab.client("later")).pull()) == [b"later"]
 
 
@@ -134,64 +141,22 @@ async def test_a_read_that_fails_hurries_no_message_whose_level_was_shortened(au
     world = World(7)
     async with running(world, message_delay_level="1s 60s") as lab:
         await send_delayed(lab, await lab.client(), 2)
-    async with running(world, message_delay_level="1s 5s") as lab:
+    async with stops(world, "commitlog/", message_delay_level="1s 5s") as lab:
         await trio.sleep(2)
         lab.disk.fail("read", path="commitlog/*")
+    async with running(world, message_delay_level="1s 5s") as lab:
         await trio.sleep(65)
         (late,) = lateness(lab, 0, 60)
         assert 0 <= late < 2
 
 
-async def test_a_message_that_was_read_between_two_failures_is_not_given_up(autojump_clock: MockClock) -> None:
-    """Between the failures it waits for disk space."""
-    async with running(**QUICK) as lab:
-        client = await lab.client()
-        await send_delayed(lab, client, 1)
-        lab.broker.store.refuse_writes = "the disk is full"
-        for _ in range(2):
-            lab.disk.fail("read", path="commitlog/*")
-            await trio.sleep(4.5)
-        lab.broker.store.refuse_writes = None
-        await trio.sleep(5)
-        assert lab.disk.struck["io-error"] == 2
-        assert bodies(await client.pull()) == [b"later"]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("restart", [False, True])
-async def test_a_message_that_was_unreadable_for_hours_comes_once_and_holds_up_none(restart: bool, autojump_clock: MockClock) -> None:
-    world, path = World(7), f"commitlog/{0:020d}"
-    settings: dict[str, Any] = {"file_reserved_time": 1, "mapped_file_size_commit_log": 1 << 16}
-    async with running(world, **settings) as lab:
-        client = await lab.client()
-        for body in (b"d" * 9000, b"e"):
-            await send_delayed(lab, client, 2, body=body)
-        for _ in range(10):
-            assert (await client.send("Other", bytes(20_000))).code == 0
-        lab.disk.spoil(path, 3000)
-        await trio.sleep(10)
-        assert bodies(await client.pull()) == [b"e"]
-        await trio.sleep(4000)
-        await lab.broker.store_service.cleaner.expire(any_hour=True)
-        assert lab.broker.store.min_phy == 0
-        lab.disk._platter.names[path].unreadable.clear()
-        if not restart:
-            await trio.sleep(100)
-            assert len(lateness(lab, 0, 5)) == 2
-    async with running(world, **settings) as lab:
-        await trio.sleep(200)
-        assert bodies(await (await lab.client()).pull()) == [b"e", b"d" * 9000]
-        assert lab.broker.delay.worker.needed_from() == lab.broker.store.max_phy
-
-
-async def test_a_message_that_was_passed_over_does_not_come_early(autojump_clock: MockClock) -> None:
-    world, path = World(7), f"commitlog/{0:020d}"
-    async with running(world, message_delay_level="1s 10m") as lab:
+async def test_a_message_that_an_earlier_release_has_passed_over_comes_once_and_not_early(autojump_clock: MockClock) -> None:
+    async with running(world := World(7), message_delay_level="1s 2m") as lab:
         await send_delayed(lab, await lab.client(), 2)
-    async with running(world, message_delay_level="1s 5s") as lab:
-        lab.disk.spoil(path, 100)
-        await trio.sleep(20)
-        lab.disk._platter.names[path].unreadable.clear()
-        await trio.sleep(700)
-        (late,) = lateness(lab, 0, 600)
-        assert late >= 0
+    await replace_file(world.host("broker").disk, delay.PATH, encode_body(DelayOffsetWrapper(offset_table={2: 1}, owed=[(2, 0)])))
+    for is_owed in True, False:
+        async with running(world, message_delay_level="1s 5s") as lab:
+            assert (lab.broker.delay.worker.needed_from() == 0) == is_owed
+            await trio.sleep(160)
+            (late,) = lateness(lab, 0, 120)
+            assert late >= 0

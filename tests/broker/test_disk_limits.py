@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import errno
+from contextlib import suppress
 
 import pytest
 import trio
 from trio.testing import MockClock
 
 from broker.harness import bodies, running
+from broker.stopping import stops
 from trmq.broker.detours import Draft
+from trmq.errors import ConnectionLost
 from trmq.log import cleaner
-from trmq.log.segment import segment_name
 from trmq.sim.world import World
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import KVTable
@@ -177,14 +179,16 @@ async def test_a_full_disk_does_not_take_the_only_copy_of_a_table(autojump_clock
         assert lab.broker.offsets.query("g", "T", 0) == 1
 
 
-async def test_a_read_that_fails_on_a_full_disk_stops_no_broker(autojump_clock: MockClock) -> None:
-    """The store reads the remains of a refused write in order to zero them."""
-    async with running() as lab:
-        client, store = await lab.client(), lab.broker.store
+async def test_a_read_that_fails_on_a_full_disk_stops_the_broker(autojump_clock: MockClock) -> None:
+    """The store reads the remains of a refused write in order to zero them. Without that, it cannot say that nothing was stored."""
+    async with stops(world := World(7), "cannot read") as lab:
+        client = await lab.client()
         assert (await client.send("T", b"first")).code == 0
         lab.disk.fail("write", errno.ENOSPC, path="commitlog/*")
         lab.disk.fail("read", path="commitlog/*")
-        assert (await client.send("T", b"refused")).code == ResponseCode.SERVICE_NOT_AVAILABLE
-        assert not any(lab.disk.peek("commitlog/" + segment_name(0))[store.max_phy :])
+        with suppress(ConnectionLost):
+            await client.send("T", b"unknown")
+    async with running(world) as lab:
+        client = await lab.client()
         assert (await client.send("T", b"last")).code == 0
-        assert bodies(await client.pull("T")) == [b"first", b"last"]
+        assert bodies(await client.pull("T")) in ([b"first", b"last"], [b"first", b"unknown", b"last"])

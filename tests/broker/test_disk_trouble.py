@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -13,14 +14,15 @@ import trio
 from trio.testing import MockClock
 
 from broker.harness import bodies, running
+from broker.stopping import does_not_serve, stops
 from trmq.broker.handlers import pull
 from trmq.broker.metadata import Metadata
-from trmq.errors import DiskFull
+from trmq.errors import ConnectionLost, DiskFull
 from trmq.log.commit_log import CommitLog
 from trmq.log.index_file import IndexFile
 from trmq.log.segment import segment_name
 from trmq.sim.world import World
-from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.codes import RequestCode
 from trmq.wire.headers.pull import QueryMessage
 
 pytestmark = pytest.mark.slow
@@ -135,48 +137,40 @@ async def a_pull_that_waits_sets_no_offset_back() -> None:
 
 
 async def bytes_that_cannot_be_read() -> None:
-    """A request for them gets an error. The broker keeps serving other requests."""
-    async with running() as lab:
+    """A request for them stops the broker, with the file and the remedy."""
+    async with stops(World(7), f"of commitlog/{segment_name(0)}, so the broker stops: copy the store") as lab:
         client = await lab.client()
-        ends = []
         for number in range(3):
             assert (await client.send("T", b"%d" % number * 5000)).code == 0
-            ends.append(lab.broker.store.max_phy)
-        lab.disk.spoil("commitlog/" + segment_name(0), ends[0] + 3000)
-        assert bodies(await client.pull("T", 0, max_msg_nums=1)) == [b"0" * 5000]
-        answer = await client.pull("T", 1, max_msg_nums=1)
-        assert answer.code == ResponseCode.SYSTEM_ERROR
-        assert "cannot read" in (answer.remark or "")
-        assert bodies(await client.pull("T", 2, max_msg_nums=1)) == [b"2" * 5000]
-        assert (await client.send("T")).code == 0
+        lab.disk.spoil("commitlog/" + segment_name(0), 8000)
+        with suppress(ConnectionLost):
+            await client.pull("T", 1, max_msg_nums=1)
 
 
 async def a_delayed_message_that_cannot_be_read() -> None:
-    """The broker skips it and delivers the later messages."""
-    async with running() as lab:
+    """The broker skips nothing."""
+    async with stops(world := World(7), "commitlog/") as lab:
         client = await lab.client()
         for body in (b"d" * 9000, b"e"):
             assert (await client.send("T", body, {"DELAY": "2"})).code == 0
         lab.disk.spoil("commitlog/" + segment_name(0), 3000)
-        await trio.sleep(10)
-        assert bodies(await client.pull("T")) == [b"e"]
+    async with running(world) as lab:
+        await trio.sleep(1)
+        assert bodies(await (await lab.client()).pull("T")) == [b"d" * 9000, b"e"]
 
 
 async def a_segment_whose_beginning_cannot_be_read() -> None:
-    """Retention cannot read the segment's age, so it deletes the segment when the next one expires."""
-    async with running(delete_when=";".join(map(str, range(24))), file_reserved_time=1) as lab:
+    """Retention cannot read the segment's age."""
+    async with stops(World(7), segment_name(1 << 20), delete_when=";".join(map(str, range(24))), file_reserved_time=1) as lab:
         client = await lab.client()
         for _ in range(30):
             assert (await client.send("T", b"x" * 100_000)).code == 0
         lab.disk.spoil("commitlog/" + segment_name(1 << 20), 0)
-        await trio.sleep(1800)
-        assert lab.broker.store.min_phy == 0
-        await trio.sleep(3600)
-        assert lab.broker.store.min_phy == 2 << 20
+    assert lab.broker.store.min_phy == 0
 
 
 async def a_delayed_message_for_a_queue_that_was_cut() -> None:
-    """The message waits until the queue is repaired, and the broker keeps running."""
+    """The broker stops, and delivers the message when the queue is repaired."""
     world = World(7)
     async with running(world) as lab:
         client = await lab.client()
@@ -184,11 +178,7 @@ async def a_delayed_message_for_a_queue_that_was_cut() -> None:
             assert (await client.send("T", b"x", delay)).code == 0
     path = "consumequeue/T/0/" + segment_name(0)
     world.host("broker").disk.rot(path, 20, bytes(20))
-    async with running(world) as lab:
-        await trio.sleep(100)
-        client = await lab.client()
-        assert (await client.send("Other")).code == 0
-        assert lab.broker.delay.worker.lost == 0
+    await does_not_serve(world, "consumequeue/T/0.* remove")
     world.host("broker").disk.remove(path)
     for folder in ("consumequeue/T/0", "consumequeue/T"):
         world.host("broker").disk.remove(folder)
@@ -229,25 +219,20 @@ async def a_start_on_a_disk_that_filled_after_an_orderly_stop() -> None:
 
 
 async def delayed_messages_whose_queue_cannot_be_read() -> None:
-    """They wait until the queue is repaired. They block nothing else, and retention keeps them."""
+    """The broker does not serve without them."""
     world = World(7)
     async with running(world) as lab:
         assert (await (await lab.client()).send("T", b"later", {"DELAY": "2"})).code == 0
     path = "consumequeue/SCHEDULE_TOPIC_XXXX/1/" + segment_name(0)
     world.host("broker").disk.spoil(path, 0)
+    await does_not_serve(world, path)
     async with running(world) as lab:
-        client = await lab.client()
-        await trio.sleep(100)
-        assert (await client.send("T", b"now")).code == 0
-        assert bodies(await client.pull("T")) == [b"now"]
-        assert lab.broker.delay.worker.needed_from() == 0
-        lab.disk._platter.names[path].unreadable.clear()
-        await trio.sleep(100)
-        assert bodies(await client.pull("T")) == [b"now", b"later"]
+        await trio.sleep(10)
+        assert bodies(await (await lab.client()).pull("T")) == [b"later"]
 
 
 async def a_start_where_much_but_the_log_cannot_be_read() -> None:
-    """The broker rebuilds the index, loads a table's backup, and scans the log in place of marks and checksums."""
+    """The broker rebuilds the index, and scans the log in place of marks and checksums."""
     world = World(7)
     async with running(world) as lab:
         client = await lab.client()
@@ -258,7 +243,6 @@ async def a_start_where_much_but_the_log_cannot_be_read() -> None:
         disk = world.host("broker").disk
         for path in (
             "index/" + disk.names("index")[0],
-            "config/topics.json",
             "checkpoint",
             "trmq/checkpoint",
             "trmq/queue-ends",

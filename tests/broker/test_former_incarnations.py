@@ -146,7 +146,7 @@ async def both_are_killed_after_a_deletion() -> None:
             assert taken_over.offsets.query("g", "T", 0) is None
 
 
-async def a_damaged_queue(*, sector: bool = False) -> None:
+async def a_damaged_queue() -> None:
     """The slave rebuilds the queue from the log while it keeps replicating."""
     async with pair() as two:
         client = await two.client()
@@ -154,20 +154,13 @@ async def a_damaged_queue(*, sector: bool = False) -> None:
             assert (await client.send("T", b"x")).code == OK
         await stopped(two, "a1")
         disk, path = two.lab.world.host("broker-a1").disk, f"consumequeue/T/0/{0:020d}"
-        if sector:
-            disk.spoil(path, 0, 60)
-        else:
-            disk.open(path).write_at(0, bytes(100))
+        disk.open(path).write_at(0, bytes(100))
         await two.slave()
         for body in NEW:
             await client.send("T", body, {"WAIT": "false"})
         await sleep(3)
         assert (await client.send("T", b"x")).code == OK
         assert bodies(await (await two.client("a1")).pull("T")) == [b"x"] * 3 + NEW + [b"x"]
-
-
-async def a_bad_sector_in_a_queue() -> None:
-    await a_damaged_queue(sector=True)
 
 
 @asynccontextmanager
@@ -343,7 +336,6 @@ CHECKS = (
     a_slave_that_follows_another_master,
     a_later_deletion_than_the_masters,
     a_damaged_queue,
-    a_bad_sector_in_a_queue,
     pulls_of_a_topic_that_is_made_again,
     a_commit_of_a_topic_that_was_made_again,
     a_consumer_that_is_younger_than_the_deletion,

@@ -12,10 +12,10 @@ from trio.testing import MockClock
 
 from broker.harness import running
 from broker.lite_helpers import ack, control, create_group, create_topic, drain, pop, prepared, send
+from broker.stopping import stops
 from failover.group import group
 from trmq.broker.lite import index
-from trmq.broker.patience import PATIENCE_S
-from trmq.errors import DiskFull, Unreadable
+from trmq.errors import ConnectionLost, DiskFull, Unreadable
 from trmq.message import LITE_TOPIC
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -292,28 +292,25 @@ async def test_a_triggered_dispatch_resumes_a_lite_topic_after_a_read_error(
 
 @KINDS
 @pytest.mark.parametrize("folder", ["commitlog/", "index/"])
-async def test_a_lite_topic_goes_on_by_itself_after_a_read_error(autojump_clock: MockClock, kind: dict[str, str], folder: str) -> None:
+async def test_a_lite_topic_skips_nothing_after_a_failed_read(autojump_clock: MockClock, kind: dict[str, str], folder: str) -> None:
     world = World(3)
     async with running(world) as lab:
         await send(await prepared(await lab.client(), **kind), "a0", "a1")
-    async with running(world) as lab:
+    async with stops(world, folder) as lab:
         client = await lab.client()
         await control(client, "a")
         for path in lab.disk.paths():
             if path.startswith(folder):
                 lab.disk.spoil(path, 0, 1 << 40)
-        with pytest.raises(AssertionError, match="cannot read"):
+        with suppress(AssertionError, ConnectionLost):
             await pop(client, pollTime=1000)
-        lab.disk.heal()
-        await trio.sleep(10)
+    async with running(world) as lab:
+        await control(client := await lab.client(), "a")
         assert await drain(client) == ["a0", "a1"]
         await send(client, "a2")
 
 
-@pytest.mark.parametrize(("heals", "expected"), [(True, ["a1"]), (False, ["a0", "a1"])])
-async def test_an_unreadable_position_is_passed_over_only_after_a_while(
-    autojump_clock: MockClock, heals: bool, expected: list[str]
-) -> None:
+async def test_an_unreadable_position_is_not_passed_over(autojump_clock: MockClock) -> None:
     world = World(3)
     async with running(world) as lab:
         client = await prepared(await lab.client())
@@ -322,13 +319,11 @@ async def test_an_unreadable_position_is_passed_over_only_after_a_while(
         position = lab.broker.store.max_phy
         await drain(client)
         await send(client, "a1")
-    async with running(world) as lab:
+    async with stops(world, "cannot read") as lab:
         lab.disk.spoil(f"commitlog/{0:020d}", position)
-        client = await lab.client()
-        await control(client, "a")
-        with pytest.raises(AssertionError, match="cannot read"):
+        with suppress(AssertionError, ConnectionLost):
+            await control(client := await lab.client(), "a")
             await pop(client)
-        if heals:
-            lab.disk.heal()
-        await trio.sleep(PATIENCE_S)
-        assert await drain(client) == expected
+    async with running(world) as lab:
+        await control(client := await lab.client(), "a")
+        assert await drain(client) == ["a1"]

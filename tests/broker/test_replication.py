@@ -11,6 +11,7 @@ from trio.testing import MockClock
 
 from broker.harness import Client, bodies
 from broker.pair import LATE, NO_SLAVE, OK, Pair, pair, put
+from broker.stopping import last_words
 from client.lab import NAMES, running
 from trmq.broker import master_role
 from trmq.broker.service import Broker
@@ -189,7 +190,8 @@ async def test_a_slave_whose_disk_hangs_hides_nothing_for_ever(autojump_clock: M
         assert "disk" in two.lab.brokers["a"].replication.report()["haProblem"]
 
 
-async def test_a_slave_that_cannot_read_its_own_end_says_so_and_serves_the_rest(autojump_clock: MockClock) -> None:
+async def test_a_slave_that_cannot_read_its_own_end_says_so_and_stops(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    said = last_words(monkeypatch)
     async with pair() as two:
         client = await two.client()
         for number in range(3):
@@ -199,10 +201,9 @@ async def test_a_slave_that_cannot_read_its_own_end_says_so_and_serves_the_rest(
         host = two.lab.world.host("broker-a1")
         host.crash("kill")
         host.disk.spoil("commitlog/" + segment_name(0), 6000)
-        slave = await two.slave()
+        await two.slave()
         await trio.sleep(5)
-        assert "cannot read" in slave.replication.report()["haProblem"]
-        assert bodies(await (await two.client("a1")).pull("T", max_msg_nums=1)) == [b"0" * 5000]
+        assert "cannot read" in said["broker-a1"]
 
 
 async def test_nobody_reads_what_only_the_master_has_while_a_slave_is_there(autojump_clock: MockClock) -> None:

@@ -10,6 +10,7 @@ from trio.testing import MockClock
 
 from broker.harness import bodies
 from broker.pair import LATE, NO_SLAVE, OK, Pair, pair, put
+from broker.stopping import last_words
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import RequestCode
@@ -148,8 +149,9 @@ async def test_a_master_that_can_open_no_more_files_outlives_a_slave_that_needs_
         assert slave.store.max_phy == store.max_phy
 
 
-async def test_a_read_that_fails_once_takes_nothing_from_a_slave(autojump_clock: MockClock) -> None:
+async def test_a_read_that_fails_once_takes_nothing_from_a_slave(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     """The slave has acknowledged the message, and its master is gone."""
+    said = last_words(monkeypatch)
     async with pair() as two:
         client, disk = await two.client(), two.lab.world.host("broker-a1").disk
         await put(client, b"first")
@@ -159,5 +161,7 @@ async def test_a_read_that_fails_once_takes_nothing_from_a_slave(autojump_clock:
         assert (await put(client, b"second")).code == OK
         two.lab.crash("a")
         await trio.sleep(60)
-        assert disk.struck["io-error"] == 1
+        assert list(said) == ["broker-a1"]
+        two.lab.crash("a1")
+        await two.slave()
         assert bodies(await (await two.client("a1")).pull()) == [b"first", b"second"]

@@ -11,6 +11,7 @@ from trio.testing import MockClock
 
 from broker.harness import bodies
 from broker.pair import NO_SLAVE, OK, pair, put
+from broker.stopping import last_words
 from trmq.broker.truncation import RETRY_S
 from trmq.log import limits
 from trmq.log.scan import look_torn
@@ -21,25 +22,24 @@ from trmq.wire.codes import RequestCode
 LOG = f"commitlog/{0:020d}"
 
 
-async def test_a_slave_that_cannot_read_what_it_copied_serves_the_rest_and_vouches_for_no_more(autojump_clock: MockClock) -> None:
+async def test_a_slave_that_cannot_read_what_it_copied_stops_and_vouches_for_no_more(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    said = last_words(monkeypatch)
     async with pair() as two:
-        client, disk, slave = await two.client(), two.lab.world.host("broker-a1").disk, two.lab.brokers["a1"]
+        client, disk = await two.client(), two.lab.world.host("broker-a1").disk
         await put(client, b"first")
         await trio.sleep(10)
         disk.hold = lambda: 0.1  # such a write is read back to be indexed
-        disk.fail("read", path=LOG, times=1000)
-        assert (await put(client, b"second")).code == OK
-        disk.hold = None
-        disk._faults.clear()
-        disk.spoil(LOG, slave.store.max_phy - 1)
-        await trio.sleep(60)
-        assert bodies(await (await two.client("a1")).pull()) == [b"first"]
+        disk.fail("read", path=LOG)
+        await put(client, b"second")
+        await trio.sleep(1)
+        assert LOG in said["broker-a1"]
         assert (await put(client, b"third")).code == NO_SLAVE
-        assert slave.replication.slave is not None
-        assert "cannot read" in slave.replication.slave.problem
-        disk._platter.names[LOG].unreadable.clear()
-        await trio.sleep(40)
+        two.lab.crash("a1")
+        await two.slave()
         assert (await put(client, b"fourth")).code == OK
+        await trio.sleep(1)
         assert bodies(await (await two.client("a1")).pull()) == [b"first", b"second", b"third", b"fourth"]
 
 

@@ -8,6 +8,7 @@ from trio.testing import MockClock
 
 from broker.harness import BrokerRig, running
 from broker.pair import pair
+from broker.stopping import does_not_serve, stops
 from broker.timed import after, later, recall
 from trmq.broker.timers.queue import TimerQueue
 from trmq.broker.timers.worker import BATCH_BYTES
@@ -65,7 +66,7 @@ async def test_old_progress_does_not_count_for_a_timer_queue_that_begins_again(a
         assert await after(slave, 6) == [b"done", b"new"]
 
 
-async def test_a_damaged_queue_repeats_and_holds_up_no_other_timer(autojump_clock: MockClock) -> None:
+async def test_a_damaged_queue_stops_the_broker_and_repeats_no_other_timer(autojump_clock: MockClock) -> None:
     stray = f"consumequeue/T/1/{7:020d}"
     async with running(world := World(7)) as lab:
         client, due = await lab.client(), {"TIMER_DELIVER_MS": str(lab.broker.now_ms() + 20_000)}
@@ -73,29 +74,23 @@ async def test_a_damaged_queue_repeats_and_holds_up_no_other_timer(autojump_cloc
         for body, queue_id in ((b"before", 0), (b"waits", 1), (b"behind", 0)):
             await client.send("T", body, due, queue_id=queue_id)
     world.host("broker").disk.open(stray, 2000).close()
-    async with running(world) as lab:
-        await trio.sleep(30)
-        await (await lab.client()).send("Other")  # commits whatever was appended
-        assert await after(lab.broker, 100) == [b"before", b"behind"]
-        assert (lab.broker.timers.outlet.delivered, lab.broker.timers.outlet.rolled) == (2, 0)
+    await does_not_serve(world, "consumequeue/T/1")
     world.host("broker").disk.remove(stray)
     async with running(world) as lab:
         assert await after(lab.broker, 11) == [b"before", b"behind"]
         assert lab.broker.store.pull("T", 1, 0, 10, 9999, None).count == 2
 
 
-async def test_a_recall_outlasts_the_time_in_which_its_timer_is_unreadable(autojump_clock: MockClock) -> None:
-    async with running() as lab:
-        client = await lab.client()
-        handle = await later(client, 20, bytes(9000))
+async def test_a_timer_that_could_not_be_read_for_its_copy_can_be_recalled(autojump_clock: MockClock) -> None:
+    async with stops(world := World(7), LOG) as lab:
+        handle = await later(await lab.client(), 20, bytes(9000))
         lab.disk.spoil(LOG, 3000)
         lab.broker.timers.roll(1)
-        await trio.sleep(1)
+    async with running(world) as lab:
+        client = await lab.client()
         assert (await recall(client, handle)).code == 0
         await later(client, 25, b"next")
-        assert await after(lab.broker, 30) == [b"next"]
-        lab.disk.heal()
-        assert await after(lab.broker, 11) == [b"next"]
+        assert await after(lab.broker, 41) == [b"next"]
 
 
 @pytest.mark.parametrize("restart", [False, True])

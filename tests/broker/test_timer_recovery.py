@@ -11,6 +11,7 @@ from trio.testing import MockClock
 
 from broker.harness import BrokerRig, running
 from broker.pair import pair
+from broker.stopping import stops
 from broker.timed import RESTFUL, after, later, messages, recall
 from trmq.broker.detours import Draft
 from trmq.broker.timers import wheel, worker
@@ -186,20 +187,25 @@ async def test_a_full_disk_only_delays_timers(autojump_clock: MockClock) -> None
         assert len(await after(lab.broker, 30)) == 1
 
 
-@pytest.mark.parametrize("restart", [False, True])
-async def test_an_unreadable_timer_comes_later_and_holds_up_none(autojump_clock: MockClock, restart: bool) -> None:
-    async with running(world := World(7)) as lab:
+async def test_an_unreadable_timer_stops_the_broker_and_keeps_its_turn(autojump_clock: MockClock) -> None:
+    async with stops(world := World(7), LOG) as lab:
         client = await lab.client()
         await later(client, 5, bytes(9000))
         await later(client, 6, b"next")
         lab.disk.spoil(LOG, 3000)
-        assert await after(lab.broker, 30) == [b"next"]
-        assert lab.broker.timers.needed_from() == 0
-        lab.disk.heal()
-        if not restart:
-            assert len(await after(lab.broker, 11)) == 2
     async with running(world) as lab:
-        assert len(await after(lab.broker, 11)) == 2
+        assert await after(lab.broker, 11) == [bytes(9000), b"next"]
+
+
+async def test_a_timer_that_an_earlier_release_has_passed_over_comes_once(autojump_clock: MockClock) -> None:
+    async with running(world := World(7)) as lab:
+        await later(await lab.client(), 5)
+        await lab.broker.timers.stopped()
+        lab.broker.put(Draft(TIMER_TOPIC, 1, b'{"floor":1,"done":[],"owed":[0],"eras":[]}', {}))
+        await lab.broker.commit()
+    for _ in range(2):
+        async with running(world) as lab:
+            assert await after(lab.broker, 30) == [b"x"]
 
 
 async def test_more_timers_than_a_block_at_one_time_come_once_and_in_order(autojump_clock: MockClock) -> None:

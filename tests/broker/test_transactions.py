@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from broker.harness import BrokerRig, Client, running
+from broker.stopping import stops
 from trmq.broker.transactions import half, ledger, service
 from trmq.broker.truncation import end_tables
 from trmq.message import CHECK_MAX_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, StoredMessage, encode_host, message_id
@@ -229,26 +230,20 @@ async def test_a_result_whose_op_record_was_lost_does_not_come_twice(
         assert len(stored(lab, OP_HALF_TOPIC)) == len(stored(lab, HALF_TOPIC))
 
 
-@pytest.mark.parametrize(("unreadable_s", "copies"), [(3, 1), (15, 2)])
-async def test_a_new_master_waits_a_while_for_an_unreadable_key_index(
-    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, unreadable_s: int, copies: int
-) -> None:
+async def test_an_unreadable_key_index_causes_no_second_commit(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     world, op_record = World(1), half.op_record
     monkeypatch.setattr(half, "op_record", lambda *args: replace(op_record(*args), topic="elsewhere"))
     monkeypatch.setattr(service, "SAVE_S", 1000)
     async with running(world) as lab:
         sent = await begin(client := await producer(lab))
         await end(client, sent)
+    async with stops(world, "remove the folder index") as lab:
+        await trio.sleep(1)
+        lab.disk.fail("read", path="index/*")
+        lab.broker.rounds.restart_role()
     async with running(world) as lab:
-        await lab.broker.change_role("SLAVE", 1)
-        for name in lab.disk.names("index"):
-            lab.disk.spoil(f"index/{name}", 0, 1 << 30)
-        await lab.broker.change_role("ASYNC_MASTER", 0)
-        await trio.sleep(unreadable_s)
-        assert (lab.broker.transactions.ledger is None) == (copies == 1)
-        lab.disk.heal()
         await end(await producer(lab), sent)
-        assert len(stored(lab)) == copies
+        assert len(stored(lab)) == 1
 
 
 async def test_a_copy_that_apache_made_after_the_commit_is_not_checked(autojump_clock: MockClock) -> None:
@@ -392,12 +387,12 @@ def test_the_ledger_forgets_old_outcomes(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 async def test_a_half_message_outlasts_the_time_in_which_it_is_unreadable(autojump_clock: MockClock) -> None:
-    async with running() as lab:
+    async with stops(world := World(1), LOG) as lab:
         await begin(client := await producer(lab))
         lab.disk.spoil(LOG, stored(lab, HALF_TOPIC)[0].phy_offset)
+    async with running(world) as lab:
+        client = await producer(lab)
         await trio.sleep(10)
-        lab.disk.heal()
-        await trio.sleep(service.REPAIR_S)
         assert client.told
         assert ((await end(client, client.told[0])).code, bodies(lab)) == (0, [b"K"])
 

@@ -9,6 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from broker.pair import Pair, pair, put
+from broker.stopping import last_words
 from trmq.broker.epoch_file import load_epochs
 from trmq.broker.service import Broker
 from trmq.broker.truncation import RETRY_S
@@ -46,18 +47,20 @@ async def test_a_full_disk_keeps_the_epoch_and_delays_the_next_attempt(autojump_
         assert (slave.store.max_phy, load_epochs(disk).entries) == (master.store.max_phy, [])
 
 
-async def test_an_unreadable_queue_does_not_stop_the_broker(autojump_clock: MockClock) -> None:
+async def test_an_unreadable_queue_stops_the_broker_before_it_truncates(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    said = last_words(monkeypatch)
     async with pair() as two:
         slave = await diverged_slave(two)
         two.lab.world.host("broker-a1").disk.spoil(f"consumequeue/T/0/{0:020d}", 20, 20)
         at = slave.store.max_phy // 2
         slave.rounds.truncate(TruncationNeeded(at, "its master has another log", diverged=True))
         await trio.sleep(1)
-        assert slave.store.max_phy == at
-        assert slave.offsets.query("g", "T", 0) == 1
+        assert slave.store.max_phy > at
+        assert "remove the folder consumequeue" in said["broker-a1"]
 
 
-async def test_an_unreadable_tail_does_not_stop_the_broker(autojump_clock: MockClock) -> None:
+async def test_an_unreadable_tail_stops_the_broker_and_is_kept(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    said = last_words(monkeypatch)
     async with pair(broker_role="ASYNC_MASTER") as two:
         client, old, new = await two.client(), two.lab.brokers["a"], two.lab.brokers["a1"]
         await put(client, b"both")
@@ -72,7 +75,7 @@ async def test_an_unreadable_tail_does_not_stop_the_broker(autojump_clock: MockC
         two.lab.world.net.heal()
         await trio.sleep(RETRY_S / 2)
         assert old.store.max_phy == end
-        assert "trmq store resync --master-too" in old.replication.report()["haProblem"]
+        assert "trmq store resync --master-too" in said["broker-a"]
 
 
 @pytest.mark.parametrize("at", [79, 88], ids=["header", "body"])

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 import trio
 
-from failover.group import MODES, OK, Group, group
+from broker.stopping import last_words
+from failover.group import MODES, OK, Group, group, until
 from trmq.broker.failover import lock_journal
 from trmq.broker.failover.changes import log_topic
-from trmq.errors import Unreadable
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.client import LockBatchRequestBody, LockBatchResponseBody, WireQueue
 from trmq.wire.codes import RequestCode
@@ -129,17 +129,17 @@ async def test_a_release_that_waits_for_the_log_does_not_undo_a_later_grant(auto
 
 
 @pytest.mark.slow
-async def test_a_master_that_cannot_read_the_locks_grants_none_until_they_have_expired(autojump_clock, monkeypatch):
-    def unreadable(*_: object) -> None:
-        raise Unreadable("a read failed")
-
+@pytest.mark.parametrize("fault", ["spoil", "flip"])
+async def test_a_winner_that_cannot_read_the_locks_leaves_them_to_another(autojump_clock, monkeypatch, fault):
+    said, path = last_words(monkeypatch), f"commitlog/{0:020d}"
     async with group("vote") as made:
         old = await whole(made)
+        bad, at = made.others(old)[0], made[old].store.max_phy
         assert await lock(made, old, "first", 0) == [0]
-        monkeypatch.setattr(lock_journal, "unit_at", unreadable)
-        new = await fail_over(made, old)
-        assert await made.send(new, b"x") == [OK]
-        await trio.sleep(55)
-        assert "could not read" in await lock(made, new, "second", 0)
-        await trio.sleep(5)
-        assert await lock(made, new, "second", 0) == [0]
+        assert await made.send(old, b"x") == [OK]
+        await trio.sleep(1)
+        getattr(made[bad].host.disk, fault)(path, at + 90)
+        await made[old].failover.transfer(int(bad) + 1)
+        await until(lambda: bool(said), 5)
+        assert path in said[f"broker-{bad}"]
+        assert await lock(made, await made.master(but=bad), "second", 0, 1) == [1]

@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from broker.popping import ack, ask, pop
+from broker.stopping import last_words
 from client.lab import SMALL
 from failover.group import OK, Group, group, until
 from trmq.broker.failover.changes import log_topic
@@ -181,7 +182,8 @@ async def test_a_group_without_room_has_a_master_and_serves_consumers(autojump_c
         assert (await made.read(master), await made.send(master, b"2")) == ([b"1"], [ResponseCode.SERVICE_NOT_AVAILABLE])
 
 
-async def test_a_winner_with_a_damaged_queue_of_changes_gives_way_and_repairs_it(autojump_clock):
+async def test_a_winner_with_a_damaged_queue_of_changes_stops_and_names_the_remedy(autojump_clock, monkeypatch):
+    said = last_words(monkeypatch)
     async with group("vote") as made:
         old = await made.master()
         lagging, dead = made.others(old)
@@ -196,8 +198,8 @@ async def test_a_winner_with_a_damaged_queue_of_changes_gives_way_and_repairs_it
         for name in (old, lagging, dead):
             await made.start(name)
             await trio.sleep(1.5)
-        await made.settled()
-        assert await made.read(old) == [b"1"]
+        assert await made.read(await made.master(but=old)) == [b"1"]
+        assert "consumequeue" in said[f"broker-{old}"]
 
 
 async def test_no_epoch_is_used_again_after_voters_were_removed(autojump_clock, seed):

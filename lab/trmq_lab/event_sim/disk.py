@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import errno
 import random
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
-from trmq.errors import DiskFailed, DiskFull
+from trmq.errors import DiskFailed, DiskFull, Unreadable
 from trmq.host import Buffer, File, NotInMemory, Write
 
 SECTOR, PAGE = 512, 4096
@@ -116,6 +116,7 @@ class EventSimDisk:
         self.changes: list[tuple[str, str, Inode | None]] = []
         self.failing: list[str] = []
         self.full = self.memory_only = False
+        self.on_unreadable: Callable[[str, Unreadable], None] | None = None
         self.latency = 0
         """Microseconds that a fault adds to each flush."""
         self.sync_start: SyncStart | None = None

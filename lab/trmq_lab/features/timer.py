@@ -14,7 +14,6 @@ from trmq.record import decode_records
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import PullMessage
 from trmq.wire.headers.send import RecallMessage, SendMessageV2
-from trmq_lab.elections.plan import UNREADABLE
 from trmq_lab.features.play import Feature, Run
 from trmq_specs import timer
 
@@ -23,7 +22,7 @@ DELAYS_S = (0.05, 0.7, 2.5, 6.0, 15.0)
 LATER_S = 1.1
 """A recall also cancels a new message with its key that is due in the same second."""
 HELD_UP_S = 62.0
-"""A timer may wait a minute longer if it was stored under a wrong clock, or if its queue was unreadable."""
+"""A timer may wait a minute longer if it was stored under a wrong clock."""
 SUBSCRIPTION, HOLD = 4, 2
 
 
@@ -107,7 +106,7 @@ async def story(run: Run) -> None:
     run.nursery.start_soon(told.produce)
     run.nursery.start_soon(told.consume)
     await run.strike()
-    await trio.sleep(max(DELAYS_S) + 6 + (HELD_UP_S if {"jump", UNREADABLE} & set(run.plan.kinds) else 0))
+    await trio.sleep(max(DELAYS_S) + 6 + (HELD_UP_S if "jump" in run.plan.kinds else 0))
     for delay_s in DELAYS_S[:3]:
         await told.send(delay_s, recalled=False, calm=True)
     await trio.sleep(DELAYS_S[2] + 1)

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from trmq.errors import Unreadable
 from trmq.log import Store
 from trmq.log.cold_reads import read_nowait
+from trmq.log.queue_ends import REMEDY
 from trmq.log.queue_index import QueueIndex
 
 
@@ -24,7 +25,7 @@ def unit_at(queue: QueueIndex, offset: int) -> QueueUnit:
     """The unit at an offset within the queue's range. Raises `Unreadable`."""
     unit = queue.unit(offset)
     if unit is None:
-        raise Unreadable(f"queue {queue.folder}: the file of unit {offset} was cut while in use")
+        raise Unreadable(f"queue {queue.folder}: the file of unit {offset} was cut while in use; {REMEDY}")
     return QueueUnit(offset, *unit)
 
 
@@ -40,7 +41,6 @@ class Cursor:
         """`fit` has lowered the offset. An elected master must write that into the log."""
         self.usable = True
         """False while the queue's index cannot be read."""
-        self._unreadable: tuple[int, float] | None = None  # queue offset, and since when (Trio time)
 
     def __str__(self) -> str:
         return f"queue {self.queue_id} of {self.topic}"
@@ -52,20 +52,12 @@ class Cursor:
 
     def fit(self, store: Store) -> None:
         """Look the queue up again and bring `offset` into its range. Raises one of `UNUSABLE`."""
-        self.usable, self.index, self._unreadable = False, None, None
+        self.usable, self.index = False, None
         queue = self.index = store.queue(self.topic, self.queue_id)
         self.lowered |= self.offset > self.end
         self.offset = 0 if queue is None else min(max(self.offset, queue.min_offset), queue.max_offset)
         self.usable = True
 
     def read(self, store: Store, unit: QueueUnit) -> memoryview | None:
-        """The unit's record, None if it is gone. Raises `Held` if it is not in memory, or `Unreadable`."""
-        record = read_nowait(store.disk, partial(store.record, unit.phy, unit.size))
-        self._unreadable = None
-        return record
-
-    def unreadable_s(self, offset: int, now: float) -> float:
-        """Note that the disk could not read the message at `offset`. Returns for how long that has been so."""
-        if self._unreadable is None or self._unreadable[0] != offset:
-            self._unreadable = offset, now
-        return now - self._unreadable[1]
+        """The unit's record, None if it is gone. Raises `Held` if it is not in memory."""
+        return read_nowait(store.disk, partial(store.record, unit.phy, unit.size))

@@ -6,8 +6,8 @@ Half messages, timer messages and pop checkpoints wait in system topics in the s
 * One task works. It sleeps until the earliest head is due, or until a message reaches an empty queue. Nothing polls.
 * A cursor moves only after the commit of all that was appended for its messages. After a crash or a full disk a message may be handled
   again, but none is left out.
-* A record that is gone (expired or damaged) is counted and passed over. A record that the disk cannot read comes later (`skipped`).
-* A full disk stops the work until there is room. An index that cannot be used stops only the queue that needs it.
+* A record that is gone (expired or damaged) is counted and passed over.
+* A full disk stops the work until there is room. An index that cannot be used stops the broker (`reading_rule`).
 """
 
 from __future__ import annotations
@@ -46,9 +46,6 @@ BATCH_BYTES = 256 << 10
 ROUND_S = 0.005
 """Once a round or one of its batches has taken so long, the rest is left to the next round."""
 FULL_DISK_PAUSE_S = 1.0
-HELD_UP_PAUSE_S = 60.0
-READ_AGAIN_S, UNREAD_S = 1.0, 3.0
-"""How often and for how long the worker asks for a record that the disk cannot read, before it skips it. The queue waits meanwhile."""
 
 
 class QueueWork(ABC, Generic[C]):
@@ -66,7 +63,7 @@ class QueueWork(ABC, Generic[C]):
     def handle(self, cursor: C, unit: QueueUnit, message: StoredMessage) -> bool:
         """Append the records that follow from a message. The worker commits them together.
 
-        False or `MessageIllegal` gives the message up. After `DiskFull`, `Held` or one of `UNUSABLE` the message comes again.
+        False or `MessageIllegal` gives the message up. After `DiskFull` or `Held` the message comes again.
         """
 
 
@@ -110,7 +107,6 @@ class QueueWorker(Stoppable, Generic[C]):
         self._idle: set[int] = set()  # ids of the queues that were found empty
         self._arrival, self._moved = Signal(), Signal()
         self._first = 0  # position of the cursor with which the next round begins
-        self._last_error = ""
         self._held: Held | None = None  # a message that is due waits for the disk, or for room behind a held write
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
@@ -126,7 +122,7 @@ class QueueWorker(Stoppable, Generic[C]):
         """Bring each cursor into the range of its queue: after loading the offsets, and after a truncation of the log."""
         self._idle.clear()
         for cursor in self.cursors.values():
-            with suppress(*UNUSABLE):  # only the messages of this queue wait
+            with suppress(*UNUSABLE):  # a slave needs no cursor, and a master tries again in `run`
                 self._fit(cursor)
 
     def _fit(self, cursor: C) -> None:
@@ -151,7 +147,7 @@ class QueueWorker(Stoppable, Generic[C]):
     # --- the tasks
 
     async def run(self) -> None:
-        """Work until `stop`. Call `fit_to_queues` first. Raises `DiskFailed`."""
+        """Work until `stop`. Call `fit_to_queues` first. Raises `DiskFailed`, or one of `UNUSABLE`."""
         self._held = None
         with self.running():
             async with trio.open_nursery() as nursery:
@@ -234,8 +230,6 @@ class QueueWorker(Stoppable, Generic[C]):
             self._held = held
         except DiskFull:
             return trio.current_time() + FULL_DISK_PAUSE_S
-        except UNUSABLE as error:
-            return self._held_up(cursor, error)
         return trio.current_time()
 
     def _fill(self, cursor: C, batch: _Batch) -> float:
@@ -245,13 +239,9 @@ class QueueWorker(Stoppable, Generic[C]):
                 self._idle.add(cursor.queue_id)
                 return inf
             unit = read_nowait(self._store.disk, partial(unit_at, queue, offset))
-            try:
-                if (later := self._work.wait_until(cursor, unit)) is not None:
-                    return later
-                record = cursor.read(self._store, unit)
-            except Unreadable as error:
-                return self._unreadable(cursor, offset, error)
-            self._handle(cursor, unit, record, batch)
+            if (later := self._work.wait_until(cursor, unit)) is not None:
+                return later
+            self._handle(cursor, unit, cursor.read(self._store, unit), batch)
             room -= unit.size
             if room <= 0 or trio.current_time() > until:
                 break
@@ -267,33 +257,9 @@ class QueueWorker(Stoppable, Generic[C]):
     def _count(self, batch: _Batch) -> None:
         self.handled += batch.handled
         self.lost += batch.lost
-        self._note_progress()
-
-    def _note_progress(self) -> None:
         self._moved.set()
         if self.on_moved is not None:
             self.on_moved()
-
-    # --- faults of the disk
-
-    def _held_up(self, cursor: C, error: Exception) -> float:
-        """An index that this queue needs cannot be used until an operator repairs it. Nothing is skipped. Returns when to try again."""
-        sentence = f"messages of {cursor} wait: {error}"
-        if sentence != self._last_error:
-            logger.error("%s", sentence)
-        self._last_error = sentence
-        return trio.current_time() + HELD_UP_PAUSE_S
-
-    def _unreadable(self, cursor: C, offset: int, error: Unreadable) -> float:
-        """Skip the head if the disk has not been able to read it for a while. Returns when to look at the queue again."""
-        now = trio.current_time()
-        if cursor.unreadable_s(offset, now) < UNREAD_S or offset != cursor.offset:
-            return now + READ_AGAIN_S
-        logger.error("a message of %s is passed over until the disk can read it: %s", cursor, error)
-        self.skipped.add(cursor.queue_id, offset)
-        cursor.offset += 1
-        self._note_progress()
-        return now
 
     async def _retry(self, queue_id: int, offset: int, skipped_s: float) -> None:
         """Handle a skipped message, if it is due. Raises `DiskFull`, `Held`, or one of `UNUSABLE`."""

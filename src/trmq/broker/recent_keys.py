@@ -19,12 +19,10 @@ from typing import NamedTuple
 
 import trio
 
-from trmq.errors import CorruptRecord, TooManyFiles, Unreadable
+from trmq.errors import CorruptRecord
 from trmq.key_window import KeyWindow
 from trmq.log import Store
 from trmq.log.checksums import group_before
-from trmq.log.cold_reads import loaded
-from trmq.log.flush_schedule import SPACE_RETRY_S
 from trmq.log.results import FRONT_SIZE, record_front
 from trmq.log.scan import HEAD_SIZE, Scanned, parse_record
 from trmq.message import (
@@ -44,6 +42,7 @@ from trmq.record import BLANK_SIZE_MIN, FIXED_SIZE, MAGIC_V1, decode_record
 from trmq.wire.fastjson import Steps
 from trmq.wire.transaction import TRANSACTION_ID
 
+from .reading_rule import must_read
 from .transactions.half import OF_A_COPY
 from .turns import finished
 
@@ -119,13 +118,7 @@ async def read_keys(store: Store, window: KeyWindow, start: int, end: int) -> No
         await trio.lowlevel.checkpoint()
         lowest = max(start, end - 1 - (end - 1) % log.segment_size)
         low = max(lowest, end - size)
-        try:
-            low, data = await _read_piece(store, lowest, low, end)
-        except Unreadable:
-            data = b""
-        except TooManyFiles:
-            await trio.sleep(SPACE_RETRY_S)  # no event reports a free descriptor
-            continue
+        low, data = await _read_piece(store, lowest, low, end)
         piece = await finished(_keys(data, low))
         if not piece.offsets and data and low > lowest and size <= store.config.record_bytes_max:
             size *= 2  # the piece lies within one record, or within the blank at a segment's end
@@ -137,11 +130,11 @@ async def read_keys(store: Store, window: KeyWindow, start: int, end: int) -> No
 
 async def _read_piece(store: Store, lowest: int, low: int, end: int) -> tuple[int, bytes]:
     """The bytes up to `end`, and their log offset. That is `low`, unless they have more magic numbers than records could have."""
-    data = bytes(await loaded(store.disk, partial(store.log.read, low, end - low)) or b"")
+    data = bytes(await must_read(store.disk, partial(store.log.read, low, end - low)) or b"")
     if low > lowest and data.count(MAGIC_START) > 1 + len(data) // FIXED_SIZE:
-        start = await loaded(store.disk, partial(_record_before, store, lowest, low))
+        start = await must_read(store.disk, partial(_record_before, store, lowest, low))
         if start is not None:
-            return start, bytes(await loaded(store.disk, partial(store.log.read, start, end - start)) or b"")
+            return start, bytes(await must_read(store.disk, partial(store.log.read, start, end - start)) or b"")
     return low, data
 
 

@@ -1,6 +1,6 @@
 """`Broker`: one broker of one group. It opens the store and serves rounds (`round`) until it is stopped.
 
-A failed disk ends `run` with `DiskFailed`. The broker never retries, and leaves the store as after a crash.
+A failed write, sync or read ends `run` with `DiskFailed`. The broker never retries, and leaves the store as after a crash.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from functools import partial
 
 import trio
 
-from trmq.errors import ConfigError, StoreMismatch
+from trmq.errors import ConfigError, StoreMismatch, Unreadable
 from trmq.host import Address
 from trmq.log import open_store
 from trmq.log.durability import ReopenNeeded
@@ -21,6 +21,7 @@ from .cluster_lookup import refuse_duplicate_broker
 from .failover.roles import prepare_store
 from .identity import load_identity
 from .loading import load_tables
+from .reading_rule import remedy, stopping_at_a_failed_read
 from .role_change import request_change
 from .round import Role, Rounds
 from .settings import store_config
@@ -73,9 +74,11 @@ class Broker(BrokerState):
                         await refuse_duplicate_broker(self.host, self.config, self.public_address if self.address[1] else None)
                     while not self.rounds.stopping.is_set():  # more than once only to repair the store, or to drop its log
                         await self._open_and_serve()
+                if self.rounds.failure is not None:  # it came during the stop
+                    raise self.rounds.failure
                 frame.cancel_scope.cancel()
         except BaseExceptionGroup as group:
-            raise first_cause(group) from None
+            raise self.rounds.failure or first_cause(group) from None
         await trio.lowlevel.checkpoint_if_cancelled()
 
     async def _stop_when_cancelled(self) -> None:
@@ -94,17 +97,21 @@ class Broker(BrokerState):
         store_host = encode_host((self.config.broker_ip1, self.address[1]))
         drop_log, self.rounds.drops_log = self.rounds.drops_log, False
         opening = partial(open_store, self.host, store_config(self.config, store_host), drop_log=drop_log)
-        service = await unless(self.rounds.stopping, opening)
+        try:
+            service = await unless(self.rounds.stopping, opening)
+        except* Unreadable as group:
+            raise Unreadable(f"{first_cause(group)}, so the broker does not start: {remedy()}") from None
         if service is None:  # stopped during a long recovery
             return
         try:
-            self.attach(service)
-            self.identity = load_identity(self.host)
-            await prepare_store(self)
-            if not self.is_slave and (refusal := self.lost_tail.refusal):
-                raise StoreMismatch(refusal)
-            await load_tables(self)
-            await Rounds(self, self._round_started).run()
+            with stopping_at_a_failed_read(service, self.rounds.stop):
+                self.attach(service)
+                self.identity = load_identity(self.host)
+                await prepare_store(self)
+                if not self.is_slave and (refusal := self.lost_tail.refusal):
+                    raise StoreMismatch(refusal)
+                await load_tables(self)
+                await Rounds(self, self._round_started).run()
         except* ReopenNeeded as group:
             logger.warning("the store is opened again: %s", first_cause(group))
         finally:

@@ -1,7 +1,6 @@
-"""Messages of system queues that their worker has skipped because the disk could not read them.
+"""Delayed messages that an earlier release has skipped, because the disk could not read them. No new ones are added.
 
-The worker tries them in turn until the disk can. They are saved with the offsets, so they outlive a restart, and a slave that becomes
-the master reads them from its own copy. Retention leaves them in the log. Upholds P-DLY-3.
+They are saved with the offsets until a master has delivered them. Retention leaves them in the log. Upholds P-DLY-3.
 """
 
 from __future__ import annotations
@@ -13,11 +12,9 @@ import trio
 
 from trmq.errors import DiskFull
 from trmq.host import Held
-from trmq.log.index_files import UNUSABLE
-from trmq.signals import Signal
 
 PAUSE_S = 30.0
-"""The pause after a failed try: a disk may do nothing else for seconds while it tries to read a bad sector."""
+"""The pause after a message that is not due, or finds no room."""
 
 Place = tuple[int, int]
 """Queue id and queue offset."""
@@ -28,7 +25,6 @@ class Skipped:
 
     def __init__(self) -> None:
         self._since: dict[Place, float] = {}  # Trio time
-        self._added = Signal()
 
     def places(self) -> list[Place]:
         return list(self._since)
@@ -36,10 +32,6 @@ class Skipped:
     def first(self, queue_id: int, default: int) -> int:
         """The lowest skipped offset of this queue."""
         return min((offset for queue, offset in self._since if queue == queue_id), default=default)
-
-    def add(self, queue_id: int, offset: int) -> None:
-        self._since[queue_id, offset] = trio.current_time()
-        self._added.set()
 
     def remove(self, queue_id: int, offset: int) -> None:
         del self._since[queue_id, offset]
@@ -52,13 +44,11 @@ class Skipped:
         self._since = {place: since for place, since in self._since.items() if place[0] != queue_id or place[1] < end}
 
     async def run(self, retry: Callable[[int, int, float], Awaitable[None]]) -> None:
-        """Run until cancelled. `retry` gets a place and the seconds since it was skipped, and calls `remove` when it is done with it."""
-        while True:
-            while not self._since:
-                await self._added.wait()
+        """Run until none is left. `retry` gets a place and the seconds since it was loaded, and calls `remove` when it is done with it."""
+        while self._since:
             for place in self.places():
                 if place in self._since:
-                    with suppress(DiskFull, *UNUSABLE):
+                    with suppress(DiskFull):
                         try:
                             await retry(*place, trio.current_time() - self._since[place])
                         except Held as held:

@@ -17,13 +17,14 @@ from trmq.durable_file import read_file, replace_file
 from trmq.errors import StoreMismatch, Unreadable
 from trmq.host import Disk
 
+IF_UNREADABLE = "check the disk, and restore the file from a replica or a backup, or move it away to go on without its last changes"
 _MARKS = re.compile(rb'"(?:[^"\\]|\\.)*"|["{}\[\]]', re.DOTALL)
 
 
 def load_json_text(disk: Disk, path: str, whole: set[str] | None = None) -> bytes | None:
-    """The content of `path` if it is a complete JSON object, else that of its `.bak`. None if both are missing or empty. The text is not
-    parsed and may be in fastjson's dialect. Raises `StoreMismatch` if there is content but neither file is complete. `path` is added to
-    `whole` if it needs no `.bak`."""
+    """The content of `path` if it is a complete JSON object, else that of its `.bak`. None if both are missing. The text is not
+    parsed and may be in fastjson's dialect. Raises `StoreMismatch` if neither file is complete, or if the disk cannot read one that is
+    needed. `path` is added to `whole` if it needs no `.bak`."""
     damaged = False
     for name in (path, f"{path}.bak"):
         if not disk.exists(name):
@@ -33,7 +34,7 @@ def load_json_text(disk: Disk, path: str, whole: set[str] | None = None) -> byte
             if name == path and whole is not None:
                 whole.add(path)
             return content
-        damaged = damaged or content is None or bool(content.strip(b"\0 \t\r\n"))
+        damaged = True
     if damaged:
         raise StoreMismatch(
             f"{path} in the store is damaged and has no whole .bak: restore it from a replica or a backup, or move both away to go on "
@@ -62,11 +63,11 @@ def _is_whole_file(disk: Disk, path: str) -> bool:
 
 
 def _read(disk: Disk, path: str) -> bytes | None:
-    """The content, None if the disk cannot read it."""
+    """An unreadable file is not torn: it may have changes that its `.bak` lacks."""
     try:
         return read_file(disk, path)
-    except Unreadable:
-        return None
+    except Unreadable as error:
+        raise StoreMismatch(f"{error}: {IF_UNREADABLE}") from None
 
 
 async def persist(disk: Disk, path: str, data: bytes) -> None:

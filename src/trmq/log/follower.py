@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from trmq.errors import CorruptRecord, DiskFull, Unreadable
+from trmq.errors import CorruptRecord, DiskFull
 from trmq.host import Held
 from trmq.log.cold_reads import read_nowait
 from trmq.log.key_index import Indexed
@@ -27,21 +27,6 @@ from trmq.log.unit_gatherer import UnitGatherer, UnitRun
 CHECKS_MAX = 200
 WINDOW_SLACK = 64 * 1024
 """Dispatch reads this many extra bytes, so that its last record is usually complete."""
-
-
-class UnreadLog(Unreadable):
-    """The disk cannot read the next records to dispatch. `read` repeats the failed read."""
-
-    def __init__(self, sentence: str, read: Callable[[], object]) -> None:
-        super().__init__(sentence)
-        self.read = read
-
-
-def _read(segment: Segment, at: int, size: int) -> memoryview:
-    try:
-        return segment.file.read_at(at - segment.base, size)
-    except Unreadable as error:
-        raise UnreadLog(str(error), lambda: _read(segment, at, size)) from error
 
 
 class Follower:
@@ -117,7 +102,7 @@ class Follower:
         """Index the records of the next `bytes_max` bytes or a little more; True if there is more to do.
 
         Raises `CorruptRecord` if the network or the disk damaged a record, `CorruptIndex` if a queue contradicts the log, `DiskFull` if a
-        queue cannot be opened now, `UnreadLog`, or `Held` while checksums, a queue or the log wait for the disk. `confirm` stays then.
+        queue cannot be opened now, or `Held` while checksums, a queue or the log wait for the disk. `confirm` stays then.
         """
         store, log, limit = self.store, self.store.log, self._limit
         if store.index is not None and store.index.waiting and store.index.put_more():
@@ -169,7 +154,7 @@ class Follower:
 
     def _read_nowait(self, segment: Segment, at: int, size: int) -> memoryview:
         """Raises `Held` if the bytes are no longer in the page cache."""
-        return read_nowait(self.store.disk, partial(_read, segment, at, size))
+        return read_nowait(self.store.disk, partial(segment.file.read_at, at - segment.base, size))
 
     def write_checksums(self) -> int:
         """Write the waiting checksums. Returns the offset below which every record has one. That is less than `confirm` if the disk is full

@@ -240,10 +240,10 @@ class KeyIndex:
         found = (phy for phy in self.candidates(topic, key, begin_ms, end_ms) if isinstance(phy, int))
         return list(islice(found, min(max_count, QUERY_MAX)))
 
-    def candidates(self, topic: str, key: str, begin_ms: int, end_ms: int, *, strict: bool = False) -> Iterator[int | NotInMemory | None]:
+    def candidates(self, topic: str, key: str, begin_ms: int, end_ms: int) -> Iterator[int | NotInMemory | None]:
         """Yield the offsets of `query` once each and without a limit, so that the caller can replace hash collisions. None is a pause.
         Other tasks may put and delete between any two steps. A damaged chain ends the search in its file and is noted in `problems`. With
-        `Disk.memory_only` it also yields the ranges that the caller must load. With `strict`, a read error raises `Unreadable`."""
+        `Disk.memory_only` it also yields the ranges that the caller must load."""
         yield from self._catch_up()
         wanted = key_hash(topic, key)
         last = -1
@@ -257,8 +257,6 @@ class KeyIndex:
                         break  # expired meanwhile
             except (CorruptIndex, Unreadable) as error:
                 self._note(str(error))
-                if strict and isinstance(error, Unreadable):
-                    raise
 
     # --- load and the two ends
 

@@ -361,11 +361,11 @@ class StoreReader:
         """The time (ms since the epoch) and the physical offset up to which the key index is built."""
         return (0, 0) if self.index is None else (self.index.last_store_ms, self.index.end_phy)
 
-    def search(self, topic: str, key: str, max_count: int, begin_ms: int, end_ms: int, *, strict: bool = False) -> KeySearch:
+    def search(self, topic: str, key: str, max_count: int, begin_ms: int, end_ms: int) -> KeySearch:
         """Look for records of `topic` with `key` (a UNIQ_KEY, one of KEYS, or T#tags) stored in [begin_ms, end_ms], newest first, at most
-        min(max_count, 64). With `strict`, an unreadable index file raises `Unreadable` and ends the search."""
+        min(max_count, 64)."""
         wanted = min(max_count, QUERY_MAX)
-        candidates = iter(()) if self.index is None or wanted <= 0 else self.index.candidates(topic, key, begin_ms, end_ms, strict=strict)
+        candidates = iter(()) if self.index is None or wanted <= 0 else self.index.candidates(topic, key, begin_ms, end_ms)
         return KeySearch(self, candidates, topic, key, wanted)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import sys
@@ -14,19 +15,22 @@ from typing import cast
 import trio
 
 from trmq.errors import DiskFailed, Unreadable
-from trmq.host import File, NotInMemory
+from trmq.host import File, NotInMemory, reported
 
 from .file import OPEN_FLAGS, RealFile
 from .folders import Folders
 from .limits import files_max
 from .locks import FileLocks
-from .os_errors import raise_translated, translated_errors
+from .os_errors import REFUSED, raise_translated, translated_errors
 from .threads import SYNCS_MAX, DiskThreads
 from .writes import WriteScheduler
 
 SYNC_ALL_MIN = 64
 """With this many files and folders, or more, the whole file system is synced."""
 LARGE_BYTES = 16 << 20
+
+NOT_THERE = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG, errno.EINVAL})
+"""After another error the file may exist, and must not be taken for a missing one."""
 
 
 class RealDisk:
@@ -35,6 +39,7 @@ class RealDisk:
     def __init__(self, root: str | os.PathLike[str]) -> None:
         self.root = os.path.abspath(root)
         self.memory_only = False
+        self.on_unreadable: Callable[[str, Unreadable], None] | None = None
         self._threads = DiskThreads(self.root)
         self._writes = WriteScheduler(self.root, self._threads)
         self._folders = Folders(self.root)
@@ -86,12 +91,22 @@ class RealDisk:
         try:
             return os.pread(fd, size, 0)
         except OSError as error:
-            raise Unreadable(f"the disk cannot read the beginning of {path}: {error.strerror}") from error
+            raise reported(self, path, Unreadable(f"the disk cannot read the beginning of {path}: {error.strerror}")) from error
         finally:
             os.close(fd)
 
     def exists(self, path: str) -> bool:
-        return os.path.exists(self._full(path))
+        try:
+            os.stat(self._full(path))
+        except OSError as error:
+            if error.errno in NOT_THERE:
+                return False
+            if error.errno in REFUSED:
+                raise_translated(error, f"look for {self._full(path)}", self.root)
+            raise reported(self, path, Unreadable(f"the disk cannot read the entry of {path}: {error.strerror}")) from error
+        except ValueError:  # no file can have this name
+            return False
+        return True
 
     def size_of(self, path: str) -> int:
         return os.stat(self._full(path)).st_size

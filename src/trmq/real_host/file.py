@@ -14,7 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from trmq.errors import DiskFailed, Unreadable
-from trmq.host import Buffer, Disk, NotInMemory
+from trmq.host import Buffer, Disk, NotInMemory, reported
 
 from .os_errors import raise_translated, translated_errors
 from .threads import DiskThreads
@@ -79,7 +79,8 @@ class RealFile:
             raise self._unreadable(offset, size, error) from error
 
     def _unreadable(self, offset: int, size: int, error: OSError) -> Unreadable:
-        return Unreadable(f"the disk cannot read {size} bytes at {offset} of {self.path}: {error.strerror}")
+        sentence = f"the disk cannot read {size} bytes at {offset} of {self.path}: {error.strerror}"
+        return reported(self._disk, self.path, Unreadable(sentence))
 
     def next_data(self, offset: int) -> int:
         """The next offset that may hold data. A file system that does not track holes returns `offset`."""

@@ -12,7 +12,7 @@ import trio
 
 from trmq.errors import CorruptRecord, DiskFull, Unreadable
 from trmq.host import Held
-from trmq.log.follower import Follower, UnreadLog
+from trmq.log.follower import Follower
 from trmq.log.index_files import CorruptIndex
 from trmq.signals import Signal
 
@@ -42,19 +42,17 @@ class Dispatcher:
         try:
             if read_size >= FLOOD_BYTES or self._follower.waiting > FLOOD_BYTES or self._follower.dispatch(FLOOD_BYTES):
                 self.work.set()
-        except (DiskFull, Held, UnreadLog):
+        except (DiskFull, Held):
             self.work.set()  # the task waits until the disk has space again, or responds
         except (CorruptRecord, CorruptIndex) as error:
             raise self._repair(error) from error
 
     async def run(self) -> None:
-        """Never returns. Raises `TruncationNeeded`, `UnreadLog`."""
+        """Never returns. Raises `TruncationNeeded`."""
         while True:
             await self.work.wait()
             try:
                 await self._catch_up()
-            except UnreadLog:
-                raise
             except (CorruptRecord, CorruptIndex) as error:
                 raise self._repair(error) from error
             except DiskFull:  # the records are in the log; only their indexes wait

@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping
 import attrs
 
 from trmq.config import BrokerConfig
-from trmq.errors import TooManyFiles, Unreadable
+from trmq.errors import TooManyFiles
 from trmq.host import Address, Buffer, NotInMemory
 from trmq.log.commit_log import CommitLog
 
@@ -114,8 +114,6 @@ class MasterSession:
         except NotInMemory:
             self.end.next_offset = offset
             raise
-        except Unreadable as error:
-            raise PeerRefused(f"it needs records that this master's disk cannot read: {error}; promote a slave that has them") from error
         except TooManyFiles as error:
             raise PeerRefused(f"it needs a segment that is closed, and this master {error}") from error
         if view is None:

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 
 import attrs
 import trio
@@ -21,8 +20,7 @@ from trmq.config import BrokerConfig
 from trmq.errors import DiskFailed, DiskFull, RemoteProtocolError, ReplicaError, Unreadable
 from trmq.host import Held, Host
 from trmq.log import StoreService
-from trmq.log.cold_reads import loaded
-from trmq.log.follower import Follower, UnreadLog
+from trmq.log.follower import Follower
 from trmq.log.retention import copying_stops
 from trmq.nursery import first_cause
 from trmq.signals import Signal
@@ -31,7 +29,7 @@ from trmq.tls import without_tls
 from .dispatcher import Dispatcher
 from .rate import Rate
 from .repeat_filter import RepeatFilter
-from .slave_session import PAUSE_MIN_S, Backoff, CannotFollow, MasterAddress, SlaveSession, TruncationNeeded
+from .slave_session import Backoff, CannotFollow, MasterAddress, SlaveSession, TruncationNeeded
 
 logger = logging.getLogger("trmq.replica")
 
@@ -40,7 +38,6 @@ NO_TLS = (
     "replication with haTrustedAddresses={}"
 )
 CONNECT_S = 3.0
-READ_AGAIN_MAX_S = 30.0
 READ_BYTES = 1 << 20
 
 
@@ -133,28 +130,12 @@ class Slave:
     async def run(self) -> None:
         """Follow until cancelled. Raises `TruncationNeeded`, `DiskFailed`."""
         with self._service.flushed.watching(self._flushed):
-            while True:
-                try:
-                    async with trio.open_nursery() as nursery:
-                        nursery.start_soon(self._dispatcher.run)
-                        await self._follow_for_ever()
-                except BaseExceptionGroup as group:
-                    error = first_cause(group.split(UnreadLog)[1] or group)
-                    if not isinstance(error, UnreadLog):
-                        raise error from None
-                    await self._until_readable(error)
-                    self._dispatcher.work.set()
-
-    async def _until_readable(self, error: UnreadLog) -> None:
-        """Wait for the disk. The slave has reported these bytes, so it truncates nothing. It stops copying until it can read."""
-        self._set_problem(f"{error}; if that lasts, stop this slave and run `trmq store resync` on its store while its master runs")
-        pause = PAUSE_MIN_S
-        while True:
-            await trio.sleep(pause)
-            with suppress(Unreadable, DiskFull):
-                await loaded(self._host.disk, error.read)
-                return
-            pause = min(pause * 2, READ_AGAIN_MAX_S)
+            try:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._dispatcher.run)
+                    await self._follow_for_ever()
+            except BaseExceptionGroup as group:
+                raise first_cause(group) from None
 
     async def _follow_for_ever(self) -> None:
         while True:

@@ -63,6 +63,7 @@ class SimDevice:
         self.handles_open = 0
         self.mounts: set[str] = set()
         self.memory_only = False
+        self.on_unreadable: Callable[[str, Unreadable], None] | None = None
         self.latency: float | Callable[[str, str], float] = 0.0
         self.hold: Callable[[], float] | None = None
         self.fuse: int | None = None
@@ -172,8 +173,14 @@ class SimDevice:
                 self.struck["disk-full" if fault.code in FULL else "io-error"] += 1
                 if defer_error:
                     return fault.code
-                raise error_of(fault.code, f"{op} {path}")
+                error = error_of(fault.code, f"{op} {path}")
+                raise self._reported(path, error) if isinstance(error, Unreadable) else error
         return 0
+
+    def _reported(self, path: str, error: Unreadable) -> Unreadable:
+        if self.on_unreadable is not None:
+            self.on_unreadable(path, error)
+        return error
 
     async def _wait(self, op: str, path: str) -> None:
         """Wait for the latency of an operation. Like a system call, this cannot be cancelled. A crash ends it with `Dead`."""

@@ -18,8 +18,8 @@ import trio
 from trmq.broker.attributes import is_compacted
 from trmq.broker.deletion import DeletedTopics
 from trmq.broker.detours import Draft
-from trmq.broker.patience import Patience
 from trmq.broker.queue_cursor import unit_at
+from trmq.broker.reading_rule import must_read
 from trmq.broker.topics import TopicTable
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, OffsetOutOfRange
 from trmq.log import Pull, Put, StoreService
@@ -62,7 +62,7 @@ class Compaction:
         self.used = False
         """Whether the log may have a snapshot. If not, all topics are read in the ordinary way."""
         self._store, self._topics, self._put, self._commit, self._unsure = store, topics, put, commit, unsure
-        self._dispatched, self._patience = Signal(), Patience(store.disk)
+        self._dispatched = Signal()
         self._nursery: trio.Nursery | None = None
         self._writing: trio.CancelScope | None = None
         self._wanted = 0
@@ -74,10 +74,10 @@ class Compaction:
         self._dispatched.set()
 
     async def read_seals(self) -> bool:
-        """Bring `snapshots` up to date. A new master does so before it accepts messages. Returns False if a seal cannot be read."""
+        """Bring `snapshots` up to date. A new master does so before it accepts messages. Returns False if a seal is damaged."""
         try:
-            self.used |= await self._patience.read(partial(self._store.find_queue, COMPACTED_TOPIC, SEALS)) is not None
-            while self.used and await self._patience.read(self._read_some_seals):
+            self.used |= await must_read(self._store.disk, partial(self._store.find_queue, COMPACTED_TOPIC, SEALS)) is not None
+            while self.used and await must_read(self._store.disk, self._read_some_seals):
                 await trio.lowlevel.checkpoint()
         except FAILURES as error:
             self.used = True

@@ -20,15 +20,14 @@ import trio
 
 from trmq.broker import delay, offsets
 from trmq.broker.offset_keys import of_any
-from trmq.broker.queue_cursor import unit_at
+from trmq.broker.queue_cursor import QueueUnit, unit_at
+from trmq.broker.reading_rule import member_record, must_read
 from trmq.broker.state import BrokerState
 from trmq.broker.turns import finished
 from trmq.durable_file import read_file, remove_file, replace_file
-from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, Unreadable
+from trmq.errors import DiskFull, RemoteProtocolError
 from trmq.host import Disk
-from trmq.log.cold_reads import loaded
-from trmq.log.index_files import UNUSABLE
-from trmq.record import decode_record
+from trmq.log.flush_schedule import SPACE_RETRY_S
 from trmq.signals import Signal
 
 from .changes import Change, Deletion, Tables, decode_changes, log_topic
@@ -81,25 +80,28 @@ class ChangeReader:
     # --- applying
 
     async def apply(self, end: int, forget: Forget) -> None:
-        """Apply the dispatched records below `end`. It stops at a record that the disk cannot read."""
+        """Apply the dispatched records below `end`. Raises `CorruptRecord` or one of `UNUSABLE`: the broker then stops."""
         store, size = self._broker.store, 0
-        try:
-            queue = await loaded(store.disk, partial(store.queue, self.topic, 0))
-            if queue is None:
-                return
-            offset = await loaded(store.disk, partial(queue.find, self.position))
-            while offset < queue.max_offset:
-                unit = await loaded(store.disk, partial(unit_at, queue, max(offset, queue.min_offset)))
-                if unit.phy >= end:
-                    return
-                await self._apply_all(_changes(await loaded(store.disk, partial(store.stored, unit.phy, unit.size)), unit.phy), forget)
-                self.applied_end, offset, size = unit.phy + unit.size, unit.offset + 1, size + unit.size
-                self.move_to(self.applied_end)
-                if size > BYTES_A_STEP:
-                    size = 0
-                    await trio.lowlevel.checkpoint()
-        except (DiskFull, *UNUSABLE) as error:
-            logger.error("the changes of topics, groups and offsets from log offset %d on cannot be applied: %s", self.position, error)
+        if (queue := await must_read(store.disk, partial(store.queue, self.topic, 0))) is None:
+            return
+
+        def next_unit() -> QueueUnit | None:
+            at = max(offset, queue.min_offset)
+            return unit_at(queue, at) if at < queue.max_offset else None
+
+        offset = await must_read(store.disk, partial(queue.find, self.position))
+        while (unit := await must_read(store.disk, next_unit)) is not None and unit.phy < end:
+            changes = _changes(await must_read(store.disk, partial(member_record, store, unit)), unit.phy)
+            try:
+                await self._apply_all(changes, forget)
+            except DiskFull:  # a deletion needs room or a descriptor, and no event reports these
+                await trio.sleep(SPACE_RETRY_S)
+                continue
+            self.applied_end, offset, size = unit.phy + unit.size, unit.offset + 1, size + unit.size
+            self.move_to(self.applied_end)
+            if size > BYTES_A_STEP:
+                size = 0
+                await trio.lowlevel.checkpoint()
 
     async def _apply_all(self, changes: list[Change], forget: Forget) -> None:
         deleted = {change.name: change.end for change in changes if isinstance(change, Deletion)}
@@ -150,13 +152,13 @@ def _load(disk: Disk) -> int | None:
     try:
         text = read_file(disk, PATH)
         return None if text is None else max(0, int(text))
-    except (ValueError, Unreadable):
+    except ValueError:
         return 0
 
 
-def _changes(record: memoryview | None, phy: int) -> list[Change]:
+def _changes(body: bytes | None, phy: int) -> list[Change]:
     try:
-        return [] if record is None else decode_changes(decode_record(record).body)
-    except (CorruptRecord, msgspec.DecodeError) as error:
-        logger.error("the changes of topics, groups or offsets at log offset %d are damaged, and are left out: %s", phy, error)
+        return [] if body is None else decode_changes(body)
+    except msgspec.DecodeError as error:
+        logger.error("the changes of topics, groups or offsets at log offset %d have an unknown form, and are left out: %s", phy, error)
         return []

@@ -22,14 +22,13 @@ from trmq.broker.commits import Commits
 from trmq.broker.locks import QueueLocks
 from trmq.broker.master_work import beyond_the_disk_limit
 from trmq.broker.queue_cursor import unit_at
+from trmq.broker.reading_rule import member_record, must_read
 from trmq.config import BrokerConfig
-from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, RemoteProtocolError
+from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError
 from trmq.host import Held
 from trmq.log import StoreService
-from trmq.log.cold_reads import loaded
 from trmq.log.index_files import UNUSABLE
 from trmq.message import MessageQueue
-from trmq.record import decode_record
 from trmq.replica.commit import DEPOSED, CommitRule
 from trmq.signals import Signal
 from trmq.watermark import Watermark
@@ -78,19 +77,15 @@ class LockJournal:
         self._locks, self._clock_ms = locks, clock_ms
         self._topic, self._timeout_s = log_topic(config), config.slave_timeout / 1000
         self._record_chars = min(RECORD_CHARS, self._store.log.segment_size // 8)
-        self._last_ms = self._grants_from_ms = clock_ms()
-        """The last record is at least this old. Locks that could not be read have expired at `_grants_from_ms`."""
+        self._last_ms = clock_ms()
+        """The last record is at least this old."""
         self._in_use = Signal()
         self.committed = Watermark()
         """A queue offset. The store dispatches a record when it is committed."""
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Take over the locks of earlier masters. Then note each time that all locks have expired, so that no master revives them."""
-        try:
-            await self._take_over()
-        except (CorruptRecord, msgspec.DecodeError, *UNUSABLE) as error:
-            self._grants_from_ms += self._locks.lease_ms
-            logger.error("the queue locks in the log cannot be read, so none is granted until all have expired: %s", error)
+        await self._take_over()
         task_status.started()
         while True:
             await self._in_use.wait()
@@ -114,14 +109,17 @@ class LockJournal:
     async def _recent(self) -> list[tuple[LockRecord, int]]:
         """The records that may be younger than a lease, newest first, each with its least age in ms."""
         store, found, age_ms = self._store, list[tuple[LockRecord, int]](), 0
-        queue = await loaded(store.disk, partial(store.queue, self._topic, QUEUE_ID))
+        queue = await must_read(store.disk, partial(store.queue, self._topic, QUEUE_ID))
         if queue is None:
             return found
-        offset = queue.max_offset
-        while (offset := offset - 1) >= queue.min_offset and age_ms <= self._locks.lease_ms:
-            unit = await loaded(store.disk, partial(unit_at, queue, offset))
-            stored = await loaded(store.disk, partial(store.stored, unit.phy, unit.size))
-            record = _DECODER.decode(decode_record(stored or b"").body)
+
+        def read(offset: int) -> bytes | None:
+            return member_record(store, unit_at(queue, offset)) if offset >= queue.min_offset else None
+
+        for offset in reversed(range(queue.max_offset)):
+            if age_ms > self._locks.lease_ms or (body := await must_read(store.disk, partial(read, offset))) is None:
+                break
+            record = _DECODER.decode(body)
             found.append((record, age_ms))
             age_ms += record.after_ms
             await trio.lowlevel.checkpoint()
@@ -131,8 +129,6 @@ class LockJournal:
 
     async def granted(self, group: str, client: str, queues: list[MessageQueue]) -> None:
         """Return when every later master will know that `client` has these locks. Raises `RemoteProtocolError`."""
-        if self._clock_ms() < self._grants_from_ms:
-            raise _refusal("this master could not read the locks of the one before it")
         with trio.move_on_after(self._timeout_s):
             await self.committed.reach(await self._write_all(group, client, queues, released=False))
             return

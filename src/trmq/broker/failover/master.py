@@ -15,7 +15,6 @@ from trmq.broker.master_work import beyond_the_disk_limit
 from trmq.broker.state import BrokerState
 from trmq.errors import DiskFull
 from trmq.host import Held
-from trmq.log.index_files import UNUSABLE
 from trmq.replica.commit import CommitRule
 from trmq.replica.epoch_transfer import EpochMasterEnd
 from trmq.replica.sync_state_set import SyncStateSet
@@ -116,8 +115,6 @@ class ElectedMaster(MasterRole):
                 broker.store_service.request_flush(broker.store.max_phy)
             except DiskFull as error:
                 await give_up(self._failover, self._rule, error)
-            except UNUSABLE as error:  # its tables may lack changes, so no slave may copy them; as a slave, it repairs the queue
-                await give_up(self._failover, self._rule, error, pause_s=0)
         await self._until_stalled()
         logger.error("a flush takes more than %g s, so this master lets the group elect again: check its disk", STALLED_S)
         self._failover.resign(self._rule)
@@ -159,7 +156,7 @@ class ElectedMaster(MasterRole):
         await super().finish()
 
 
-async def give_up(failover: Failover, rule: CommitRule, error: Exception, pause_s: float = FULL_DISK_S) -> None:
+async def give_up(failover: Failover, rule: CommitRule, error: Exception) -> None:
     logger.error("this broker was elected, but cannot begin its epoch, so it lets the group elect again: %s", error)
-    await trio.sleep(pause_s)
+    await trio.sleep(FULL_DISK_S)
     failover.resign(rule)

@@ -24,8 +24,7 @@ import msgspec
 import trio
 
 from trmq.broker.deletion import GROUP, DeletedTopics
-from trmq.broker.patience import PATIENCE_S
-from trmq.errors import CorruptRecord, Unreadable
+from trmq.errors import CorruptRecord
 from trmq.host import Held, NotInMemory
 from trmq.log import Put, Store
 from trmq.log.cold_reads import read_in_steps, read_nowait
@@ -38,7 +37,7 @@ POSITION_QUEUE = 98
 """Of Apache's revive topic. Neither Apache's broker nor a client uses it."""
 CACHED_MAX = 50_000
 RETRY_S = 3.0
-"""The pause before a damaged lite topic is read again. The error may be temporary."""
+"""The pause before a damaged lite topic is read again. The damaged record may have expired."""
 Key: TypeAlias = tuple[str, str]
 """Topic and key."""
 
@@ -54,10 +53,9 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
 
 
 class Damage(msgspec.Struct, frozen=True, gc=False):
-    """A search has failed, first at `since` and last at `at` (Trio times)."""
+    """A search has met a damaged record at the Trio time `at`."""
 
     text: str
-    since: float
     at: float
 
 
@@ -73,12 +71,10 @@ class Unsettled(msgspec.Struct, frozen=True, gc=False):
 class _Search:
     """One search in the key index. `found` is `Damage` if a message is damaged: an older one in its place would repeat an offset.
 
-    A damaged position is passed over, because the one before it only repeats messages.
-    So is one that stays unreadable for `PATIENCE_S`."""
+    A damaged position is passed over, because the one before it only repeats messages."""
 
-    def __init__(self, store: Store, key: Key, former: Entry | Damage | None) -> None:
+    def __init__(self, store: Store, key: Key) -> None:
         self.found: Entry | Damage | None = None
-        self._since = former.since if isinstance(former, Damage) else trio.current_time()
         self._store, self._key, self._is_position = store, key, not key[1].startswith("L#")
 
     def steps(self) -> Generator[Wait | None, None, None]:
@@ -87,12 +83,12 @@ class _Search:
             yield from self._steps()
         except CorruptRecord as error:
             text = f"a record of a lite topic cannot be read ({error}): run `trmq store check`"
-            self.found = Damage(text, self._since, trio.current_time())
+            self.found = Damage(text, trio.current_time())
 
     def _steps(self) -> Generator[Wait | None, None, None]:
         store, disk = self._store, self._store.disk
         assert store.index is not None
-        candidates = store.index.candidates(*self._key, 0, 1 << 62, strict=True)
+        candidates = store.index.candidates(*self._key, 0, 1 << 62)
         collisions = 0
         while True:
             phy = yield from read_in_steps(disk, partial(next, candidates, -1))
@@ -106,7 +102,7 @@ class _Search:
                 try:
                     self.found = yield from read_in_steps(disk, partial(self._read, phy))
                 except CorruptRecord as error:
-                    if not self._is_position or (isinstance(error, Unreadable) and trio.current_time() < self._since + PATIENCE_S):
+                    if not self._is_position:
                         raise CorruptRecord(f"at log offset {phy}, {error}") from error
                 if self.found is not None:
                     return
@@ -188,7 +184,7 @@ class LiteIndex:
         if key in self._cache and not (isinstance(known, Damage) and trio.current_time() >= known.at + RETRY_S):
             self._cache.move_to_end(key)
         else:
-            search = _Search(self._store, key, known)
+            search = _Search(self._store, key)
             for _ in search.steps():
                 raise Held(partial(self._search_long, key))
             self._remember(key, search.found)
@@ -198,7 +194,7 @@ class LiteIndex:
 
     async def _search_long(self, key: Key) -> None:
         """If several tasks search for one key, the first one's result counts."""
-        search = _Search(self._store, key, self._cache.get(key))
+        search = _Search(self._store, key)
         self._searches.setdefault(key, search)
         try:
             for wait in search.steps():

@@ -15,7 +15,6 @@ from __future__ import annotations
 import logging
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from functools import partial
 from itertools import groupby
 from operator import itemgetter
@@ -25,7 +24,7 @@ import trio
 
 from trmq.broker.deletion import GROUP, DeletedTopics
 from trmq.broker.offsets import OffsetTable
-from trmq.broker.patience import Patience
+from trmq.broker.reading_rule import must_read
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, Unreadable
 from trmq.host import Held
 from trmq.log import Store
@@ -118,12 +117,10 @@ class Journal:
 
     async def open(self) -> None:
         """Wait until all records of earlier masters can be read."""
-        with suppress(*UNUSABLE):
-            queue = await Patience(self._store.disk).read(partial(self._store.find_queue, self.topic, QUEUE_ID))
-            if queue is not None:
-                self.end = queue.next_offset
-                self.visible.advance(queue.index.max_offset)
-                await self.visible.reach(self.end)
+        if (queue := await must_read(self._store.disk, partial(self._store.find_queue, self.topic, QUEUE_ID))) is not None:
+            self.end = queue.next_offset
+            self.visible.advance(queue.index.max_offset)
+            await self.visible.reach(self.end)
 
     def append(self, spans: list[Span]) -> int:
         """Append one record, and return its end in the log. Raises `Held` or one of `UNWRITABLE`."""
@@ -148,7 +145,6 @@ class Replay:
     def __init__(self, store: Store, offsets: OffsetTable, deleted: DeletedTopics, now_ms: Callable[[], int]) -> None:
         self._store, self._offsets, self._deleted = store, offsets, deleted
         self._now, self._now_ms = trio.current_time(), now_ms()
-        self._patience = Patience(store.disk)
         self._found: dict[Place, Progress] = {}
         self._first_phy: dict[tuple[str, int], int] = {}
 
@@ -156,14 +152,16 @@ class Replay:
         store, offset = self._store, self._offsets.query(READER, topic, QUEUE_ID) or 0
         while offset < end:
             try:
-                pull = await self._patience.read(partial(store.pull, topic, QUEUE_ID, offset, READ_RECORDS, READ_BYTES))
+                pull = await must_read(store.disk, partial(store.pull, topic, QUEUE_ID, offset, READ_RECORDS, READ_BYTES))
                 for record in decode_records(b"".join(pull.slices)):
                     for one in _decode(record.body):
                         if record.phy_offset > await self._begins_at(one.place):
                             self._apply(one, record.phy_offset, record.store_ms)
                 offset = max(offset + 1, pull.next_offset)
-            except (CorruptRecord, msgspec.DecodeError, *UNUSABLE) as error:
-                logger.error("popped messages may be delivered again, because queue %d of %s cannot be read: %s", QUEUE_ID, topic, error)
+            except UNUSABLE:
+                raise
+            except (CorruptRecord, msgspec.DecodeError) as error:
+                logger.error("popped messages may be delivered again, because queue %d of %s is damaged: %s", QUEUE_ID, topic, error)
                 return {}  # the unread records may undo those before them
             await trio.lowlevel.checkpoint()
         for progress in self._found.values():
@@ -176,10 +174,9 @@ class Replay:
         key = place.topic, place.queue_id
         if key not in self._first_phy:
             self._first_phy[key] = 1 << 63
-            with suppress(*UNUSABLE):
-                queue = await self._patience.read(partial(self._store.queue, *key))
-                if queue is not None and (first := await self._patience.read(partial(queue.unit, queue.min_offset))):
-                    self._first_phy[key] = first[0]
+            queue = await must_read(self._store.disk, partial(self._store.queue, *key))
+            if queue is not None and (first := await must_read(self._store.disk, partial(queue.unit, queue.min_offset))):
+                self._first_phy[key] = first[0]
         return self._first_phy[key]
 
     def _apply(self, one: Span, phy: int, store_ms: int) -> None:

@@ -30,7 +30,7 @@ from trmq.message import RETRY_PREFIX, TAGS, StoredMessage
 from trmq.record import decode_record
 from trmq.wire.pop import MESSAGES_MAX, RETRY_V1, real_topic
 
-from .journal import PAUSE_S, READER, UNUSABLE_PAUSE_S, record_at
+from .journal import PAUSE_S, READER, record_at
 from .progress import Place
 from .service import APACHE_QUEUES_MAX, Pops
 
@@ -78,7 +78,7 @@ class Revival:
         self._pops, self._store = pops, pops.store
 
     async def run(self) -> None:
-        """Never returns. Each queue has a task, so that a record which the disk cannot read holds up only that queue."""
+        """Never returns."""
         left = {queue_id for _, queue_id in self._store.indexes.of_topic(self._pops.topic) if queue_id < APACHE_QUEUES_MAX}
         async with trio.open_nursery() as nursery:
             for queue_id in sorted(left.union(range(QUEUES))):
@@ -89,7 +89,7 @@ class Revival:
         done = pops.offsets.query(READER, pops.topic, queue_id)
         start = 0 if done is None else done + 1
         while True:
-            index = await _patiently(partial(loaded, self._store.disk, partial(self._store.queue, pops.topic, queue_id)))
+            index = await _with_room(partial(loaded, self._store.disk, partial(self._store.queue, pops.topic, queue_id)))
             if index is None or (start := max(start, index.min_offset)) >= index.max_offset:
                 await pops.revive_arrival.wait()
                 continue
@@ -98,9 +98,9 @@ class Revival:
             points = await self._unacked(queue_id, start, end, min(index.max_offset, end + WINDOW))
             for point, offsets in points:
                 for offset in offsets:
-                    await _patiently(partial(self._copy, point, offset))
+                    await _with_room(partial(self._copy, point, offset))
                     await trio.lowlevel.checkpoint()
-            await _patiently(partial(pops.settle, []))
+            await _with_room(partial(pops.settle, []))
             pops.offsets.commit(READER, pops.topic, queue_id, end - 1)
             for place in dict.fromkeys(Place(point.group, point.topic, 0) for point, _ in points):
                 pops.wake(place)
@@ -112,7 +112,7 @@ class Revival:
         for at in range(start, acks_end):
             if not at % RECORDS_A_STEP:
                 await trio.lowlevel.checkpoint()
-            if (record := await _patiently(partial(self._read, self._pops.topic, queue_id, at))) is None:
+            if (record := await _with_room(partial(self._read, self._pops.topic, queue_id, at))) is None:
                 continue
             try:
                 note = _decode(record.body)
@@ -129,10 +129,16 @@ class Revival:
         return [one for one in points.values() if one[1]]
 
     async def _read(self, topic: str, queue_id: int, offset: int) -> StoredMessage | None:
-        """None if the record has expired or is damaged."""
-        record = await loaded(self._store.disk, partial(record_at, self._store, topic, queue_id, offset))
+        """None if the record is gone or damaged."""
+
+        def read() -> bytes | None:
+            index = self._store.queue(topic, queue_id)  # the topic may have been deleted, or the log may have lost its end
+            return None if index is None or not 0 <= offset < index.max_offset else record_at(self._store, topic, queue_id, offset)
+
         try:
-            return None if record is None else decode_record(record)
+            return None if (record := await loaded(self._store.disk, read)) is None else decode_record(record)
+        except UNUSABLE:
+            raise
         except CorruptRecord as error:
             logger.error("a popped message may not come again: record %d in queue %d of %s: %s", offset, queue_id, topic, error)
             return None
@@ -141,9 +147,6 @@ class Revival:
         pops, group, topic = self._pops, point.group, point.topic
         if pops.groups.get(group) is None and not pops.offsets.queues_of(group, topic):
             return  # the group was deleted
-        index = await loaded(self._store.disk, partial(self._store.queue, topic, point.queue_id))
-        if index is None or not 0 <= offset < index.max_offset:
-            return  # the topic was deleted, or the log has lost its end
         if (message := await self._read(topic, point.queue_id, offset)) is None:
             return
         retries = Place(group, topic if topic.startswith(RETRY_PREFIX) else real_topic(topic, group, RETRY_V1), 0)
@@ -159,8 +162,8 @@ class Revival:
         await pops.commits.commit()
 
 
-async def _patiently(attempt: Callable[[], Awaitable[T]]) -> T:
-    """Repeat `attempt` until the disk allows it."""
+async def _with_room(attempt: Callable[[], Awaitable[T]]) -> T:
+    """Repeat `attempt` until the disk has room."""
     while True:
         try:
             return await attempt()
@@ -168,6 +171,3 @@ async def _patiently(attempt: Callable[[], Awaitable[T]]) -> T:
             await held.over()
         except DiskFull:
             await trio.sleep(PAUSE_S)
-        except (CorruptRecord, *UNUSABLE) as error:
-            logger.error("messages that were popped from Apache's broker wait: %s", error)
-            await trio.sleep(UNUSABLE_PAUSE_S)

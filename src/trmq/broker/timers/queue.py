@@ -9,7 +9,6 @@ from functools import partial
 import msgspec
 import trio
 
-from trmq.broker.patience import Patience
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.log import Store
 from trmq.log.cold_reads import loaded
@@ -85,22 +84,19 @@ class TimerQueue:
         return await loaded(self._store.disk, partial(self.message, offset))
 
     async def store_ms(self, offset: int) -> int | None:
-        with suppress(Unreadable):
-            if (message := await self.read(offset)) is not None:
-                return message.store_ms
-        return None
+        return None if (message := await self.read(offset)) is None else message.store_ms
 
-    def last_progress(self, passed_over: tuple[type[Exception], ...] = (Unreadable,)) -> tuple[Progress, Done | None]:
+    def last_progress(self) -> tuple[Progress, Done | None]:
         """trmq's last progress, and Apache's if that is newer. An older record is true too, so it stands in for a damaged one."""
         progress, written_ms, phy = Progress(), 0, 0
         for offset in self.span(PROGRESS_QUEUE)[::-1][:DAMAGED_PROGRESS_MAX]:
-            with suppress(*passed_over, msgspec.DecodeError):
+            with suppress(msgspec.DecodeError):
                 if (message := self.message(offset, PROGRESS_QUEUE)) is not None:
                     progress, written_ms, phy = _decode_progress(message.body), message.store_ms, message.phy_offset
                     break
         index = self._store.queue(TIMER_TOPIC, QUEUE)
         progress.end_at(0 if index is None else index.find(phy))  # a queue that is built from a log without timers begins at 0 again
-        apache = read_apache_progress(self._store.disk, passed_over)
+        apache = read_apache_progress(self._store.disk)
         if apache is None or apache.read_ms <= written_ms:
             return progress, None
         end = min(apache.queue_offset, self.span().stop)
@@ -108,11 +104,7 @@ class TimerQueue:
 
     async def load(self, eras: Eras) -> tuple[Pending, bool]:
         """All pending timers, and whether Apache's progress was used."""
-        try:
-            progress, apache = await Patience(self._store.disk).read(partial(self.last_progress, passed_over=()))
-        except Unreadable as error:
-            logger.error("timer messages may be delivered again, because their progress cannot be read: %s", error)
-            progress, apache = await loaded(self._store.disk, self.last_progress)
+        progress, apache = await loaded(self._store.disk, self.last_progress)
         if apache is not None:
             progress.add(apache)
         eras.inherit(progress.eras)
@@ -130,25 +122,21 @@ class TimerQueue:
             units = await loaded(self._store.disk, partial(self.units, start, pending.next_end(end)))
             codes = [code for _, _, code in units]
             if codes and (min(codes) < CODE_MIN or max(codes) > CODE_MAX):
-                codes = [await self._code(pending, at, code) for at, code in enumerate(codes[:RECORDS_A_STEP], start)]
+                codes = [await self._code(at, code) for at, code in enumerate(codes[:RECORDS_A_STEP], start)]
             elif not codes and start in self.span():
                 raise Unreadable(f"the queue of {TIMER_TOPIC} lacks unit {start}: run `trmq store check`")
             pending.take(codes)
             await trio.lowlevel.checkpoint()
 
-    async def _code(self, pending: Pending, offset: int, code: int) -> int:
+    async def _code(self, offset: int, code: int) -> int:
         if CODE_MIN <= code <= CODE_MAX:
             return code
-        try:
-            message = await self.read(offset)
-        except Unreadable as error:
-            owe(pending, offset, error)
-            return 0
+        message = await self.read(offset)
         return 0 if message is None else timer_code(message.properties, message.store_ms) or 0
 
 
 def owe(pending: Pending, offset: int, error: Exception) -> None:
-    """Pass over a record until it can be read and delivered. Raises `error` if there are too many: then all timers wait."""
+    """Pass over a record until its queue can be opened. Raises `error` if there are too many: then all timers wait."""
     owed = pending.progress.owed
     if len(owed) >= OWED_MAX:
         raise error

@@ -35,7 +35,7 @@ TICK_S = 0.02
 """The worker sleeps at least this long, so that timers with close times share one commit."""
 SLEEP_MAX_S = 60.0
 """No event reports that the wall clock was corrected."""
-FULL_DISK_PAUSE_S, HELD_UP_PAUSE_S = 2.0, 60.0
+FULL_DISK_PAUSE_S = 2.0
 COPY_S = 2.0
 """How long one round of retention waits for the copies of a file's timers. The copying goes on afterwards."""
 GIVE_UP_S = 60.0
@@ -118,20 +118,16 @@ class TimerService(Stoppable):
     # --- out of it
 
     async def run(self) -> None:
-        """Deliver until `stop`. It may run again after a role change. Raises `DiskFailed`."""
+        """Deliver until `stop`. It may run again after a role change. Raises `DiskFailed`, or one of `UNUSABLE`."""
         self._eras, self._roll_below = self._new_eras(), 0
         with self.running():
             while True:
                 try:
-                    await self._work()
-                except DiskFull:
-                    pause_s = FULL_DISK_PAUSE_S  # no event reports free space
-                except UNUSABLE as error:
-                    logger.error("timer messages wait: %s", error)
-                    pause_s = HELD_UP_PAUSE_S
+                    with suppress(DiskFull):
+                        await self._work()
                 finally:
                     self.pending = None
-                await trio.sleep(pause_s)
+                await trio.sleep(FULL_DISK_PAUSE_S)  # no event reports free space
 
     async def _work(self) -> None:
         await self._dispatched(PROGRESS_QUEUE)

@@ -14,11 +14,10 @@ from __future__ import annotations
 
 import struct
 from collections.abc import AsyncIterator, Iterable
-from contextlib import closing, suppress
+from contextlib import closing
 from typing import NamedTuple, TypeAlias
 
 from trmq.durable_file import replace_file
-from trmq.errors import Unreadable
 from trmq.host import Disk
 from trmq.record import MAGIC_BLANK
 
@@ -54,13 +53,11 @@ class Checkpoint(NamedTuple):
         return cls(read_ms, queue_offset) if read_ms > 0 and queue_offset >= 0 else None
 
 
-def read_apache_progress(disk: Disk, passed_over: tuple[type[Exception], ...] = (Unreadable,)) -> Checkpoint | None:
+def read_apache_progress(disk: Disk) -> Checkpoint | None:
     """The last checkpoint of Apache's broker. trmq's own is not used: a truncation may have removed the deliveries that it counts."""
-    with suppress(*passed_over):
-        data = disk.head(CHECK_PATH, KEPT_AT + CHECK.size)
-        is_own = data[: CHECK.size] == data[COPY_AT : COPY_AT + CHECK.size]
-        return Checkpoint.decode(data[KEPT_AT:] if is_own else data)
-    return None
+    data = disk.head(CHECK_PATH, KEPT_AT + CHECK.size)
+    is_own = data[: CHECK.size] == data[COPY_AT : COPY_AT + CHECK.size]
+    return Checkpoint.decode(data[KEPT_AT:] if is_own else data)
 
 
 async def save_apache_progress(disk: Disk, checkpoint: Checkpoint) -> None:

@@ -16,8 +16,7 @@ import trio
 
 from trmq.broker.detours import Draft, RealTopics
 from trmq.broker.master_work import beyond_the_disk_limit
-from trmq.broker.patience import Patience
-from trmq.errors import DiskFull, MessageIllegal, Unreadable
+from trmq.errors import DiskFull, MessageIllegal
 from trmq.host import Held
 from trmq.log import StoreService
 from trmq.log.clock import STEP_BACK_MS
@@ -73,7 +72,6 @@ class Worker:
         self._oldest = -1, 0, 0
         """The queue offset, log offset and store time of the record at the floor."""
         self._retry_at = 0.0
-        self._patience = Patience(service.store.disk)
 
     async def step(self, known_at: float) -> float:
         """Handle one batch of each kind. All recalls up to Trio time `known_at` are in `Pending`. Returns the time of the next step."""
@@ -105,7 +103,7 @@ class Worker:
             found = await loaded(self._store.disk, partial(self._queue.messages, run, room))
             last = agenda.pop(taken := len(found) or 1)
             if not found:
-                run_max = 1  # a failing disk may take long for each attempt
+                run_max = 1  # one of them is damaged or large
                 found = [] if (message := await self._read(first[1])) is None else [message]
             messages += found
             count, room = count + taken, room - sum([message.size for message in found])
@@ -117,19 +115,13 @@ class Worker:
         pending = self._pending
         while (entry := pending.unread.pop_until(until_ms)) is not None:
             is_needed = pending.progress.owed or entry[0] + CANCELS_FOR_MS >= pending.earliest_ms
-            if is_needed and (message := await self._read(entry[1], may_cancel=True)) is not None:
+            if is_needed and (message := await self._read(entry[1])) is not None:
                 pending.note_cancel(entry, message)
             if not len(pending.unread) % BATCH_MAX:
                 await trio.lowlevel.checkpoint()
 
-    async def _read(self, offset: int, *, may_cancel: bool = False) -> StoredMessage | None:
-        """All timers wait a while for a record that may cancel one of them."""
-        try:
-            message = await (self._patience.read(partial(self._queue.message, offset)) if may_cancel else self._queue.read(offset))
-        except Unreadable as error:
-            owe(self._pending, offset, error)
-            return None
-        if message is None:
+    async def _read(self, offset: int) -> StoredMessage | None:
+        if (message := await self._queue.read(offset)) is None:
             self._lose(f"offset {offset} of {TIMER_TOPIC} has expired or is damaged")
         return message
 
@@ -165,7 +157,7 @@ class Worker:
         return now + max(CANCELS_FOR_MS, min(firsts) + CANCELS_FOR_MS + 1 - now_ms) / 1000
 
     async def _retry_owed(self) -> float:
-        """A record that can be delivered now is appended to the timer queue once more."""
+        """A record that can be delivered now is appended to the timer queue once more. A damaged queue stops the broker here."""
         owed = self._pending.progress.owed
         if owed and trio.current_time() >= self._retry_at:
             self._retry_at = trio.current_time() + OWED_RETRY_S
@@ -174,7 +166,7 @@ class Worker:
                 try:
                     if (message := await self._queue.read(offset)) is not None:
                         await self._open_real_queue(message)
-                except (DiskFull, *UNUSABLE):
+                except DiskFull:
                     continue
                 owed.remove(offset)
                 await self.write([] if message is None else [partial(self._put_again, message)])
@@ -201,7 +193,7 @@ class Worker:
             self._oldest = await self._look_at(offset)
             if size >= BATCH_BYTES or self._rolls_in_s(*self._oldest) > 0:
                 break
-            last, message = offset, await self._read(offset, may_cancel=True)
+            last, message = offset, await self._read(offset)
             if message is not None and (offset in timers or TIMER_DEL_UNIQKEY in message.properties):
                 messages.append(message)
                 size += message.size

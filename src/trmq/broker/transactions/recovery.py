@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
-from contextlib import suppress
 from functools import partial
 
 import trio
 
 from trmq.broker.offsets import OffsetTable
-from trmq.broker.patience import Patience
 from trmq.broker.queue_cursor import unit_at
-from trmq.errors import Unreadable
+from trmq.broker.reading_rule import must_read
+from trmq.errors import TooManyFiles
 from trmq.log import Store
 from trmq.log.cold_reads import loaded, read_nowait
 from trmq.log.index_files import UNUSABLE
@@ -84,46 +83,39 @@ class Position:
             return
         try:
             if (ops := self._store.queue(OP_HALF_TOPIC, 0)) is not None:
-                async for op in _messages(self._store, Patience(self._store.disk), ops, ops.find(at)):
+                async for op in _messages(self._store, ops, ops.find(at)):
                     saved = 0 if op is None else min([saved, *half.named_by(op)])
                 await self.save(saved)
         except UNUSABLE:
             self._commit(0, 0)
 
 
-async def _messages(store: Store, patience: Patience, queue: QueueIndex, start: int) -> AsyncIterator[StoredMessage | None]:
-    """None stands for a record that is damaged, or that the disk cannot read."""
+async def _messages(store: Store, queue: QueueIndex, start: int) -> AsyncIterator[StoredMessage | None]:
+    """None stands for a record that is damaged."""
     for offset in range(start, queue.max_offset):
-        yield await _read(store, patience, queue, offset)
+        yield await must_read(store.disk, partial(half.read, store, queue, offset))
         if not offset % READS_A_STEP:
             await trio.lowlevel.checkpoint()
 
 
-async def _read(store: Store, patience: Patience, queue: QueueIndex, offset: int) -> StoredMessage | None:
-    with suppress(Unreadable):
-        return await patience.read(partial(half.read, store, queue, offset))
-    return None
-
-
 async def recover(store: Store, position: Position) -> tuple[Ledger, list[int]]:
     """Returns the ledger, and the half messages that have ended but lack their op record. Raises one of `UNUSABLE`."""
-    patience = Patience(store.disk)
-    halves = await patience.read(partial(store.queue, HALF_TOPIC, 0))
+    halves = await must_read(store.disk, partial(store.queue, HALF_TOPIC, 0))
     if halves is None:
         return Ledger(0), []
     ledger, lacking = Ledger(start := position.start(halves)), list[int]()
     ledger.arrived(halves.max_offset, trio.current_time())
-    if (ops := await patience.read(partial(store.queue, OP_HALF_TOPIC, 0))) is not None:
-        async for op in _messages(store, patience, ops, await patience.read(partial(position.first_op, start))):
+    if (ops := await must_read(store.disk, partial(store.queue, OP_HALF_TOPIC, 0))) is not None:
+        async for op in _messages(store, ops, await must_read(store.disk, partial(position.first_op, start))):
             for offset in () if op is None else half.named_by(op):
                 if offset < ledger.end:
                     ledger.mark(offset, State.ENDED)
     offset = start - 1
     while (offset := ledger.next_open(offset + 1)) < ledger.end:
         await trio.lowlevel.checkpoint()
-        if (message := await _read(store, patience, halves, offset)) is None:
+        if (message := await must_read(store.disk, partial(half.read, store, halves, offset))) is None:
             continue
-        if (state := await _state(store, patience, message)) != State.OPEN:
+        if (state := await _state(store, message)) != State.OPEN:
             ledger.mark(offset, state)
             lacking.append(offset)
         elif half.is_copy(message):
@@ -131,18 +123,13 @@ async def recover(store: Store, position: Position) -> tuple[Ledger, list[int]]:
     return ledger, lacking
 
 
-async def _state(store: Store, patience: Patience, message: StoredMessage) -> State:
+async def _state(store: Store, message: StoredMessage) -> State:
     """The state of a half message without an op record. The key index finds what a commit, a check or a discard has stored.
 
     Apache's broker may copy a half message after its commit (ref:features#T6). So for a copy, an earlier commit counts too.
     """
     for topic in *_committed_into(message), HALF_TOPIC, CHECK_MAX_TOPIC:
-        try:
-            search = await patience.repeat(partial(_whole_search, store, topic, message))
-        except Unreadable:  # the readable part may still have the result
-            search = _search(store, topic, message)
-            with suppress(Unreadable):
-                await _finish(store, search)
+        search = await _searched(store, topic, message)
         for found in _of_transaction(search, message):
             is_later = found.phy_offset > message.phy_offset
             if _is_commit(found) and (is_later or half.is_copy(message)):
@@ -152,23 +139,27 @@ async def _state(store: Store, patience: Patience, message: StoredMessage) -> St
     return State.OPEN
 
 
-async def _whole_search(store: Store, topic: str, message: StoredMessage) -> KeySearch:
-    """Raises `Unreadable`."""
-    await _finish(store, search := _search(store, topic, message, strict=True))
-    return search
+async def _searched(store: Store, topic: str, message: StoredMessage) -> KeySearch:
+    search = _search(store, topic, message)
 
+    def step() -> bool:
+        nonlocal search
+        try:
+            return search.step()
+        except TooManyFiles:  # the error has ended this search
+            search = _search(store, topic, message)
+            raise
 
-async def _finish(store: Store, search: KeySearch) -> None:
-    while not await loaded(store.disk, search.step):
+    while not await must_read(store.disk, step):
         await trio.lowlevel.checkpoint()
+    return search
 
 
 def shows_commit(store: Store, message: StoredMessage) -> bool:
     """Whether one step of a search finds the commit of this half message. False proves nothing. Raises `Held`."""
     for topic in _committed_into(message):
         search = _search(store, topic, message)
-        with suppress(Unreadable):
-            read_nowait(store.disk, search.step)
+        read_nowait(store.disk, search.step)
         if any(map(_is_commit, _of_transaction(search, message))):
             return True
     return False
@@ -179,8 +170,8 @@ def _committed_into(message: StoredMessage) -> tuple[str, ...]:
     return message.properties.get(REAL_TOPIC, HALF_TOPIC), *waits_in
 
 
-def _search(store: Store, topic: str, message: StoredMessage, *, strict: bool = False) -> KeySearch:
-    return store.search(topic, message.properties.get(UNIQ_KEY, ""), QUERY_MAX, 0, FOR_EVER, strict=strict)
+def _search(store: Store, topic: str, message: StoredMessage) -> KeySearch:
+    return store.search(topic, message.properties.get(UNIQ_KEY, ""), QUERY_MAX, 0, FOR_EVER)
 
 
 def _of_transaction(search: KeySearch, message: StoredMessage) -> Iterator[StoredMessage]:

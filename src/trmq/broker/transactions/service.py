@@ -60,7 +60,7 @@ logger = logging.getLogger("trmq.broker")
 
 OPEN_MAX = 200_000
 """Open transactions. At the limit, new half messages are refused."""
-SAVE_S, RETRY_S, REPAIR_S = 1.0, 1.0, 60.0
+SAVE_S, RETRY_S = 1.0, 1.0
 HOLD_S = 2.0
 """How long requests wait for the recovery, or for the replicas of their half message. Later ones are refused, and a check repeats them."""
 RECENT_MAX, RECENT_BYTES_MAX = 1024, 16 << 10
@@ -282,13 +282,7 @@ class Transactions:
         self.stop()
 
     async def _recover(self) -> Ledger:
-        while True:
-            try:
-                ledger, lacking = await recover(self._store, self.position)
-                break
-            except UNUSABLE as error:
-                logger.error("no transaction can end until the store is repaired: %s", error)
-                await trio.sleep(REPAIR_S)
+        ledger, lacking = await recover(self._store, self.position)
         with suppress(Held, DiskFull):  # for Apache's broker; the next recovery would find them again
             for offset in lacking:
                 self._put_op(offset)
@@ -304,7 +298,7 @@ class Transactions:
         while True:
             await self._changed.wait()
             await trio.sleep(SAVE_S)
-            with suppress(*UNUSABLE):
+            with suppress(DiskFull):  # no free descriptor: older offsets only make the next master read more
                 await self.position.save(ledger.settle(self._store.dispatched))
             if not ledger.settled:
                 self._changed.set()
@@ -329,9 +323,6 @@ class Transactions:
             except DiskFull:
                 ledger.look_again(0.0, *due)
                 await trio.sleep(RETRY_S)  # no event reports free space
-            except UNUSABLE as error:
-                logger.error("a half message waits until the disk can read it: %s", error)
-                ledger.look_again(trio.current_time() + REPAIR_S, *due)
             await trio.lowlevel.checkpoint()
 
     async def _visit(self, ledger: Ledger, offset: int, since: float) -> None:

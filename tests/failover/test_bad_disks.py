@@ -1,0 +1,53 @@
+"""A master whose disk cannot be read, hangs or is full makes way for another broker."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+import trio
+
+from broker.stopping import last_words
+from broker.timed import later
+from failover.group import MODES, OK, group, until
+from trmq.errors import ConnectionLost
+
+LOG = f"commitlog/{0:020d}"
+
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", MODES)]
+
+
+@pytest.mark.parametrize("reader", ["a pull", "a timer", "a delay level"])
+async def test_another_broker_delivers_what_the_master_cannot_read(autojump_clock, monkeypatch, mode, reader, seed):
+    said, body = last_words(monkeypatch), bytes(9000)
+    async with group(mode, seed=seed) as made:
+        old = await made.master()
+        await made.settled()
+        client, properties = await made.client(old), {"a pull": {}, "a timer": {"TIMER_DELAY_SEC": "5"}, "a delay level": {"DELAY": "2"}}
+        assert (await client.send("T", body, properties[reader])).code == OK
+        assert (await client.send("Other")).code == OK
+        await trio.sleep(1)
+        made[old].host.disk.spoil(LOG, 5000)
+        with suppress(ConnectionLost):
+            assert await made.read(old) == []
+        new = await made.master(but=old)
+        await trio.sleep(5)
+        assert list(said) == [f"broker-{old}"]
+        assert LOG in said[f"broker-{old}"]
+        assert await made.read(new) == [body]
+        assert await made.send(new, b"next") == [OK]
+
+
+async def test_a_winner_that_cannot_read_what_is_done_stops_and_repeats_nothing(autojump_clock, monkeypatch, mode, seed):
+    said = last_words(monkeypatch)
+    async with group(mode, seed=seed) as made:
+        await later(await made.client(old := await made.master()), 1)
+        await trio.sleep(5)
+        bad = made.others(old)[0]
+        made[bad].host.disk.spoil(LOG, 0, made[bad].store.max_phy)
+        await made[old].failover.transfer(made[bad].config.broker_id)
+        await until(lambda: bool(said), 5)
+        new = await made.master(but=bad)
+        await trio.sleep(15)
+        assert list(said) == [f"broker-{bad}"]
+        assert await made.read(new) == [b"x"]
