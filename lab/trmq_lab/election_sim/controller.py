@@ -120,5 +120,5 @@ class ControllerNode(Machine):
         group, liveness, now, id = self.state.groups[GROUP], self.rules.liveness, self._world.seconds, beat.broker_id or 0
         was_alive = liveness.alive(group, id, now)
         counts = liveness.heartbeat(group, beat, line, now)
-        if counts and (not was_alive or (id == group.master and liveness.deadline(group, id) < self._due)):
+        if counts and (not was_alive or group.master is None or (id == group.master and liveness.deadline(group, id) < self._due)):
             self._wake.set()

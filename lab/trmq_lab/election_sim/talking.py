@@ -95,6 +95,9 @@ class Talking(ControllerTalk):
                 await self._heartbeat("")
             await self._beat_now.wait(self._config.broker_heartbeat_interval / 1000 if self._beats else None)
 
+    def _store_id(self) -> str:
+        return self._node.store_id
+
     def _beat_soon(self) -> None:
         self._beat_now.set()
 

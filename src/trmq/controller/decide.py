@@ -24,6 +24,8 @@ from .state import BrokerGroup, Event, Member, State
 BROKERS_MAX, MEMBERS_MAX, TEXT_MAX = 4096, 32, 255
 """All brokers, those of one group, and the bytes of a name or an address. So a snapshot fits one frame."""
 ID_MAX = 1 << 31
+UNKNOWN_STORE = "?"
+"""The store of a broker that has claimed its former id, and has not registered yet."""
 
 
 class Decision(NamedTuple):
@@ -60,7 +62,8 @@ class Rules:
 
     def next_id(self, request: headers.GetNextBrokerId, now: float) -> Decision:
         group = self.state.groups.get(request.broker_name)
-        return Decision(headers.GetNextBrokerIdResponse(group.next_id if group else 1, request.cluster_name, request.broker_name))
+        id = (_former_id(group, request.trmq_address) or group.next_id) if group else 1
+        return Decision(headers.GetNextBrokerIdResponse(id, request.cluster_name, request.broker_name))
 
     def apply_id(self, request: headers.ApplyBrokerId, now: float) -> Decision:
         name, id, check_code = request.broker_name, request.applied_broker_id, request.register_check_code
@@ -78,7 +81,12 @@ class Rules:
             members = group.members | {id: Member(check_code.partition(";")[0], check_code)}
             group = replace(group, members=members, next_id=max(group.next_id, id + 1))
         elif group.members[id].check_code != check_code:
-            return refusal(Code.CONTROLLER_BROKER_ID_INVALID, f"another broker of {name} has the id {id}: ask for the next id")
+            address = check_code.partition(";")[0]
+            if id != _former_id(group, address):
+                return refusal(Code.CONTROLLER_BROKER_ID_INVALID, f"another broker of {name} has the id {id}: ask for the next id")
+            if id == group.master or not self.liveness.dead(group, id, now):
+                return _still_runs(address)
+            group = _with_other_store(group, id, Member(address, check_code, UNKNOWN_STORE))
         return Decision(headers.ApplyBrokerIdResponse(request.cluster_name, name), event=self._event(group))
 
     def register(self, request: headers.RegisterToController, now: float) -> Decision:
@@ -88,19 +96,23 @@ class Rules:
         group = self.state.groups.get(name)
         if group is None or id not in group.members:
             return _unregistered(name, id)
-        if problem := _bad_names(group, request.cluster_name, address):
+        if problem := _bad_names(group, request.cluster_name, address, request.trmq_store or UNKNOWN_STORE):
             return problem
         elector, old = self.elector(group, now), group.members[id]
         if old.address != address and not elector.dead(id):
             if not elector.alive(id):
-                return refusal(Code.SYSTEM_BUSY, f"the controller does not know yet whether the broker at {old.address} still runs")
+                return _still_runs(old.address)
             remedy = "if this store is a copy, remove its file brokerIdentity; if the broker has moved, stop the old one"
             return refusal(Code.CONTROLLER_BROKER_ID_INVALID, f"the broker at {old.address} has the id {id} of {name}: {remedy}")
-        has_master = elector.has_master
+        has_master, new = elector.has_master, replace(old, address=address, store=request.trmq_store or old.store)
+        is_other_store = old.store not in ("", new.store)
         if group.master == id:
-            group = elector.led_by(None if set(elector.awaited) - {id} else elector.best(set(group.in_sync) - {id}))
+            if is_other_store:
+                return _still_runs(old.address)
+            others = set(group.in_sync) - {id}
+            group = elector.led_by(None if others & set(elector.awaited) or now < elector.compares_until(others) else elector.best(others))
             has_master = group.master is not None
-        group = replace(group, members=group.members | {id: replace(old, address=address)})
+        group = _with_other_store(group, id, new) if is_other_store else replace(group, members=group.members | {id: new})
         master = (group.master, group.master_address, group.master_epoch, group.set_epoch) if has_master else ()
         return Decision(headers.RegisterToControllerResponse(group.cluster, name, *master), set_of(group), self._event(group))
 
@@ -142,8 +154,8 @@ class Rules:
             winner = elector.successor()
         if winner is None:
             code = Code.CONTROLLER_MASTER_NOT_AVAILABLE if id == -1 else Code.CONTROLLER_ELECT_MASTER_FAILED
-            return refusal(code, f"{name} gets no new master: it must be alive, and in the SyncStateSet {list(group.in_sync)}")
-        group = elector.led_by(winner)
+            return refusal(code, f"{name} gets no new master: it must be alive, caught up, and in the SyncStateSet {list(group.in_sync)}")
+        group = replace(elector.led_by(winner), designated=request.designate_elect)
         return _elected(group)._replace(event=self._event(group))
 
     def alter(self, request: headers.AlterSyncStateSet, wanted: SyncStateSet, now: float) -> Decision:
@@ -163,6 +175,8 @@ class Rules:
             return refusal(Code.CONTROLLER_INVALID_REPLICAS, f"{name} has no broker {min(unknown)}")
         if dead := [id for id in ids if id not in group.in_sync and self.liveness.dead(group, id, now)]:
             return refusal(Code.CONTROLLER_BROKER_NOT_ALIVE, f"broker {min(dead)} of {name} sends no heartbeats to the controller")
+        if empty := [id for id in ids if id not in group.in_sync and not self.elector(group, now).has_joined(id)]:
+            return refusal(Code.CONTROLLER_BROKER_NOT_ALIVE, f"broker {min(empty)} of {name} has a new store, and reports no record yet")
         group = replace(group, in_sync=tuple(sorted(ids)), set_epoch=group.set_epoch + 1)
         return Decision(headers.AlterSyncStateSetResponse(group.set_epoch), set_of(group), self._event(group))
 
@@ -194,13 +208,29 @@ def _elected(group: BrokerGroup) -> Decision:
     return Decision(header, ElectedMaster(list(group.in_sync), members))
 
 
+def _former_id(group: BrokerGroup, address: str | None) -> int | None:
+    """The id that a wiped trmq broker at this address keeps. Not that of the set's only member: its store may just be out of reach."""
+    id = max((id for id, member in group.members.items() if member.address == address and member.store), default=None)
+    return None if group.in_sync == (id,) else id
+
+
+def _with_other_store(group: BrokerGroup, id: int, member: Member) -> BrokerGroup:
+    """The set vouched for the former store. Its new epoch also fences a proposal that is under way."""
+    members, in_sync = group.members | {id: replace(member, replaced=True)}, tuple(one for one in group.in_sync if one != id)
+    return replace(group, members=members, in_sync=in_sync, set_epoch=group.set_epoch + 1)
+
+
+def _still_runs(address: str) -> Decision:
+    return refusal(Code.SYSTEM_BUSY, f"another broker at {address} may still run: if this lasts, stop it, or correct brokerIP1")
+
+
 def _unregistered(name: str, id: int) -> Decision:
     remedy = "a broker gets a new id when its file brokerIdentity is removed"
     return refusal(Code.CONTROLLER_BROKER_NEED_TO_BE_REGISTERED, f"the controller knows no broker {id} of {name}: {remedy}")
 
 
-def _bad_names(group: BrokerGroup, cluster: str, address: str) -> Decision | None:
-    if not all(0 < len(text.encode()) <= TEXT_MAX for text in (group.name, cluster, address)):
+def _bad_names(group: BrokerGroup, cluster: str, *texts: str) -> Decision | None:
+    if not all(0 < len(text.encode()) <= TEXT_MAX for text in (group.name, cluster, *texts)):
         return refusal(Code.CONTROLLER_INVALID_REQUEST, f"a name, an address or a check code must have 1 to {TEXT_MAX} bytes")
     if cluster != group.cluster:
         return refusal(Code.CONTROLLER_INVALID_REQUEST, f"{group.name} belongs to the cluster {group.cluster}: choose another brokerName")

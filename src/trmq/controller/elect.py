@@ -5,12 +5,15 @@ Source: ref:ha#5.4.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 
 import attrs
 from msgspec.structs import replace
 
-from .liveness import Liveness
+from trmq.raft.election import COMPARE_S
+
+from .liveness import Heard, Liveness
 from .state import BrokerGroup, Member
 
 EPOCH_MAX = 1 << 30
@@ -55,31 +58,65 @@ class Elector:
         heard = self.liveness.last(self.group, id)
         return id in self.group.in_sync and heard is not None and heard.keeps_set
 
+    def _heard(self, ids: Iterable[int]) -> dict[int, Heard]:
+        return {id: last for id in ids if self.alive(id) and (last := self.liveness.last(self.group, id))}
+
+    def _candidates(self, ids: Iterable[int]) -> dict[int, Heard]:
+        """A rebooted broker counts only if all have rebooted. The offsets in the others' heartbeats are too old for a comparison."""
+        heard = self._heard(ids)
+        return {id: one for id, one in heard.items() if not one.rebooted} or heard
+
+    def compares_until(self, ids: Iterable[int]) -> float:
+        """If these members have all rebooted, an election waits until then for the rest of the set, which may have what they have lost."""
+        heard = self._heard(ids)
+        if heard and len(heard) < len(self.group.in_sync) and all(one.rebooted for one in heard.values()):
+            return min(one.linked_at for one in heard.values()) + COMPARE_S
+        return -math.inf
+
     def may_lead(self, id: int) -> bool:
         """Whether an operator may choose this broker. If the operator has removed the whole set, any broker will do."""
-        return self.alive(id) and (id in self.group.in_sync or self.unclean or not self.group.in_sync)
+        return self.alive(id) and (id in self._candidates(self.group.in_sync) or self.unclean or not self.group.in_sync)
+
+    def has_joined(self, id: int) -> bool:
+        """Whether the master's word about this slave is about its present store. The connection of a wiped one may still seem open."""
+        if not self.group.members[id].replaced:
+            return True
+        slave, master = self._heard([id]).get(id), self.liveness.last(self.group, self.group.master or 0)
+        return slave is not None and (slave.max_offset > 0 or (master is not None and not master.max_offset))
+
+    def _is_complete(self, id: int, heard: Heard) -> bool:
+        """Whether it has every committed record, whatever its last heartbeat says."""
+        return id in self.group.in_sync and heard.all_ack and not heard.rebooted
 
     def best(self, ids: Iterable[int]) -> int | None:
         """The live broker with the newest epoch, then the latest end of its log (ref:ha#H22), then the earliest start, then the lowest
-        priority number. A broker that names no start, such as Apache's, makes the starts of all count as equal."""
-        heard = {id: last for id in ids if self.alive(id) and (last := self.liveness.last(self.group, id))}
+        priority number. If all have every committed record, the start comes first. A broker that names no start, such as Apache's, makes
+        the starts of all count as equal."""
+        heard = self._candidates(ids)
         known = all(one.min_offset is not None for one in heard.values())
-        start = {id: one.min_offset if known else 0 for id, one in heard.items()}
+        start = {id: ((one.min_offset or 0) if one.max_offset else math.inf) if known else 0 for id, one in heard.items()}
+        if all(self._is_complete(id, one) for id, one in heard.items()):
+            heard = {id: one for id, one in heard.items() if start[id] == min(start.values())}
         return min(heard, key=lambda id: (-heard[id].epoch, -heard[id].max_offset, start[id], heard[id].priority, id), default=None)
 
     def successor(self) -> int | None:
-        if self.awaited:
+        if self.awaited or self.now < self.compares_until(self.group.in_sync):
             return None
         return self.best(self.group.in_sync) or (self.best(self.group.members) if self.unclean else None)
 
     def relief(self) -> int | None:
-        """If the master's disk is too full for sends: a member of the set that has room, and the best log."""
-        heard = {id: last for id in self.group.in_sync if self.alive(id) and (last := self.liveness.last(self.group, id))}
-        full = heard.get(self.group.master or 0)
-        if full is None or full.has_room is not False:
+        """A member with room that replaces a live master: one whose disk is too full for sends, or that won without the older records."""
+        heard = self._heard(self.group.in_sync)
+        if (master := heard.get(self.group.master or 0)) is None:
             return None
-        top = max((one.epoch, one.max_offset) for one in heard.values())
-        return self.best(id for id, one in heard.items() if one.has_room and (one.epoch, one.max_offset) == top)
+        willing = {id: one for id, one in heard.items() if one.has_room and not one.rebooted}
+        if master.has_room is False:
+            top = max((one.epoch, one.max_offset) for one in heard.values())
+            return self.best(id for id, one in willing.items() if (one.epoch, one.max_offset) == top)
+        began = 0 if self.group.designated else master.min_offset or 0
+        return self.best(
+            id for id, one in willing.items() if self._is_complete(id, one) and (one.min_offset or 0) < began <= one.max_offset
+        )
 
     def led_by(self, master: int | None) -> BrokerGroup:
         """The group in its next epoch. The set stays, with its dead members: each has every committed record, and the winner may never
@@ -93,7 +130,7 @@ class Elector:
         if master is None:
             return replace(group, master=None, master_epoch=epoch)
         in_sync = group.in_sync if self.keeps_set(master) else (master,)
-        return replace(group, master=master, master_epoch=epoch, in_sync=in_sync, set_epoch=group.set_epoch + 1)
+        return replace(group, master=master, master_epoch=epoch, in_sync=in_sync, set_epoch=group.set_epoch + 1, designated=False)
 
     def repaired(self) -> BrokerGroup | None:
         """The group after the election that it needs now, if any. The first election waits for a broker's request."""
@@ -108,4 +145,5 @@ class Elector:
         """The time at which `repaired` may change without any heartbeat."""
         if self.has_master and self.group.master is not None:
             return self.liveness.deadline(self.group, self.group.master)
-        return min((self.liveness.missed_until(self.group, id, self.now) for id in self.awaited), default=float("inf"))
+        ends = [self.compares_until(self.group.in_sync), *(self.liveness.missed_until(self.group, id, self.now) for id in self.awaited)]
+        return min((end for end in ends if end > self.now), default=math.inf)

@@ -10,7 +10,7 @@ import attrs
 
 from trmq.wire.headers.route import BrokerHeartbeat
 
-from .state import BrokerGroup
+from .state import BrokerGroup, Member
 
 TIMEOUT_SECONDS = 10.0
 """Apache's default, for a broker that has named no timeout."""
@@ -22,7 +22,7 @@ NEVER = float("-inf")
 class Heard:
     """The last heartbeat of a broker. `link` stands for its connection."""
 
-    address: str
+    member: Member
     link: object
     timeout: float
     expires: float
@@ -33,6 +33,8 @@ class Heard:
     keeps_set: bool = False
     has_room: bool | None = None
     min_offset: int | None = None
+    rebooted: bool = False
+    all_ack: bool = False
     linked_at: float = NEVER
     """The time of the first heartbeat on `link`. The broker may have restarted just before."""
 
@@ -60,8 +62,9 @@ class Liveness:
             return False
         timeout = max(0, beat.heartbeat_timeout_mills or 0) / 1000 or TIMEOUT_SECONDS
         priority = LAST_PRIORITY if beat.election_priority is None else beat.election_priority
-        heard = Heard(member.address, link, timeout, now + timeout, beat.epoch or 0, beat.max_offset or 0, priority)
+        heard = Heard(member, link, timeout, now + timeout, beat.epoch or 0, beat.max_offset or 0, priority)
         heard.keeps_set, heard.has_room, heard.min_offset = bool(beat.trmq_keeps_set), beat.trmq_has_room, beat.trmq_min_offset
+        heard.rebooted, heard.all_ack = bool(beat.trmq_rebooted), bool(beat.trmq_all_ack)
         before = self.last(group, beat.broker_id or 0)
         heard.linked_at = before.linked_at if before is not None and before.link is link else now
         self._heard.setdefault(group.name, {})[beat.broker_id or 0] = heard
@@ -74,13 +77,13 @@ class Liveness:
                 heard.link, heard.closed = None, True
 
     def keep(self, name: str, group: BrokerGroup | None) -> None:
-        """The group has changed: forget the brokers that have left it or have moved."""
+        """The group has changed: forget the brokers that have left it, have moved, or have another store."""
         old = self._heard.pop(name, {})
         if group is None:
             self._expected.pop(name, None)
         else:
             members = group.members
-            self._heard[name] = {id: heard for id, heard in old.items() if id in members and members[id].address == heard.address}
+            self._heard[name] = {id: heard for id, heard in old.items() if members.get(id) == heard.member}
 
     def last(self, group: BrokerGroup, id: int) -> Heard | None:
         return self._heard.get(group.name, {}).get(id)

@@ -163,7 +163,7 @@ class Controller:
             if liveness.heartbeat(group, beat, conn, now):
                 conn.state.setdefault("groups", set()).add(group.name)
                 sooner = beat.broker_id == group.master and liveness.deadline(group, beat.broker_id) < self._watch.due
-                if not was_alive or (sooner and self.node.raft.leading):
+                if not was_alive or group.master is None or (sooner and self.node.raft.leading):
                     self._watch.wake.set()
         return encode_response(command, ResponseCode.SUCCESS)
 
@@ -183,10 +183,10 @@ class Controller:
     # --- requests for the leader
 
     def _register(self, request: headers.RegisterToController, now: float) -> Decision:
-        """A master that registers has restarted. Its last heartbeat may name records that it has lost, so it must not win with that."""
+        """A broker that registers has restarted. Its last heartbeat may name records that it has lost, so it must not win with that."""
         group, decision = self.state.groups.get(request.broker_name), self._rules.register(request, now)
         liveness = self._rules.liveness
-        if not decision.code and group is not None and group.master == request.broker_id and (last := liveness.last(group, group.master)):
+        if not decision.code and group is not None and (last := liveness.last(group, request.broker_id)):
             liveness.closed(group.name, last.link)
         return decision
 

@@ -9,12 +9,16 @@ import msgspec
 
 
 class Member(msgspec.Struct, frozen=True):
+    """`store` is the id of a trmq broker's store. With `replaced`, another store had this broker id before."""
+
     address: str
     check_code: str
+    store: str = ""
+    replaced: bool = False
 
 
 class BrokerGroup(msgspec.Struct, frozen=True):
-    """The brokers of one name. `master_epoch` is 0 before the first election."""
+    """The brokers of one name. `master_epoch` is 0 before the first election. With `designated`, an operator chose the master."""
 
     name: str
     cluster: str
@@ -24,6 +28,7 @@ class BrokerGroup(msgspec.Struct, frozen=True):
     master_epoch: int = 0
     in_sync: tuple[int, ...] = ()
     set_epoch: int = 0
+    designated: bool = False
 
     @property
     def master_address(self) -> str | None:

@@ -47,6 +47,8 @@ PREFERRED_PAUSE = 5
 """After a failed transfer, the leader waits this many election timeouts before it tries the preferred leader again."""
 VOTE_WAIT_MIN, VOTE_WAIT_MAX = 0.25, 16
 """The wait for the result of a real vote, in election timeouts."""
+COMPARE_S = 30.0
+"""An election that depends on a rebooted member waits this long for all members. Then it goes on, because the missing one may be gone."""
 
 
 class Dice(Protocol):
@@ -115,6 +117,8 @@ class Election:
         """Set while this member would serve badly. It takes no transfer, and as the leader it hands over to any willing follower."""
         self.intact = True
         """Cleared while this member's log may lack records that it has acknowledged, as after a power cut."""
+        self.rebooted = False
+        """Set while this member has not caught up after a power cut. Its vote may go to a log that lacks what it has acknowledged."""
         self.won_intact = True
         """For a leader: only intact members have elected it, so it has all committed records."""
         self.begins = 0
@@ -128,7 +132,9 @@ class Election:
         self._dice = dice
         self._outbox: list[Message] = []
         self._token = 0  # of the running campaign
-        self._granted: set[str] = set()
+        self._granted: dict[str, bool] = {}  # voter -> whether it has rebooted
+        self._compares_until: float | None = None
+        self._began = 0  # `begins` at the campaign: what a leader deletes later is no reason to hand over
         self._survey_token = dice.getrandbits(62)
         self._survey: dict[str, SurveyAnswer] = {}
         self._followers = Followers(now)
@@ -173,6 +179,10 @@ class Election:
     def answering(self, now: float) -> list[str]:
         """For a leader: the connected followers that have answered within an election timeout."""
         return [member for member, answer in self._followers.answers.items() if answer.sent > now - self.timeouts.election]
+
+    def heir(self, now: float) -> str | None:
+        """For a leader: a follower with older records than this member had at its election. It takes over when it has caught up."""
+        return self._followers.with_older_records(self._began, now - self.timeouts.election) if self._began else None
 
     def ready(self) -> Ready:
         """Take the work that the calls so far have caused."""
@@ -220,7 +230,7 @@ class Election:
         elif isinstance(message, VoteAnswer):
             self.see_term(message.term, now)
             if message.granted and message.token == self._token:
-                self._count(message.sender, message.intact, now)
+                self._count(message.sender, message.intact, message.rebooted, now)
         elif self.see_term(message.term, now) and self.role is Role.LEADER and message.sender in self.members:
             self._followers.answered(message)
             self._hand_over(message, now)
@@ -237,6 +247,7 @@ class Election:
         if not self.see_term(message.term, now) or self.role is Role.LEADER:
             return False
         self._follow(message.sender)
+        self._compares_until = None
         self._leader_heard, self._patience, self._vote_wait = now, self.timeouts.election, VOTE_WAIT_MIN
         self._wait(now)
         return True
@@ -372,7 +383,7 @@ class Election:
             self._wait_for_votes(now)
         elif granted and self.role is Role.PRE_CANDIDATE and (request.position > self.position or request.sender < self.me):
             self._follow(None)  # two members campaign at once: one gives way, or they would split the vote
-        self._outbox.append(VoteAnswer(*self._to(request.sender), request.token, granted, self.intact))
+        self._outbox.append(VoteAnswer(*self._to(request.sender), request.token, granted, self.intact, self.rebooted))
 
     def _goes_first(self, request: VoteRequest, now: float) -> bool:
         """This member has the sender's log and older records too. It insists only for a while, because it may be unable to win."""
@@ -392,25 +403,33 @@ class Election:
     def _campaign(self, now: float, role: Role, *, transfer: bool = False) -> None:
         position, pre = self.position, role is Role.PRE_CANDIDATE
         term = max(self.term, position.last_term) + 1  # the log may come from another mode, with its own epochs
-        self.role, self.leader, self._token, self._granted = role, None, 1 + self._dice.getrandbits(62), set()
+        self.role, self.leader, self._token, self._granted = role, None, 1 + self._dice.getrandbits(62), {}
         if not pre:
             self.term, self._voted_for = term, self.me
             self._wait_for_votes(now)
         self._outbox += [VoteRequest(*self._to(member), self._token, term, position, pre, transfer, self.begins) for member in self._others]
-        self.won_intact = True
-        self._count(self.me, self.intact, now)
+        self.won_intact, self._began = True, 0 if transfer else self.begins
+        self._count(self.me, self.intact, self.rebooted, now)
 
-    def _count(self, voter: str, intact: bool, now: float) -> None:
-        self._granted.add(voter)
+    def _count(self, voter: str, intact: bool, rebooted: bool, now: float) -> None:
+        self._granted[voter] = rebooted
         self.won_intact &= intact
-        if len(self._granted.intersection(self.members)) < self.majority:
+        if len(self._granted.keys() & self.members) < self.majority or self._compares(now):
             return
         if self.role is Role.PRE_CANDIDATE:
             self._campaign(now, Role.CANDIDATE)
         elif self.role is Role.CANDIDATE:
             self.role, self.leader, self._token, self._followers = Role.LEADER, self.me, 0, Followers(now)
-            self._vote_wait = VOTE_WAIT_MIN
+            self._vote_wait, self._compares_until = VOTE_WAIT_MIN, None
             self._beat(now)
+
+    def _compares(self, now: float) -> bool:
+        """Whether a majority is too little. If it needs a rebooted member, only the votes of all show that no log is better."""
+        rebooted = [self._granted[member] for member in self.members if member in self._granted]
+        if not any(rebooted) or rebooted.count(False) >= self.majority or len(rebooted) == len(self.members):
+            return False
+        self._compares_until = self._compares_until or now + COMPARE_S
+        return now < self._compares_until
 
     # --- leading
 
@@ -433,7 +452,7 @@ class Election:
     def _hand_over(self, answer: HeartbeatAnswer, now: float) -> None:
         if not answer.eligible:
             return
-        wanted = self.reluctant or (answer.sender == self.preferred and answer.begins <= self.begins)
+        wanted = self.reluctant or answer.sender == self.heir(now) or (answer.sender == self.preferred and answer.begins <= self.begins)
         if answer.sender == self.transferring:
             if answer.position >= self.position:
                 self._outbox.append(TakeOver(*self._to(answer.sender)))

@@ -44,6 +44,11 @@ class Followers:
         """Whether the follower is at most one heartbeat behind. Under load it is never quite at the leader's position."""
         return answer.position >= self._positions[0]
 
+    def with_older_records(self, begins: int, since: float) -> str | None:
+        """The eligible follower whose log begins first, if it begins before `begins` and reaches that offset."""
+        fresh = [one for one in self.answers.values() if one.eligible and one.sent > since and one.begins < begins <= one.position.end]
+        return min(fresh, key=lambda one: one.begins).sender if fresh else None
+
     def best(self, since: float) -> str | None:
         """The eligible follower with the best log, of those that have answered after `since`. If several keep up, the start counts."""
         fresh = [answer for answer in self.answers.values() if answer.eligible and answer.sent > since]

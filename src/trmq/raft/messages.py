@@ -55,11 +55,12 @@ class VoteRequest(Message, frozen=True):
 
 
 class VoteAnswer(Message, frozen=True):
-    """`intact` repeats the sender's `Election.intact`."""
+    """`intact` and `rebooted` repeat those of the sender's `Election`."""
 
     token: int
     granted: bool
     intact: bool = False
+    rebooted: bool = False
 
 
 class Heartbeat(Message, frozen=True):

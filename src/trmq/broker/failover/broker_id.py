@@ -33,16 +33,16 @@ def saved_id(disk: Disk, config: BrokerConfig) -> int | None:
 async def forget_id(disk: Disk) -> None:
     """The store was emptied, but for its id. The SyncStateSet may have that id, so this broker would be elected without a log."""
     if await remove_file(disk, PATH):
-        logger.warning("the store has nothing but %s, so this broker asks the controller for a new id", PATH)
+        logger.warning("the store has nothing but %s, so this broker asks the controller for its id again", PATH)
 
 
 async def claim_id(disk: Disk, config: BrokerConfig, controller: ControllerClient, code: str) -> int:
-    """Get a new id from the controller, and save it. `code` is unique for this store. Raises `TrmqError`: then call it again."""
+    """Get an id from the controller, and save it. `code` is `address;unique text`. Raises `TrmqError`: then call it again."""
     group = config.broker_cluster_name, config.broker_name
     claim = _read(disk, CLAIM_PATH, config)
     while True:
         if claim is None:
-            answer = await controller.ask(RequestCode.CONTROLLER_GET_NEXT_BROKER_ID, GetNextBrokerId(*group))
+            answer = await controller.ask(RequestCode.CONTROLLER_GET_NEXT_BROKER_ID, GetNextBrokerId(*group, code.partition(";")[0]))
             claim = answer.header(GetNextBrokerIdResponse).next_broker_id, code
             await replace_file(disk, CLAIM_PATH, "#".join((*group, str(claim[0]), code)).encode())
         taken = (ResponseCode.CONTROLLER_BROKER_ID_INVALID,)

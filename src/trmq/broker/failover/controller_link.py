@@ -28,6 +28,7 @@ from trmq.config import BrokerConfig
 from trmq.durable_file import remove_file
 from trmq.errors import ConfigError, ConnectionLost, DiskFull, RemoteProtocolError, RemoteRefused, RequestTimeout
 from trmq.log import Store
+from trmq.raft.election import COMPARE_S
 from trmq.replica.sync_state_set import SyncStateSet
 from trmq.route.controller_client import ControllerClient
 from trmq.signals import Broadcast
@@ -49,8 +50,8 @@ STEP_DOWN_S = 10.0
 """The time between two attempts to step down. Apache's controller may notice a silent broker only at its next scan, after 5 s."""
 SERVE_S = 5.0
 """A winner that does not serve within this time resigns, if another member is alive. The time then doubles, because all may be slow."""
-DECLINE_S = 60.0
-"""A broker that has stepped down does not offer its room for this long. It may be unable to serve, and a full master serves consumers."""
+DECLINE_S, DECLINE_MAX_S = 60.0, 3600.0
+"""A broker that has stepped down does not offer to take over for this long. The time doubles whenever it wins and does not serve."""
 COPY_TIMEOUTS = 3
 """A broker is a copy if the controller hears another one under its id for this many heartbeat timeouts. A moved broker waits for one."""
 NOT_ALTERED = frozenset(
@@ -88,6 +89,10 @@ class ControllerTalk(ABC):
         self._stepped_down_at = self._declines_until = -math.inf
         self._serve_s, self._serve_by = SERVE_S, math.inf
         self._id_taken_since = math.inf
+        self._decline_s, self._began = DECLINE_S, 0
+
+    @abstractmethod
+    def _store_id(self) -> str: ...
 
     @abstractmethod
     def _beat_soon(self) -> None:
@@ -112,7 +117,7 @@ class ControllerTalk(ABC):
         config, failover = self._config, self._failover
         if failover.lost_tail.former is not None:
             return
-        (epoch, end), declines = failover.position(), self._clock() < self._declines_until
+        (epoch, end), declines = failover.position(), failover.stopping or self._clock() < self._declines_until
         fields = BrokerHeartbeat(
             cluster_name=config.broker_cluster_name,
             broker_addr=self._broker.public_address,
@@ -124,7 +129,9 @@ class ControllerTalk(ABC):
             heartbeat_timeout_mills=config.controller_heartbeat_timeout_ms,
             election_priority=config.broker_election_priority,
             trmq_keeps_set=True,
-            trmq_min_offset=failover.begins,
+            trmq_min_offset=failover.begins if failover.mandate.rule is None else self._began,
+            trmq_rebooted=failover.rebooted or None,
+            trmq_all_ack=config.all_ack_in_sync_state_set,
             trmq_has_room=None if declines and not failover.lacks_room else not failover.lacks_room,
         )
         await self._controller.tell(address, RequestCode.BROKER_HEARTBEAT, fields)
@@ -166,6 +173,8 @@ class ControllerTalk(ABC):
 
     def _follow(self, mandate: Mandate) -> None:
         vacant = self._failover.lost_tail.refusal or "the controller has no broker of the SyncStateSet to elect"
+        if self._failover.rebooted:
+            vacant += f"; after this broker's reboot, trmq's controller waits up to {COMPARE_S:g} s for the other members"
         self._failover.problem = "" if mandate.master else vacant
         if mandate != self._failover.mandate:
             self._failover.assign(mandate)
@@ -180,7 +189,9 @@ class ControllerTalk(ABC):
 
     async def _register(self) -> None:
         if not self._registered:
-            fields = RegisterToController(*self._group, self._failover.own_id, self._broker.public_address, self._broker.now_ms())
+            fields = RegisterToController(
+                *self._group, self._failover.own_id, self._broker.public_address, self._broker.now_ms(), self._store_id()
+            )
             taken, lost = ResponseCode.CONTROLLER_BROKER_ID_INVALID, ResponseCode.CONTROLLER_BROKER_NEED_TO_BE_REGISTERED
             answer = await self._controller.ask(RequestCode.CONTROLLER_REGISTER_BROKER, fields, also=(taken, lost))
             if answer.code == taken:
@@ -213,7 +224,7 @@ class ControllerTalk(ABC):
 
     async def _step_down(self, epoch: int) -> None:
         """Show the controller a broker that dies: one heartbeat, then a closed connection."""
-        self._beats, self._declines_until = False, self._clock() + DECLINE_S
+        self._beats, self._declines_until = False, self._clock() + self._decline_s
         self._failover.problem = f"this broker was the master of epoch {epoch}, and waits for a new election"
         if self._clock() > self._stepped_down_at + STEP_DOWN_S:
             self._stepped_down_at = self._clock()
@@ -231,14 +242,15 @@ class ControllerTalk(ABC):
             rule = SyncStateSet(self._config, failover.own_id, failover.own_end, self._clock, failover.wake.set)
             intact = failover.intact and len(members.sync_state_set) > 1  # a winner from outside the set begins alone
             failover.assign(Mandate(epoch, self._broker.public_address, rule, intact))
-            self._serve_by = self._clock() + self._serve_s
+            self._serve_by, self._began = self._clock() + self._serve_s, failover.begins
+            self._decline_s = min(2 * self._decline_s, DECLINE_MAX_S)
         failover.problem = ""
         rule.expect(alive)
         rule.confirmed(members.sync_state_set, members.sync_state_set_epoch, asked_at)
         if rule.on_change is not None and (proposal := rule.propose()) is not None:  # a master that stops must leave its slaves in the set
             await self._alter(epoch, rule, proposal)
         if rule.on_change is not None:
-            self._serve_s, self._serve_by = SERVE_S, math.inf
+            self._serve_s, self._serve_by, self._decline_s = SERVE_S, math.inf, DECLINE_S
             rule.on_change()
         elif self._clock() > self._serve_by and alive - {failover.own_id}:
             logger.error("this broker was elected, but does not serve yet, so it lets the group elect again: check its disk")
@@ -309,6 +321,9 @@ class ControllerLink(ControllerTalk):
                 await self._heartbeat(address)
             with trio.move_on_after(self._config.broker_heartbeat_interval / 1000):
                 await self._beat_now.wait()
+
+    def _store_id(self) -> str:
+        return self._broker.identity.store_id
 
     def _beat_soon(self) -> None:
         self._beat_now.notify_all()

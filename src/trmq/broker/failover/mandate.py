@@ -42,10 +42,13 @@ class Mandate:
 class Failover:
     """It lives as long as the store is open. The broker begins as a slave without a master. `end_round` ends the present round.
 
-    `intact` says that the last stop cannot have lost a record that this broker had acknowledged.
+    `intact` says that the last stop cannot have lost a record that this broker had acknowledged. `rebooted` says that the page
+    cache may be lost too, which a kill alone does not cause.
     """
 
-    def __init__(self, store: Store, lost_tail: LostTail, end_round: Callable[[], None], *, intact: bool = False) -> None:
+    def __init__(
+        self, store: Store, lost_tail: LostTail, end_round: Callable[[], None], *, intact: bool = False, rebooted: bool = False
+    ) -> None:
         self.own_id = 0
         """The broker's id while it is a slave."""
         self.mandate = Mandate()
@@ -67,7 +70,11 @@ class Failover:
         self.on_loss: Callable[[], None] = lambda: None
         """Tells the elector at once that `lost_tail` has changed."""
         self.problem = "no election yet"
-        self._store, self._end_round = store, end_round
+        self.stopping = False
+        """The broker has handed over, and will stop when its producers have moved."""
+        self.interim = False
+        """This master is about to hand over to a broker with older records. Its own consumers would skip those."""
+        self._store, self._end_round, self._rebooted = store, end_round, rebooted
         self._intact_at = 0 if intact and lost_tail.former is None else None
         """The first commit that this broker heard of after a possible loss."""
 
@@ -77,6 +84,7 @@ class Failover:
         """Take a newer mandate. From this moment, the broker commits and acknowledges nothing under the former one."""
         former, self.mandate = self.mandate, mandate
         assert mandate.epoch >= former.epoch
+        self._rebooted &= mandate.rule is None
         if former.rule is not None:
             former.rule.over, self.spent_epoch = True, max(self.spent_epoch, former.epoch)
         if former.rule is not None or mandate.rule is not None:
@@ -142,10 +150,15 @@ class Failover:
         return self._intact_at is not None and self._store.max_phy >= self._intact_at
 
     @property
+    def rebooted(self) -> bool:
+        """Whether this broker has neither caught up nor won an election since it lost its page cache."""
+        return self._rebooted and not self.intact
+
+    @property
     def unsure(self) -> bool:
-        """Whether the queues show records that may be uncommitted. Recovery and the end of a round dispatch the whole log."""
+        """Whether the queues show records that may be uncommitted, as after recovery and the end of a round; or see `interim`."""
         rule = self.serving.rule
-        return self._store.confirm > self.committed and (rule is None or self._store.confirm > rule.committed)
+        return self.interim or (self._store.confirm > self.committed and (rule is None or self._store.confirm > rule.committed))
 
     async def open_epoch(self, number: int) -> int:
         """Begin an epoch at the log's end, durably, and return its start. Raises `DiskFull`."""

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from trmq.raft.election import Election, Role
+from trmq.raft.election import COMPARE_S, Election, Role
 from trmq.raft.messages import ElectionMessage, Heartbeat, Message, TakeOver
 from trmq.replica.commit import Majority
 
@@ -20,6 +20,8 @@ LONELY_S, LONELY_MAX_S = 5.0, 80.0
 """A master steps down if no majority is connected to its HA port for this long, although the votes reach it. If it had no commit, the time
 doubles for its next election, because all may be slow. A transfer gets no more time, because another master works. An election timeout
 above one second lengthens these times in proportion."""
+INTERIM_TIMEOUTS = 10
+"""For this many election timeouts, a winner serves no consumer while a voter with older records catches up to take over."""
 FORGET_S = 600.0
 """A failure that is older than this does not lengthen that time."""
 DECLINE_MIN_S, DECLINE_MAX_S = 10.0, 3600.0
@@ -41,7 +43,7 @@ class Voter:
         self._leader_at = 0, ""
         """A term, and the client address of its leader."""
         self._rule: Majority | None = None
-        self._majority_seen = 0.0
+        self._majority_seen = self._interim_until = 0.0
         self._decline_s = DECLINE_MIN_S
         self._lonely_s, self._failed_at = LONELY_S, 0.0
         self._taking_over = 0
@@ -50,7 +52,7 @@ class Voter:
     def on_message(self, message: ElectionMessage, now: float) -> None:
         if isinstance(message, MasterHeartbeat) and message.term >= self._leader_at[0]:
             self._leader_at = message.term, message.address
-        term, self._election.intact = self._election.term, self._failover.intact
+        term, self._election.intact, self._election.rebooted = self._election.term, self._failover.intact, self._failover.rebooted
         self._election.step(message, now)
         if isinstance(message, TakeOver) and self._election.term > term and self._election.role is Role.CANDIDATE:
             self._taking_over = self._election.term
@@ -63,8 +65,9 @@ class Voter:
 
     def tick(self, now: float) -> None:
         election, rule = self._election, self._rule
-        election.reluctant, election.begins = self._failover.lacks_room, self._failover.begins
-        election.intact = self._failover.intact
+        election.reluctant, election.begins = self._failover.lacks_room or self._failover.stopping, self._failover.begins
+        election.intact, election.rebooted = self._failover.intact, self._failover.rebooted
+        self._failover.interim = now < self._interim_until and election.heir(now) is not None
         if rule is not None and election.role is Role.LEADER:
             if rule.has_majority:
                 self._majority_seen = now
@@ -101,6 +104,7 @@ class Voter:
         if election.role is Role.LEADER and self._rule is None:
             others = frozenset(number for member, number in self._ids.items() if member != election.me)
             self._rule, self._majority_seen = Majority(failover.own_end, others), now
+            self._interim_until = now + INTERIM_TIMEOUTS * election.timeouts.election
             if self._taking_over or now > self._failed_at + FORGET_S:
                 self._taking_over, self._lonely_s = 0, LONELY_S
             failover.assign(Mandate(election.term, self._address(), self._rule, election.won_intact))
@@ -108,6 +112,8 @@ class Voter:
             failover.assign(Mandate(term, address))
         if election.awaited:
             failover.problem = f"this voter is new, so it waits until it reaches {', '.join(election.awaited)} (dLegerPeers)"
+        elif election.rebooted and not election.leader:
+            failover.problem = f"this voter may have lost records in a reboot, so an election waits up to {COMPARE_S:g} s for all voters"
         else:
             failover.problem = "" if election.leader else "no majority of dLegerPeers has elected a master"
 

@@ -50,13 +50,14 @@ class ElectMasterResponse(Header):
 
 class RegisterToController(Header):
     """1003: a broker that has an id gives its address. Send it only at the broker's start, and repeat it only until it succeeds: to trmq's
-    controller, a master that registers has restarted, and its epoch ends."""
+    controller, a master that registers has restarted, and its epoch ends. `trmqStore` is the random id of its store."""
 
     cluster_name: str
     broker_name: str
     broker_id: Int64
     broker_address: str
     invoke_time: Int64 | None = None
+    trmq_store: str | None = None
 
 
 class RegisterToControllerResponse(Header):
@@ -122,10 +123,11 @@ class CleanBrokerData(Header):
 
 
 class GetNextBrokerId(Header):
-    """1012."""
+    """1012. With `trmqAddress`, trmq's controller may answer with the id of the dead broker at that address."""
 
     cluster_name: str
     broker_name: str
+    trmq_address: str | None = None
 
 
 class GetNextBrokerIdResponse(Header):

@@ -72,7 +72,8 @@ class BrokerHeartbeat(Header):
     """904 (sic: `heartbeatTimeoutMills`). With `trmqKeepsSet`, the broker can become the master of a SyncStateSet with other members.
 
     `trmqHasRoom` is false if its disk is too full for sends, and true if it can take over from such a master. `trmqMinOffset` is the start
-    of its log.
+    of its log; a master names the start at its election. With `trmqRebooted`, it may have lost acknowledged records in a power cut.
+    `trmqAllAck` is its allAckInSyncStateSet.
     """
 
     cluster_name: str
@@ -87,6 +88,8 @@ class BrokerHeartbeat(Header):
     trmq_keeps_set: bool | None = None
     trmq_has_room: bool | None = None
     trmq_min_offset: Int64 | None = None
+    trmq_rebooted: bool | None = None
+    trmq_all_ack: bool | None = None
 
 
 class GetBrokerMemberGroup(Header):
