@@ -69,6 +69,8 @@ class Failover:
         self.lost_tail = lost_tail
         self.on_loss: Callable[[], None] = lambda: None
         """Tells the elector at once that `lost_tail` has changed."""
+        self.unfit: Callable[[], bool] = lambda: False
+        """`DiskWatch` sets it."""
         self.problem = "no election yet"
         self.stopping = False
         """The broker has handed over, and will stop when its producers have moved."""
@@ -116,8 +118,8 @@ class Failover:
 
     @property
     def lacks_room(self) -> bool:
-        """Whether the disk is so full that this broker would refuse sends."""
-        return self._store.refuse_writes is not None
+        """Whether the disk is so full or so slow that another broker should be the master."""
+        return self._store.refuse_writes is not None or self.unfit()
 
     @property
     def begins(self) -> int:
