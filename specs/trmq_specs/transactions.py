@@ -12,7 +12,7 @@ Other sources: `EndTransactionProcessor`, `TransactionalMessageServiceImpl`.
 - That a half message is stored once. After a retry of its send there may be two, and both commit, unless the broker has a window.
 - That a consumer is given the committed message only once, or that a delayed one is stored only once after a crash (P-DUP-R4).
 - Anything for a half message that was not answered SEND_OK, or that a fault has removed from every log.
-- The delivery of a transaction whose producers gave no outcome in transactionCheckMax checks.
+- The delivery of a transaction whose producers gave no outcome in transactionCheckMax checks, or were away for fileReservedTime.
 - An order between transactions, other than that of their commits at the broker.
 - P-TXN-3 for a commit that a crash has parted from its op record, if the broker has no key index.
 """

@@ -405,3 +405,20 @@ async def test_a_damaged_queue_offset_in_a_half_message_ends_no_other(autojump_c
         lab.disk.flip(LOG, stored(lab, HALF_TOPIC)[0].phy_offset + QUEUE_OFFSET_AT + byte)
         assert [(await end(client, first, ROLLBACK)).code, (await end(client, second)).code] == [0, 0]
         assert (bodies(lab), [op.body for op in stored(lab, OP_HALF_TOPIC)]) == ([b"B"], [b"0,", b"1,"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("returns", [True, False])
+async def test_a_check_that_no_producer_gets_does_not_count(autojump_clock: MockClock, returns: bool) -> None:
+    world, config = World(1), dict[str, Any](transaction_check_max=1, file_reserved_time=1)
+    async with running(world, **config) as lab:
+        await begin(await lab.client())
+        await trio.sleep(3400)
+    async with running(world, **config) as lab:
+        if returns:
+            client = await producer(lab)
+            await trio.sleep(31)
+            assert (await end(client, client.told[0])).code == 0
+            assert half.AWAY_MS not in stored(lab)[0].properties
+        await trio.sleep(300)
+        assert bodies(lab, CHECK_MAX_TOPIC) == ([] if returns else [b"K"])

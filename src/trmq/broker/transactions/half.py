@@ -34,7 +34,9 @@ from trmq.wire.transaction import CHECK_IMMUNITY, CHECK_TIMES, HELD, RELEASED, T
 
 WAIT_LEFT_MS = "TRMQ_CHECK_AFTER_MS"
 """In a copy: the rest of the time before the first check."""
-OF_A_COPY = frozenset({CHECK_TIMES, WAIT_LEFT_MS, "TRAN_PREPARED_QUEUE_OFFSET"})
+AWAY_MS = "TRMQ_NO_PRODUCER_MS"
+"""In a copy: for how long no producer could be asked."""
+OF_A_COPY = frozenset({CHECK_TIMES, AWAY_MS, WAIT_LEFT_MS, "TRAN_PREPARED_QUEUE_OFFSET"})
 """A half message with one of these properties is a copy. Only Apache's broker writes the last one."""
 ADDED_BYTES_MAX = 256
 """The room that a half message leaves for the properties of its copies."""
@@ -91,6 +93,10 @@ def checks_of(half: StoredMessage) -> int:
     return _number(half.properties.get(CHECK_TIMES, "")) or 0
 
 
+def away_ms(half: StoredMessage) -> int:
+    return _number(half.properties.get(AWAY_MS, "")) or 0
+
+
 def own_wait_s(half: StoredMessage) -> float | None:
     """The time before the first check, if the producer has chosen one."""
     left_ms = _number(half.properties.get(WAIT_LEFT_MS, ""))
@@ -108,7 +114,7 @@ def copy_of(half: StoredMessage, added: Mapping[str, str], topic: str = HALF_TOP
 def own_properties(half: StoredMessage, checks: int) -> dict[str, str]:
     """The properties of the committed message, and of the one that a check shows."""
     properties = renamed(half.properties, RELEASED)
-    for name in REAL_TOPIC, REAL_QID, WAIT_LEFT_MS:
+    for name in REAL_TOPIC, REAL_QID, WAIT_LEFT_MS, AWAY_MS:
         properties.pop(name, None)
     if checks:
         properties[CHECK_TIMES] = str(checks)

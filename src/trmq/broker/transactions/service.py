@@ -217,7 +217,7 @@ class Transactions:
         if shows_commit(self._store, discarded):
             raise RemoteProtocolError("the transaction has ended: it was resumed before, and committed", ResponseCode.TRANSACTION_FAILED)
         if (identity := half.identity(discarded)) not in ledger.copies:
-            offset = self._put(half.copy_of(discarded, {CHECK_TIMES: "0"})).queue_offset
+            offset = self._put(half.copy_of(discarded, {CHECK_TIMES: "0", half.AWAY_MS: "0"})).queue_offset
             self._note(ledger, identity, None, State.ENDED, Copy(offset, offset, 0))
 
     def _move(self, ledger: Ledger, message: StoredMessage, checks: int, added: Mapping[str, str]) -> None:
@@ -351,23 +351,27 @@ class Transactions:
             self._ask(producer, message)
 
     def _act(self, ledger: Ledger, message: StoredMessage, since: float) -> Connection | None:
-        """Wait, copy or discard. Returns the producer to ask. A check counts also if the group has no producer."""
+        """Wait, copy or discard. Returns the producer to ask. A check counts only if a producer gets it."""
         config, now, checks = self._config(), trio.current_time(), half.checks_of(message)
         interval_s, own_s = config.transaction_check_interval / 1000, half.own_wait_s(message)
         first_s = config.transaction_time_out / 1000 if own_s is None else min(own_s, config.file_reserved_time * 3600)
-        due = since + (interval_s if checks else first_s)
+        away_ms, interval_ms = half.away_ms(message), config.transaction_check_interval
+        due = since + (interval_s if checks or away_ms else first_s)
         if now < (next_look := min(due, since + interval_s)):
             ledger.look_again(next_look, message.queue_offset, since)
         elif now < due:
             self._move(ledger, message, 0, {half.WAIT_LEFT_MS: str(round((due - now) * 1000))})
         elif checks >= config.transaction_check_max:
             self._discard(ledger, message, checks)
+        elif not (producers := self._producers(message)):
+            if away_ms >= max(config.file_reserved_time * 3_600_000, config.transaction_check_max * interval_ms):
+                self._discard(ledger, message, checks)
+            else:
+                self._move(ledger, message, checks, {CHECK_TIMES: str(checks), half.AWAY_MS: str(away_ms + interval_ms)})
+        elif free := [conn for conn in producers if conn.counted <= UNSENT_BYTES_MAX]:
+            self._move(ledger, message, checks + 1, {CHECK_TIMES: str(checks + 1)})
+            return free[(message.born_ms + checks) % len(free)]  # in turn, because one may never answer
         else:
-            producers = self._producers(message)
-            free = [conn for conn in producers if conn.counted <= UNSENT_BYTES_MAX]
-            if free or not producers:
-                self._move(ledger, message, checks + 1, {CHECK_TIMES: str(checks + 1)})
-                return free[(message.born_ms + checks) % len(free)] if free else None  # in turn, because one may never answer
             ledger.look_again(now + RETRY_S, message.queue_offset, since)
         return None
 
