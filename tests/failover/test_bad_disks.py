@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from contextlib import suppress
 
 import pytest
@@ -51,3 +52,40 @@ async def test_a_winner_that_cannot_read_what_is_done_stops_and_repeats_nothing(
         await trio.sleep(15)
         assert list(said) == [f"broker-{bad}"]
         assert await made.read(new) == [b"x"]
+
+
+@pytest.mark.parametrize("flush", ["ASYNC_FLUSH", "SYNC_FLUSH"])
+@pytest.mark.parametrize(("fault", "within"), [("a write hangs", 10), ("a quota", 5)])
+async def test_a_master_that_cannot_write_is_replaced(autojump_clock, mode, flush, fault, within, seed):
+    async with group(mode, seed=seed, flush_disk_type=flush) as made:
+        old = await made.master()
+        assert await made.send(old, b"1") == [OK]
+        await trio.sleep(12)  # no flush waits
+        if fault == "a quota":
+            made[old].host.disk.fail("write", errno.EDQUOT, path="commitlog/*", times=1000)
+        else:
+            made[old].host.disk.hold = lambda: 1000
+        with trio.move_on_after(0.1):
+            assert await made.send(old, b"not stored") != [OK]
+        new = await made.master(but=old, within=within)
+        await trio.sleep(20)
+        await made.send(new, b"2")  # a controller may drop the former master from the set only now
+        await trio.sleep(20)
+        assert await made.send(new, b"3") == [OK]
+        assert await made.read(new) == [b"1", b"2", b"3"]
+        made.crash(old)
+
+
+async def test_a_slow_write_and_a_passing_refusal_keep_the_master(autojump_clock, mode):
+    async with group(mode) as made:
+        old = await made.master()
+        disk, epoch = made[old].host.disk, made[old].failover.mandate.epoch
+        assert await made.send(old, b"1") == [OK]
+        await trio.sleep(2)
+        disk.fail("write", errno.ENOSPC, path="commitlog/*")
+        assert [code == OK for code in await made.send(old, b"2", b"3")] == [False, True]
+        disk.hold = lambda: 2
+        await made.send(old, *[b"slow"] * 8)
+        disk.hold = None
+        await trio.sleep(10)
+        assert made[old].failover.mandate.epoch == epoch

@@ -37,6 +37,7 @@ async def test_a_slave_with_a_nearly_full_disk_keeps_what_its_master_has(autojum
         await trio.sleep(30)
         assert made[slave].store.min_phy == 0
         made[slave].host.disk.capacity = None
+        await trio.sleep(11)  # it takes no transfer before it has measured its disk again
         await made[master].failover.transfer(made[slave].config.broker_id)
         assert await made.master(but=master) == slave
         assert len(messages(made[slave])) == 15
@@ -65,8 +66,10 @@ async def test_a_slave_that_has_stopped_copying_still_deletes_what_its_master_ha
         fill(made, slave, 0.96)
         await made.send(master, *[BODY] * 8)
         assert not made[slave].replication.link_is_up
-        fill(made, master, 0.90)
-        await trio.sleep(40)
+        for name in made.others(slave):
+            fill(made, name, 0.90)
+        await trio.sleep(50)
+        master = await made.master()
         assert 0 < made[slave].store.min_phy == made[master].store.min_phy
         assert made[slave].store.max_phy == made[master].store.max_phy
 
@@ -103,3 +106,30 @@ async def test_a_full_slave_without_a_master_deletes_no_more_than_an_election_ne
         assert made[slave].store.min_phy == 0
         await trio.sleep(70)
         assert made[slave].store.min_phy == SEGMENT
+
+
+@pytest.mark.parametrize("share", [0.88, 1.0])
+async def test_a_master_whose_disk_fills_alone_hands_over_before_it_deletes(autojump_clock, mode, share, seed):
+    async with group(mode, seed=seed, mapped_file_size_commit_log=SEGMENT) as made:
+        old, _ = await with_backlog(made)
+        fill(made, old, share)
+        new = await made.master(but=old, within=15)
+        await trio.sleep(100)
+        assert [made[name].store.min_phy for name in made.others(old)] == [0, 0]
+        assert await made.master() == new
+        assert len(messages(made[new])) == 15
+
+
+async def test_equal_disks_at_the_ratio_do_not_move_the_role_with_each_file(autojump_clock, mode):
+    async with group(mode, mapped_file_size_commit_log=SEGMENT) as made:
+        await with_backlog(made, 120)
+        for name in made.names:
+            fill(made, name, 0.86)
+        await trio.sleep(60)
+        master = await made.master()
+        epoch, start = made[master].failover.mandate.epoch, made[master].store.min_phy
+        for _ in range(16):
+            assert await made.send(master, BODY) == [OK]
+            await trio.sleep(7)
+        assert made[master].store.min_phy >= start + 3 * SEGMENT
+        assert made[master].failover.mandate.epoch == epoch

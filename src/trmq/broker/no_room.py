@@ -7,6 +7,9 @@ from collections.abc import Callable
 
 import trio
 
+from trmq.errors import TooManyFiles
+from trmq.signals import Signal
+
 logger = logging.getLogger("trmq.broker")
 
 AGAIN_S = 60.0
@@ -20,6 +23,8 @@ class NoRoom:
         self._says = says
         self.last = ""
         """The last error text, or "" if a commit has succeeded since."""
+        self.refusal = Signal()
+        """Set when the disk has refused a request."""
         self._told_at = -AGAIN_S
 
     @property
@@ -29,6 +34,8 @@ class NoRoom:
 
     def refused(self, error: Exception) -> None:
         self.last = str(error)
+        if not isinstance(error, TooManyFiles):
+            self.refusal.set()
         if trio.current_time() - self._told_at >= AGAIN_S:
             self._told_at = trio.current_time()
             logger.warning("requests are refused: %s", error)

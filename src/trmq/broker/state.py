@@ -20,7 +20,7 @@ from msgspec.structs import astuple
 from trmq.config import BrokerConfig, Loaded, read_updates, updated, updates
 from trmq.config.load import attributes
 from trmq.errors import ConfigError, DiskFull, MessageIllegal, RemoteProtocolError
-from trmq.host import Address, Host
+from trmq.host import Address, Held, Host
 from trmq.inner_batch import inner_count
 from trmq.log import Put, Store, StoreService, index_keys
 from trmq.log.config_file import load_json_text
@@ -41,6 +41,7 @@ from trmq.message import (
     tags_code,
 )
 from trmq.remoting import Answer, Budget, Connection, RemotingClient
+from trmq.signals import Signal
 from trmq.tls import server_host
 from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import ResponseCode
@@ -169,6 +170,7 @@ class BrokerState:
         self.stats = BrokerStats(self.now_ms)
         self.registration = Registration(config, self.topics)
         self.no_room = NoRoom(lambda: self.store.refuse_writes)
+        self.write_held = Signal()
         self.commits = Commits(self._commit, self.refuse)
 
     def _make_message_fields(self, config: BrokerConfig) -> None:
@@ -362,6 +364,9 @@ class BrokerState:
                 self.duplicates.refused()
             self.transactions.refused()
             self.lite.refused()
+            raise
+        except Held:
+            self.write_held.set()
             raise
         finally:
             self.holds.quiet = False

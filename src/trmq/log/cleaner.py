@@ -50,6 +50,10 @@ class Cleaner:
         """Gets the log offset below which a round wants to remove segments. Returns the lowest one that must stay even on a full disk."""
         self.may_remove: Callable[[int], Awaitable[bool]] | None = None
         """Gets the end of the oldest segment before its removal. Returns False if it must stay even on a full disk."""
+        self.may_force: Callable[[], Awaitable[bool]] | None = None
+        """Asked first, if only the full disk allows the removal."""
+        self.level = Pressure.NONE
+        """How full the disk was in the last round."""
         self.on_removed: Callable[[int, int], Awaitable[None]] | None = None
         """Gets the log's former start and the number of unexpired segments that a round removed, before the queues follow."""
         self.on_pressure: Callable[[], None] = lambda: None
@@ -132,7 +136,8 @@ class Cleaner:
         truncations, forced = self._durability.truncations, at_once or level is Pressure.FORCE
         ages = await self._segment_ages(now_ms)
         expired = deletable(self._store.config, ages, Pressure.EXPIRED)
-        count = deletable(self._store.config, ages, Pressure.FORCE) if forced else min(expired, await self._unneeded())
+        spare = 0 if forced and not (expired and self.may_force) else min(expired, await self._unneeded())
+        count = deletable(self._store.config, ages, Pressure.FORCE) if forced else spare
         if count and self.kept_from is not None:  # a full disk may need only one segment
             size, wanted = self._store.log.segment_size, count if at_once else min(count, max(expired, 1))
             kept = await self.kept_from(self._store.min_phy + wanted * size)
@@ -141,6 +146,8 @@ class Cleaner:
             await self._durability.marks.save()  # else recovery would conclude that the log's first file was lost
         gone, start = 0, self._store.min_phy
         while gone < count and (gone < expired or at_once or self._pressure().level is Pressure.FORCE):
+            if gone >= spare and not at_once and not await self._still_forced():
+                break
             if not (at_once or self.may_remove is None or await self.may_remove(self._store.log.segments[0].end)):
                 break
             if not await self._remove_oldest(truncations, forced=forced):
@@ -152,6 +159,9 @@ class Cleaner:
                 await self.on_removed(start, max(0, gone - expired))
             await self.follow_min()
         return gone
+
+    async def _still_forced(self) -> bool:
+        return self.may_force is None or (await self.may_force() and self._pressure().level is Pressure.FORCE)
 
     async def _segment_ages(self, now_ms: int) -> list[int | None]:
         store = self._store
@@ -187,6 +197,7 @@ class Cleaner:
     def _admit(self) -> DiskVerdict:
         """Refuse or allow puts by how full the disk is."""
         found = self._pressure()
+        self.level = found.level
         self._store.refuse_writes = found.refuse or self._too_much_unindexed()
         return found
 

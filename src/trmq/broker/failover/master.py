@@ -22,6 +22,7 @@ from trmq.replica.sync_state_set import SyncStateSet
 from .change_reader import ChangeReader
 from .change_writer import ChangeWriter
 from .confirming import confirming
+from .disk_watch import DiskWatch
 from .lock_journal import QUEUE_ID as LOCK_QUEUE
 from .lock_journal import LockJournal
 from .mandate import Failover
@@ -30,16 +31,14 @@ logger = logging.getLogger("trmq.replica")
 
 FULL_DISK_S = 1.0
 """A master that cannot write resigns after this time. The pause keeps a group with only full disks from electing without end."""
-STALLED_S = 5.0
-"""A master whose disk hangs resigns after twice this time. Under ASYNC_FLUSH it would commit until the page cache holds up its writes."""
 
 
 class ElectedMaster(MasterRole):
     """One round as the master of `failover.serving`. `round.Role` describes the methods."""
 
-    def __init__(self, broker: BrokerState, failover: Failover, rule: CommitRule, reader: ChangeReader) -> None:
+    def __init__(self, broker: BrokerState, failover: Failover, rule: CommitRule, reader: ChangeReader, disk: DiskWatch) -> None:
         super().__init__(broker)
-        self._failover, self._rule, self._reader = failover, rule, reader
+        self._failover, self._rule, self._reader, self._disk = failover, rule, reader, disk
         self._resumed = trio.Event()
         broker.locks = QueueLocks()
         locks = LockJournal(broker.config, broker.store_service, broker.commits, rule, broker.locks, broker.clock_ms)
@@ -60,6 +59,7 @@ class ElectedMaster(MasterRole):
             await self._broker.note_role()
 
     async def start(self, nursery: trio.Nursery) -> None:
+        self._disk.start(nursery, self._rule)
         await nursery.start(self._count_own_copy)
         await nursery.start(self._writer.run)
         await nursery.start(self._writer.locks.run)
@@ -115,9 +115,6 @@ class ElectedMaster(MasterRole):
                 broker.store_service.request_flush(broker.store.max_phy)
             except DiskFull as error:
                 await give_up(self._failover, self._rule, error)
-        await self._until_stalled()
-        logger.error("a flush takes more than %g s, so this master lets the group elect again: check its disk", STALLED_S)
-        self._failover.resign(self._rule)
 
     def _append_first_record(self) -> Held | None:
         """Returns what to wait for if the log is busy. The disk's limit for sends does not apply: without this record, consumers could not
@@ -128,17 +125,6 @@ class ElectedMaster(MasterRole):
         except Held as held:
             return held
         return None
-
-    async def _until_stalled(self) -> None:
-        service, store = self._broker.store_service, self._broker.store
-        while True:
-            await service.written.reach(store.flushed + 1)
-            await trio.sleep(STALLED_S)  # so this task does not wake for each flush
-            service.request_flush(end := store.max_phy)
-            with trio.move_on_after(STALLED_S):
-                await service.flushed.reach(end)
-            if store.flushed < end:
-                return
 
     def give_way(self, address: str) -> None:
         """A name server knows a master with a newer epoch."""

@@ -18,6 +18,7 @@ from trmq.nursery import unless
 from .broker_id import forget_id
 from .change_reader import ChangeReader, forget_position
 from .controller_link import ControllerLink
+from .disk_watch import DiskWatch
 from .mandate import Failover, Mandate, forget_epochs
 from .master import ElectedMaster, give_up
 from .slave import ElectedSlave
@@ -44,6 +45,7 @@ class ElectedRoles:
         voting = broker.config.enable_dleger_commit_log
         self._elector: Elector = GroupVote(broker, failover) if voting else ControllerLink(broker, failover, nursery)
         self._running = False
+        self._disk = DiskWatch(broker, failover)
         self.changes = ChangeReader(broker)
         nursery.start_soon(self.changes.run)
 
@@ -89,7 +91,9 @@ class ElectedRoles:
 
     def role(self) -> ElectedMaster | ElectedSlave:
         broker, failover, rule = self._broker, self._failover, self._failover.serving.rule
-        return ElectedSlave(broker, failover, self.changes) if rule is None else ElectedMaster(broker, failover, rule, self.changes)
+        if rule is None:
+            return ElectedSlave(broker, failover, self.changes)
+        return ElectedMaster(broker, failover, rule, self.changes, self._disk)
 
     async def listening(self) -> None:
         """The broker's address is known now."""

@@ -1,0 +1,112 @@
+"""`DiskWatch`: an elected master makes way for a broker with a better disk.
+
+its disk                               the master
+hangs in a write or a flush            resigns
+refuses writes                         offers its role: the elector hands it to a broker with room, if there is one
+is so full that unexpired files go     offers its role before it deletes one, because its slaves would delete that file too
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from math import inf
+
+import trio
+
+from trmq.broker.state import BrokerState
+from trmq.log.retention import Pressure
+from trmq.replica.commit import CommitRule
+
+from .mandate import Failover
+
+logger = logging.getLogger("trmq.replica")
+
+LOOK_S = 1.0
+"""The time between an event and the look at its outcome. So no task wakes for each write."""
+STALLED_S = 5.0
+"""A write or a flush that takes longer hangs."""
+OFFER_S = 10.0
+"""How long a master waits for a successor before it deletes unexpired files."""
+UNFIT_S = 30.0
+"""How long a broker avoids the master's role after a write that hung or was refused."""
+
+
+class DiskWatch:
+    """Lives as long as the store is open."""
+
+    def __init__(self, broker: BrokerState, failover: Failover) -> None:
+        self._broker, self._failover = broker, failover
+        self._service, self._store = broker.store_service, broker.store
+        self._unfit_until = -inf
+        self._forced_at, self._forced_while_refusing = -inf, False
+        """When this broker last found no successor before a deletion."""
+        failover.unfit, self._service.cleaner.may_force = self._is_unfit, self._may_force
+
+    def _is_unfit(self) -> bool:
+        if trio.current_time() < self._unfit_until:
+            return True
+        return self._service.cleaner.level is Pressure.FORCE and (self._broker.is_slave or not self._all_are_full)
+
+    @property
+    def _all_are_full(self) -> bool:
+        """Equal disks pass the ratio with each new file. That must not move the role each time."""
+        is_worse = self._store.refuse_writes is not None and not self._forced_while_refusing
+        return trio.current_time() < self._forced_at + max(UNFIT_S, self._store.config.reserve_ms / 1000) and not is_worse
+
+    async def _may_force(self) -> bool:
+        if (rule := self._failover.serving.rule) is None:
+            return True  # `LogStart` asks the master
+        if not self._all_are_full:
+            self._failover.wake.set()
+            await trio.sleep(OFFER_S)
+        if rule.over:
+            return False
+        self._forced_at, self._forced_while_refusing = trio.current_time(), self._store.refuse_writes is not None
+        return True
+
+    def start(self, nursery: trio.Nursery, rule: CommitRule) -> None:
+        """Watch one round as the master."""
+        nursery.start_soon(self._watch_refusals)
+        nursery.start_soon(self._resign_after, self._until_a_write_hangs, "write", rule)
+        nursery.start_soon(self._resign_after, self._until_a_flush_hangs, "flush", rule)
+
+    async def _watch_refusals(self) -> None:
+        """Retention measures the disk only now and then, and sees neither a quota nor a lack of inodes."""
+        refusal = self._broker.no_room.refusal
+        while True:
+            refusal.clear()
+            await refusal.wait()
+            end = self._store.max_phy
+            await trio.sleep(LOOK_S)
+            if self._store.max_phy == end and self._store.refuse_writes is None:
+                self._unfit_until = trio.current_time() + UNFIT_S
+                self._failover.wake.set()
+
+    async def _resign_after(self, hang: Callable[[], Awaitable[None]], what: str, rule: CommitRule) -> None:
+        await hang()
+        logger.error("a %s takes more than %g s, so this master lets the group elect again: check its disk", what, STALLED_S)
+        self._unfit_until = trio.current_time() + UNFIT_S
+        self._failover.resign(rule)
+
+    async def _until_a_write_hangs(self) -> None:
+        while True:
+            await self._broker.write_held.wait()
+            await trio.sleep(LOOK_S)
+            if (held := self._store.log.held) is not None:
+                with trio.move_on_after(STALLED_S):
+                    await held.over()
+                if not held.done:
+                    return
+
+    async def _until_a_flush_hangs(self) -> None:
+        """Under ASYNC_FLUSH sends succeed meanwhile, and the look costs a flush. So it is rarer."""
+        service, store = self._service, self._store
+        while True:
+            await service.written.reach(store.flushed + 1)
+            await trio.sleep(LOOK_S if store.config.sync_flush else STALLED_S)
+            service.request_flush(end := store.max_phy)
+            with trio.move_on_after(STALLED_S):
+                await service.flushed.reach(end)
+            if store.flushed < end:
+                return
