@@ -107,9 +107,12 @@ async def prepare_store(broker: BrokerState) -> None:
     if not broker.config.enable_dleger_commit_log:
         await forget_vote(broker.host.disk)
     if broker.config.elects:
-        intact = (broker.last_stop in CLEAN or broker.store.config.sync_flush) and not broker.identity.catches_up
+        clean = broker.last_stop in CLEAN and not (broker.last_stop == "new" and broker.identity.role)  # a power cut can take a whole log
+        intact = (clean or broker.store.config.sync_flush) and not broker.identity.catches_up
         broker.identity.catches_up = not intact  # saved with the new boot id, before a port is opened
-        broker.failover = Failover(broker.store, broker.lost_tail, broker.rounds.restart_role, intact=intact)
+        killed = not clean and broker.identity.boot_id == broker.host.boot_id != ""
+        rebooted = not (intact or killed or broker.store.config.sync_flush)
+        broker.failover = Failover(broker.store, broker.lost_tail, broker.rounds.restart_role, intact=intact, rebooted=rebooted)
         _use_role(broker, 1)
         if broker.last_stop == "new" and not broker.identity.role and not broker.failover.epochs.entries:
             await forget_id(broker.host.disk)
