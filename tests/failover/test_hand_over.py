@@ -10,6 +10,7 @@ import trio
 
 from failover.group import MODES, group
 from trmq import SendStatus
+from trmq.broker.failover.hand_over import drain
 from trmq.errors import SendFailed
 
 SYNC_S = 0.015
@@ -45,10 +46,10 @@ async def test_sends_pause_for_at_most_300_ms_and_all_get_two_copies(autojump_cl
 
 
 @pytest.mark.parametrize("key", [None, "k"])
-@pytest.mark.parametrize("how", ["stop", "transfer"])
+@pytest.mark.parametrize("how", ["stop", "drain", "transfer"])
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_hand_over_of_the_only_group_refuses_no_send(autojump_clock, mode, how, key, seed):
-    """A send with a key has one try. It fails only if that try is under way when the connection ends, and then the outcome is unknown."""
+    """A send with a key has one try. After a stop without `drain`, it fails if that try is under way when the connection ends."""
     async with group(mode, seed=seed) as made, made.lab.connect() as mq, mq.producer(group="p") as producer:
         old, failures = await made.master(), []
         await producer.send("T", b"first")
@@ -67,12 +68,14 @@ async def test_a_hand_over_of_the_only_group_refuses_no_send(autojump_clock, mod
             for number in range(100):
                 nursery.start_soon(send, number * 0.004)
             await trio.sleep(0.015)
-            if how == "stop":
+            if how == "drain":
+                await drain(made[old])
+            if how != "transfer":
                 made[old].stop()
             else:
                 await mq.admin.elections.transfer(made.lab.address(old), made.lab.address(made.others(old)[0]))
         assert await made.master() != old
-        assert [error for error in failures if not (key and error.unknown)] == []
+        assert [error for error in failures if not (how == "stop" and key and error.unknown)] == []
 
 
 @pytest.mark.parametrize("other_group", [False, True])

@@ -101,13 +101,17 @@ async def slaves_registered(client: RemotingClient, config: BrokerConfig, name_s
     return found
 
 
+async def registered_master(client: RemotingClient, config: BrokerConfig, name_server: str) -> str | None:
+    info = await cluster_info(client, name_server)
+    group = info.broker_addr_table.get(config.broker_name) if info is not None else None
+    return group.broker_addrs.get(0) if group is not None and group.cluster == config.broker_cluster_name else None
+
+
 async def newer_master(client: RemotingClient, config: BrokerConfig, own: str, state_version: int) -> str | None:
     """The address of a master of this group that was promoted later than this one, or None. trmq's name servers report such a master by
     themselves. Apache's only list the latest registration."""
     for name_server in config.namesrv_addresses:
-        info = await cluster_info(client, name_server)
-        group = info.broker_addr_table.get(config.broker_name) if info is not None else None
-        address = group.broker_addrs.get(0) if group is not None and group.cluster == config.broker_cluster_name else None
+        address = await registered_master(client, config, name_server)
         if address and own and address != own and await _state_version(client, address) > state_version:
             return address
     return None

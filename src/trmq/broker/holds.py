@@ -167,9 +167,12 @@ class Holds(Generic[C]):
         if not line:
             del self.due[hold.conn]
 
+    def of_connection(self, conn: C, count_max: int) -> list[Hold[C]]:
+        return list(islice(self._by_conn.get(conn, ()), count_max))
+
     def drop(self, conn: C, count_max: int = 1 << 62) -> int:
         """Remove up to `count_max` holds of a closed connection. Returns their number."""
-        gone = list(islice(self._by_conn.get(conn, ()), count_max))
+        gone = self.of_connection(conn, count_max)
         for hold in gone:
             self.forget(hold)
         return len(gone)
@@ -270,6 +273,15 @@ class HoldDriver(Generic[C]):
                 break
         for conn in answered:
             self._write(conn)
+
+    async def end_all(self, conn: C) -> None:
+        """Answer the holds of a connection as at their deadline."""
+        while some := self.holds.of_connection(conn, HOLDS_A_STEP):
+            for hold in some:
+                hold.request.end(hold)
+                self.holds.forget(hold)
+            self._write(conn)
+            await trio.lowlevel.checkpoint()
 
     async def run(self) -> None:
         holds = self.holds

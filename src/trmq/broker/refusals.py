@@ -27,7 +27,7 @@ def as_replaced(request: Request) -> Handler:
 
 
 def while_leaving(request: Request) -> Handler:
-    return _refuse_leaving
+    return refuse_leaving
 
 
 def _refused(broker: BrokerState, command: Command, code: ResponseCode, remark: str) -> Answer:
@@ -60,7 +60,7 @@ def _refuse_replaced(broker: BrokerState, conn: Connection, command: Command) ->
     return _refused(broker, command, ResponseCode.SERVICE_NOT_AVAILABLE, remark)
 
 
-def _refuse_leaving(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+def refuse_leaving(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     return _refused(
         broker, command, ResponseCode.SERVICE_NOT_AVAILABLE, "service not available now: this broker is stopping or changing its role"
     )

@@ -8,7 +8,8 @@
     between two rounds: finish the writes ─ release the old role ─ note the new role ─ truncate ─ fit the tables to the log
 
 A round ends its connections. Clients and slaves assume that the log behind one connection never changes, and they compare logs on each new
-one. Pending answers, held pulls, running jobs and all that the broker knows of a connection end with it.
+one. Pending answers, held pulls, running jobs and all that the broker knows of a connection end with it. Only producers stay
+connected to a master that hands over (`failover.hand_over`): its log does not change by that.
 """
 
 from __future__ import annotations
@@ -23,10 +24,11 @@ from trmq.errors import DiskFull
 from trmq.remoting import RemotingClient
 
 from .duplicates import window_tasks
+from .failover.hand_over import successor_registered
 from .failover.roles import ElectedRoles
 from .loading import refit_tables
 from .master_role import MasterRole
-from .ports import listen
+from .ports import Ports
 from .role_change import apply_change
 from .slave_role import SlaveRole
 from .state import BrokerState
@@ -60,6 +62,8 @@ class Role(Protocol):
 class Rounds:
     """The rounds on one open store. `started` is called in each round as soon as clients can connect."""
 
+    _ports: Ports
+
     def __init__(self, broker: BrokerState, started: Callable[[Role], None]) -> None:
         self._broker = broker
         self._started = started
@@ -92,6 +96,7 @@ class Rounds:
                 on_closed=names.connection_lost,
                 credentials=broker.config.inner_credentials,
             )
+            self._ports = Ports(broker, nursery)
             if broker.failover is not None:
                 self._elected = ElectedRoles(broker, broker.failover, nursery)
             while not broker.rounds.closes_store:
@@ -115,6 +120,8 @@ class Rounds:
             await broker.metadata.write_or_wait()
         if self._elected is not None:
             await self._elected.take_role()
+        if truncation is not None or not broker.is_slave:
+            await self._ports.close()
         if truncation is not None and broker.is_slave:  # a new master keeps a tail that only it has
             await truncate_log(broker, truncation)
         if truncation is not None and broker.store.follows and not broker.is_slave:  # records without indexes are left
@@ -148,9 +155,9 @@ class Rounds:
 
     async def _serve(self, role: Role, change: RoleChange | None) -> None:
         broker = self._broker
-        async with _running() as outward, _running() as ports:
-            await role.start(ports)
-            await listen(broker, ports)
+        async with _running() as outward, _running() as tasks:
+            await role.start(tasks)
+            await self._ports.open()
             if self._elected is not None:
                 await self._elected.listening()
             self._started(role)
@@ -158,10 +165,30 @@ class Rounds:
                 broker.rounds.change = None
                 change.done.set()
             if broker.registration.links:
-                outward.start_soon(broker.registration.run, broker.remoting, broker.public_address)
+                outward.start_soon(self._register)
             outward.start_soon(role.run)
             await broker.rounds.leaving.wait()
             await self._leave(role)
+            if self._has_handed_over():
+                broker.rounds.handed_over_at = trio.current_time()
+                await self._ports.keep_senders()
+            if not self._has_handed_over():
+                tasks.cancel_scope.cancel()
+                with trio.CancelScope(shield=True):
+                    await self._ports.close()
+
+    def _has_handed_over(self) -> bool:
+        """A send that is stored and not answered has an unknown outcome. The end of its connection says so."""
+        broker = self._broker
+        rule = None if broker.failover is None else broker.failover.serving.rule
+        planned = rule is not None and rule.over and rule.began_transfer and not broker.rounds.closes_store
+        return planned and not len(broker.commits) and not len(broker.acks.pending)
+
+    async def _register(self) -> None:
+        broker = self._broker
+        if broker.is_slave:
+            await successor_registered(broker)
+        await broker.registration.run(broker.remoting, broker.public_address)
 
     async def _leave(self, role: Role) -> None:
         """A role change does not unregister: the next registration replaces this one, and a silent name server delays nothing."""

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from math import inf
+
 import attrs
 import trio
 
 from trmq.errors import ConfigError, DiskFailed
+from trmq.remoting import Connection
 from trmq.replica.slave_session import TruncationNeeded
 from trmq.signals import Signal
 
@@ -39,6 +42,11 @@ class Transitions:
         """The store is damaged. The broker closes it, and recovery repairs it."""
         self.drops_log = False
         """The store is opened again without its log."""
+        self.senders: dict[Connection, None] = {}
+        """The open connections that have brought a record. They outlive a hand-over."""
+        self.between = False
+        """The ports are open for them, but no role serves."""
+        self.handed_over_at = -inf
         self.grace = trio.CancelScope()
         """The scope of all work on the open store. It gets a deadline when the store must be closed."""
 

@@ -16,6 +16,7 @@ import attrs
 import trio
 
 from trmq import kernel
+from trmq.broker.failover.hand_over import drain
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig, Loaded, load_broker
 from trmq.real_host import RealHost, raise_file_limit
@@ -43,11 +44,14 @@ def serve(options: Namespace) -> int:
         return run_until_signal(partial(_serve, loaded, namesrv_port, options.supervised, siblings.serve), options, siblings.received)
     refuse_to_hide_groups(loaded.config, 1)
     list_unneeded(loaded.unneeded)
-    return run_until_signal(partial(_serve, loaded, namesrv_port, None, None), options)
+    drains = not options.end_with  # a parent stops all its nodes, and does not wait long
+    return run_until_signal(partial(_serve, loaded, namesrv_port, None, None, drains=drains), options)
 
 
-async def _end_with(stop: trio.Event, scope: trio.CancelScope) -> None:
+async def _end_with(stop: trio.Event, scope: trio.CancelScope, broker: Broker, drains: bool) -> None:
     await stop.wait()
+    if drains:
+        await drain(broker)
     scope.cancel()
 
 
@@ -57,6 +61,8 @@ async def _serve(
     supervised: str | None,
     beside: Callable[[Broker], Awaitable[None]] | None,
     stop: trio.Event,
+    *,
+    drains: bool = False,
 ) -> None:
     """Run the servers, and the task `beside`. The name server stops last, so that the broker can unregister."""
     raise_file_limit()
@@ -72,7 +78,7 @@ async def _serve(
         if namesrv_port is not None or supervised == WITH_NAMESRV:  # the certificate need not name loopback
             expect_name(broker.host, parse_address(config.namesrv_addr), broker.config.broker_ip1)
         async with trio.open_nursery() as inner:
-            inner.start_soon(_end_with, stop, inner.cancel_scope)
+            inner.start_soon(_end_with, stop, inner.cancel_scope, broker, drains)
             if beside is not None:
                 inner.start_soon(beside, broker)
             _, port = await inner.start(broker.run)

@@ -21,6 +21,9 @@ from .name_servers import NameServers
 from .parallel import ask_each
 from .route_table import POLL_NAME_SERVER, RouteTable
 
+LAST_ANSWERS_S = 0.1
+"""A master that has handed over gets this time to refuse the sends that are under way. A reset would leave their outcome unknown."""
+
 
 class NewMasters:
     """One per client. Its tasks run in `nursery`."""
@@ -54,7 +57,9 @@ class NewMasters:
             await ask_each(stale, table.refresh)
         self._following.remove((source, name, address))
         if (former := table.replaced.pop(name, None)) is not None and not table.knows(former):
-            self._remoting.abandon(former)
+            await trio.sleep(LAST_ANSWERS_S)
+            if not table.knows(former):
+                self._remoting.abandon(former)
 
     async def run(self) -> None:
         """Keep asking all name servers for their notices, until cancelled."""

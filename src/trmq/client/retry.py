@@ -50,8 +50,6 @@ INDEFINITE = (int(ResponseCode.SYSTEM_ERROR),)
 """Code 1 covers any exception in the broker, before or after the append."""
 TOO_FEW_COPIES = ("IN_SYNC_REPLICAS_NOT_ENOUGH", "in-sync replicas not enough")
 """A code 1 whose remark begins like this (trmq, Apache) means that nothing was stored."""
-NOT_THE_MASTER = ("is handing over", "is no longer the master", "is stopping or changing its role", "is a slave", "was replaced")
-"""A code 14 with these words in its remark (trmq) means that the group is changing its master, or has done so."""
 
 
 class Verdict(Enum):
@@ -80,11 +78,6 @@ def is_definite(code: int, remark: str | None) -> bool:
     post: implies(code == 1 and not remark, not __return__)
     """
     return code not in INDEFINITE or (remark or "").startswith(TOO_FEW_COPIES)
-
-
-def master_is_changing(code: int, remark: str | None) -> bool:
-    """Whether a send was refused only because the broker is giving up the master's role, or does not have it."""
-    return code == ResponseCode.SERVICE_NOT_AVAILABLE and any(words in (remark or "") for words in NOT_THE_MASTER)
 
 
 def retry_level(reconsume_times: int) -> int:

@@ -26,6 +26,7 @@ from trmq.host import Buffer
 from trmq.message import AUTO_CREATE_TOPIC, MessageQueue, java_hash
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
+from trmq.wire.hand_over import master_is_changing
 from trmq.wire.headers.send import SendMessageResponse
 
 from .failover import RETRIES, QueueChooser, SendTries
@@ -35,7 +36,7 @@ from .options import check_group_name
 from .packing import COMPRESS_OVER, compress
 from .parallel import NO_ANSWER
 from .publish_routes import PublishRoutes
-from .retry import Verdict, is_definite, master_is_changing, shard
+from .retry import Verdict, is_definite, shard
 from .routes import TopicRoute
 from .window import Window
 

@@ -108,6 +108,7 @@ class BrokerConfig(ServerConfig):
     dleger_self_id: str = f.text("", "this broker's id in dLegerPeers", key="dLegerSelfId")
     preferred_leader_id: str = f.text("", "the voter that becomes the master whenever it has the whole log; empty: none")
     voter_election_timeout_ms: int = f.whole(1000, "ms of silence after which the voters replace their master", 100, 60_000)
+    hand_over_drain_ms: int = f.whole(35_000, "ms for which an elected master forwards sends after a hand-over, also before a stop", 0)
     # --- duplicates (trmq's own)
     duplicate_window_keys: int = f.whole(0, "a retry of one of this many latest messages is not stored again; 0: off", 0, KEYS_MAX)
     duplicate_window_ms: int = f.whole(120_000, "ms for which a message stays in that window", 1_000, 3_600_000)

@@ -52,6 +52,8 @@ class Connection:
 
     state: dict[str, Any] = attrs.Factory(dict)
     jobs: Jobs = attrs.Factory(Jobs)
+    steps: Jobs | None = None  # the handler that the reader runs in steps; made for the first one
+    language: str = ""  # of the peer's first frame
     scope: trio.CancelScope = attrs.Factory(trio.CancelScope)  # the reader runs in it
     signer: Signer | None = None
     take_sends: Callable[[Connection, SendRun], Any] | None = None
@@ -288,6 +290,13 @@ class Connection:
             return
         log.log(level, "closing the connection from %s to %s: %s", self._peer_text, self.local[1], reason)
         self._break(reason)
+
+    async def interrupt(self) -> None:
+        """End the handlers that have begun. Their requests get an error answer, and the connection stays open."""
+        for running in (self.steps, self.jobs):  # steps may end with a job
+            if running is not None:
+                running.cancel()
+                await running.fewer_than(1)
 
     def _break(self, reason: str) -> None:
         self.reason = self.reason or reason

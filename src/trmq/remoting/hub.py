@@ -203,9 +203,9 @@ class Hub:
                     ended += 1
 
 
-async def close_by_turns(connections: Iterable[Connection], reason: str) -> None:
+async def close_by_turns(connections: Iterable[Connection], reason: str, level: int = logging.WARNING) -> None:
     """Close the connections, a few in each round of the event loop."""
     for number, conn in enumerate(connections, 1):
-        conn.close_soon(reason)
+        conn.close_soon(reason, level)
         if not number % ENDS_AT_ONCE:
             await trio.lowlevel.checkpoint()

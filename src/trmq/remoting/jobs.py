@@ -41,6 +41,6 @@ class Jobs:
             await self._ended.wait()
 
     def cancel(self) -> None:
-        """Cancel all jobs: the connection has ended."""
+        """Cancel all jobs."""
         for scope in self._scopes:
             scope.cancel()

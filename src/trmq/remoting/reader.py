@@ -21,6 +21,7 @@ from trmq.host import Buffer, Held
 from trmq.remoting.budget import LARGE_FRAME_BYTES, READ_BYTES
 from trmq.remoting.connection import Connection
 from trmq.remoting.hub import CHECK_BYTES, CHECK_EVERY, SMALL_READ_BYTES, Hub
+from trmq.remoting.jobs import Jobs
 from trmq.remoting.service import Answer, Deferred, Job, Service, Steps, failure
 from trmq.wire.codes import FLAG_ONEWAY, FLAG_RESPONSE, ResponseCode
 from trmq.wire.command import Command, encode_response
@@ -103,7 +104,8 @@ class ConnectionReader:
         deferred: list[Deferred] = []
         size, after_run = 0, False
         if not self._spoke:
-            self._spoke = True
+            self._spoke, first = True, commands[0]
+            conn.language = (first.command(0) if type(first) is SendRun else first).language
             self._hub.budget.spoke(conn)
         for number, command in enumerate(in_turn(commands), 1):
             if (after_run or size > CHECK_BYTES or not number % CHECK_EVERY) and (size > hub.limits.batch_bytes_max or hub.is_late):
@@ -160,7 +162,7 @@ class ConnectionReader:
         answer: Answer
         self._hub.keep_waiting(self._conn, self._conn.request_bytes)
         try:
-            answer = await self._hub.take_steps(steps, command.code)
+            answer = await self._unless_interrupted(steps, command)
         except AssertionError:
             raise
         except Held as held:
@@ -179,6 +181,16 @@ class ConnectionReader:
             self._start_job(answer, command)
         else:
             assert answer is None, f"the steps of request {command.code} ended with {type(answer).__name__}"
+
+    async def _unless_interrupted(self, steps: Steps, command: Command) -> Answer:
+        if self._conn.steps is None:
+            self._conn.steps = Jobs()
+        with self._conn.steps.add(0) as scope:
+            try:
+                return await self._hub.take_steps(steps, command.code)
+            finally:
+                self._conn.steps.remove(scope, 0)
+        return _interrupted(command)
 
     def failed(self, command: Command, error: Exception) -> bytes | None:
         """The answer to a request that ended with an error."""
@@ -221,8 +233,14 @@ class ConnectionReader:
                 raise
             except Exception as error:
                 answer = self.failed(command, error)
+        if scope.cancelled_caught:
+            answer = _interrupted(command)
         self._conn.jobs.remove(scope, size)
         if size:
             self._conn.account()
         if answer is not None and not command.is_oneway:
             self._conn.post(answer)
+
+
+def _interrupted(command: Command) -> bytes:
+    return encode_response(command, ResponseCode.SYSTEM_ERROR, remark="the server changed its role during this request: send it again")

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from .quorum import EVERYTHING, Quorum, Replicas, TooFewCopies
 
 DEPOSED = "this broker is no longer the master of its group"
+HANDING_OVER = "this master is handing over to another broker"
 
 
 class CommitRule(ABC):
@@ -35,7 +36,27 @@ class CommitRule(ABC):
         """Set while the master serves its slaves. The elector calls it when other replicas count."""
         self.on_transfer: Callable[[bool], None] | None = None
         """Set like `on_change`. The elector calls it with True when a successor must catch up, and with False when that has ended."""
+        self.transferring = False
+        """Another broker is about to take over, and must catch up first."""
+        self.began_transfer = False
+        self.draining = self._electing = False
         self._own_end = own_end
+
+    def set_transferring(self, transferring: bool) -> None:
+        """The elector says whether it is moving the role."""
+        self._electing = transferring
+        self._note_transfer()
+
+    def set_draining(self, draining: bool) -> None:
+        """The master says whether it takes no sends, because it will ask the elector to move the role."""
+        self.draining = draining
+        self._note_transfer()
+
+    def _note_transfer(self) -> None:
+        if (transferring := self._electing or self.draining) != self.transferring:
+            self.transferring, self.began_transfer = transferring, True
+            if self.on_transfer is not None:
+                self.on_transfer(transferring)
 
     def advance(self) -> int:
         """Move `committed` as far as the replicas allow, and return it."""
@@ -48,7 +69,7 @@ class CommitRule(ABC):
 
     def refusal(self) -> str | None:
         """Why a send must not be stored now, or None."""
-        return DEPOSED if self.over else self._refusal()
+        return DEPOSED if self.over else HANDING_OVER if self.transferring else self._refusal()
 
     @property
     @abstractmethod
@@ -71,8 +92,6 @@ class Majority(CommitRule):
 
     def __init__(self, own_end: Callable[[], int], others: frozenset[int]) -> None:
         super().__init__(own_end)
-        self.transferring = False
-        """Another voter is about to take over, and must catch up first."""
         self._others = others
         self._quorum = Quorum((1 + len(others)) // 2 + 1, others)
 
@@ -85,12 +104,6 @@ class Majority(CommitRule):
         """Whether enough voters are connected."""
         return 1 + len(self._others.intersection(self.replicas.identified)) >= self._quorum.size
 
-    def set_transferring(self, transferring: bool) -> None:
-        if transferring != self.transferring:
-            self.transferring = transferring
-            if self.on_transfer is not None:
-                self.on_transfer(transferring)
-
     def _advance(self) -> None:
         end = min(self._own_end(), self.replicas.held(self._quorum))
         if end > self.start and end > self.committed:
@@ -98,8 +111,6 @@ class Majority(CommitRule):
 
     def _refusal(self) -> str | None:
         """The first sends of an epoch wait, because the followers are about to connect."""
-        if self.transferring:
-            return "this master is handing over to another broker"
         if self.committed and not self.has_majority:
             return TooFewCopies(f"fewer than {self._quorum.size} of the brokers in dLegerPeers are connected")
         return None

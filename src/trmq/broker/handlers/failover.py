@@ -5,9 +5,8 @@ Source: ref:ha#5.1; `AdminBrokerProcessor#getBrokerEpochCache`, `#notifyBrokerRo
 
 from __future__ import annotations
 
-from trmq.broker import delay, offsets
+from trmq.broker.failover import hand_over
 from trmq.broker.failover.mandate import Failover
-from trmq.broker.replication import TELL_S
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError, TrmqError
 from trmq.remoting import Answer, Connection, Job
@@ -41,17 +40,15 @@ def epochs(broker: BrokerState, conn: Connection, command: Command) -> Answer:
 
 
 def transfer(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    """Answers when the transfer begins, because a transfer that succeeds closes this connection."""
-    broker_id, failover = command.header(TransferMaster).broker_id, _failover(broker)
+    """Answers when the transfer begins, because a transfer that succeeds may close this connection."""
+    broker_id = command.header(TransferMaster).broker_id
+    _failover(broker)
 
-    async def hand_over() -> bytes:
-        if broker.changes is not None:
-            await broker.changes.write()
-        await broker.replication.tables_copied((offsets.PATH, delay.PATH), TELL_S)
+    async def begin() -> bytes:
         try:
-            await failover.transfer(broker_id)
+            await hand_over.transfer(broker, broker_id)
         except TrmqError as error:
             raise RemoteProtocolError(str(error), ResponseCode.NO_PERMISSION) from None
         return encode_response(command, ResponseCode.SUCCESS)
 
-    return Job(hand_over)
+    return Job(begin)
