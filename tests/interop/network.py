@@ -33,10 +33,10 @@ def available() -> bool:
     return subprocess.run([*UNSHARE, "ip", "link", "add", "type", "veth"], env=ENV, capture_output=True).returncode == 0
 
 
-def enter() -> None:
-    """Start this program again in a namespace of its own. It returns only there."""
+def enter(*options: str) -> None:
+    """Start this program again in a namespace of its own. It returns only there. `options` are for `unshare`."""
     if os.environ.get(INSIDE) != str(os.getpid()):
-        os.execvpe("unshare", [*UNSHARE, sys.executable, *sys.orig_argv[1:]], ENV | {INSIDE: str(os.getpid())})
+        os.execvpe("unshare", [*UNSHARE, *options, sys.executable, *sys.orig_argv[1:]], ENV | {INSIDE: str(os.getpid())})
     for key, value in ROUTER.items():
         Path("/proc/sys/net/ipv4", key).write_text(str(value))
     ip("link set lo up", "address flush dev lo", f"address add {LOOPBACK}/32 dev lo scope global")

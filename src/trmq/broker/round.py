@@ -155,7 +155,7 @@ class Rounds:
 
     async def _serve(self, role: Role, change: RoleChange | None) -> None:
         broker = self._broker
-        async with _running() as outward, _running() as tasks:
+        async with _running() as outward, _running() as tasks, self._closing_ports(tasks):
             await role.start(tasks)
             await self._ports.open()
             if self._elected is not None:
@@ -169,20 +169,24 @@ class Rounds:
             outward.start_soon(role.run)
             await broker.rounds.leaving.wait()
             await self._leave(role)
-            if self._has_handed_over():
+
+    @asynccontextmanager
+    async def _closing_ports(self, tasks: trio.Nursery) -> AsyncIterator[None]:
+        """The ports end in the same step as the role's `tasks`, unless the master has handed over and has answered all that it stored."""
+        broker, kept = self._broker, False
+        rule = None if broker.failover is None else broker.failover.serving.rule
+        try:
+            yield
+            if rule is not None and rule.over and rule.began_transfer and not broker.rounds.closes_store:
+                rule.set_draining(True)
                 broker.rounds.handed_over_at = trio.current_time()
                 await self._ports.keep_senders()
-            if not self._has_handed_over():
+                kept = not len(broker.commits) and not len(broker.acks.pending)
+        finally:
+            if not kept:
                 tasks.cancel_scope.cancel()
                 with trio.CancelScope(shield=True):
                     await self._ports.close()
-
-    def _has_handed_over(self) -> bool:
-        """A send that is stored and not answered has an unknown outcome. The end of its connection says so."""
-        broker = self._broker
-        rule = None if broker.failover is None else broker.failover.serving.rule
-        planned = rule is not None and rule.over and rule.began_transfer and not broker.rounds.closes_store
-        return planned and not len(broker.commits) and not len(broker.acks.pending)
 
     async def _register(self) -> None:
         broker = self._broker

@@ -53,7 +53,7 @@ async def transfer(broker: BrokerState, broker_id: int) -> None:
         with trio.move_on_after(WAIT_S, shield=True):  # its success may end the round before the controller's answer is read
             await failover.transfer(broker_id)
     except BaseException:
-        rule.set_draining(False)
+        rule.set_draining(rule.over)
         raise
     if not rule.over:
         broker.nursery.start_soon(_resume, rule)
@@ -62,7 +62,7 @@ async def transfer(broker: BrokerState, broker_id: int) -> None:
 async def _resume(rule: CommitRule) -> None:
     """The round ends first, unless the transfer fails."""
     await trio.sleep(ELECTION_S)
-    rule.set_draining(False)
+    rule.set_draining(rule.over)
 
 
 async def successor_registered(broker: BrokerState) -> None:
@@ -113,6 +113,8 @@ async def _try_each_slave(broker: BrokerState, rule: CommitRule, tried: trio.Eve
 def _drain_s(broker: BrokerState) -> float:
     """The time that the connected producers need to find a new master."""
     languages = {conn.language for conn in broker.rounds.senders}
-    languages |= {next(iter(members)).language for group, members in broker.clients.producers.items() if members and group != INNER_PRODUCER}
+    languages |= {
+        next(iter(members)).language for group, members in broker.clients.producers.items() if members and group != INNER_PRODUCER
+    }
     limit_s = broker.config.hand_over_drain_ms / 1000
     return limit_s if languages - {OWN_LANGUAGE} else min(limit_s, OWN_CLIENTS_S if languages else 0)

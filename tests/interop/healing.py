@@ -1,0 +1,243 @@
+"""Rounds of faults on three real brokers, judged at Java's push, orderly and pop consumers. No round takes an operator's step.
+
+    PYTHONPATH=tests python -m interop.healing [--rounds 100] [--modes vote,controller] [--faults kill,wipe] [--poll 1000] [--seed N]
+
+kill, pause   SIGKILL or SIGSTOP for one broker, mostly the master
+kill-all      SIGKILL for two or all brokers
+cut           a broker loses everybody, or only the other brokers and the controller
+rolling       each broker gets SIGTERM and starts again; every send must get SEND_OK
+wipe          a broker is killed, and starts with an empty disk
+full          another program fills one disk, to 88 or 100 %
+retention     all disks fill while a slave is down, so the others delete what it needs next, and the files of pending timers
+
+Retention may delete unread messages, so the producers pause before it until the consumers have caught up. Each third round replaces a
+consumer. Brokers have the settings of `SETTINGS` and `cluster.SMALL`, and a tmpfs each. A failed run keeps its stores and logs.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import logging
+import os
+import random
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from math import inf
+from pathlib import Path
+
+import trmq.sync
+from trmq.wire.codes import RequestCode
+
+from . import jvm, network
+from .cluster import Broker, Group, call
+from .controlled import Controlled
+from .elections import POLL_MS, elected_master, three_brokers
+from .healing_judge import GROUPS, Judge
+from .healing_load import Load
+from .pair import now_ms, wait_for
+
+FAULTS = ("kill", "pause", "cut", "rolling", "wipe", "full", "kill-all", "retention", "kill", "cut")
+FILE_BYTES, DISK_BYTES, CLEAN_S = 1 << 20, 1 << 30, 1
+SETTINGS = {
+    "mappedFileSizeCommitLog": FILE_BYTES,
+    "maxMessageSize": FILE_BYTES // 2,
+    "cleanResourceInterval": CLEAN_S * 1000,
+    "transactionCheckInterval": 5000,
+    # The defaults, which `SMALL` changes:
+    "cleanFileForciblyEnable": "true",
+    "diskMaxUsedSpaceRatio": 75,
+    "diskSpaceWarningLevelRatio": 90,
+}
+HEAL_S = 180
+
+
+def log_ends(broker: Broker) -> tuple[int, int]:
+    table = json.loads(call(broker.port, RequestCode.GET_BROKER_RUNTIME_INFO, ip=broker.ip)[2])["table"]
+    return int(table["commitLogMinOffset"]), int(table["commitLogMaxOffset"])
+
+
+@contextmanager
+def own_disk(broker: Broker) -> Iterator[None]:
+    """The mount exists only in the namespace of `network.enter`."""
+    (disk := broker.folder / "disk").mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "tmpfs", disk], check=True)
+    broker.store = disk / "store"
+    try:
+        yield
+    finally:
+        subprocess.run(["cp", "-a", broker.store, broker.folder])
+        subprocess.run(["umount", disk], check=True)
+
+
+@contextmanager
+def filled(broker: Broker, share: float) -> Iterator[None]:
+    with tempfile.TemporaryFile(dir=broker.store.parent) as ballast:
+        while (more := int(share * DISK_BYTES) - shutil.disk_usage(broker.store).used) > 0:
+            with suppress(OSError):  # the broker has taken some of it meanwhile
+                os.posix_fallocate(ballast.fileno(), os.fstat(ballast.fileno()).st_size, min(more, 64 << 20))
+        yield
+
+
+class Rounds:
+    """Each fault is a method. It gets the broker to strike."""
+
+    def __init__(self, group: Group, net: network.Network, load: Load, dice: random.Random) -> None:
+        self.group, self.net, self.load, self.judge, self.dice = group, net, load, load.judge, dice
+
+    def play(self, number: int, fault: str) -> None:
+        master, began = elected_master(self.group), now_ms()
+        slaves = [broker for broker in self.group.brokers if broker is not master]
+        victim = self.dice.choice(slaves if fault == "retention" else [master] * 4 + slaves)
+        print(f"{began} round {number}: {fault}, {'master' if victim is master else 'slave'} {victim.folder.name}", flush=True)
+        getattr(self, fault.replace("-", "_"))(victim)
+        if not number % 3:
+            self.load.tell("restart")
+        self.until_healed()
+        assert self.judge.violations == [], self.judge.violations
+
+    def until_healed(self) -> None:
+        """All brokers have caught up, and all clients make progress."""
+        _, end = log_ends(elected_master(self.group))
+        wait_for(lambda: all(log_ends(broker)[1] >= end for broker in self.group.brokers), "all brokers have the log", HEAL_S)
+        self._until_more("sent plain", "sent ordered", "sent trmq", "sent transaction", *(f"handled by {group}" for group in GROUPS))
+
+    def _until_more(self, *names: str) -> None:
+        counts = self.judge.counts
+        for name, before in [(name, counts[name]) for name in names]:
+            wait_for(lambda name=name, before=before: counts[name] > before + 5, f"more are {name}", HEAL_S)  # type: ignore[misc]
+
+    def until_consumed(self, timers_within_ms: float) -> None:
+        due_by = now_ms() + timers_within_ms
+        with suppress(AssertionError):
+            wait_for(lambda: not self.judge.missing(due_by), "the consumers have everything", HEAL_S)
+        assert not (missing := self.judge.missing(due_by)), f"{len(missing)} were missed: {missing[:20]}"
+
+    def _last(self) -> None:
+        """A long fault lasts until the rest of the group takes sends. A short one ends during the election."""
+        time.sleep(seconds := self.dice.uniform(0, 5))
+        if seconds > 1.5:
+            self._until_more("sent plain")
+
+    def kill(self, victim: Broker) -> None:
+        victim.kill()
+        self._last()
+        victim.start_and_wait()
+
+    def kill_all(self, victim: Broker) -> None:
+        for broker in (victims := self.dice.sample(self.group.brokers, self.dice.choice((2, 3)))):
+            broker.kill()
+        for broker in victims:
+            broker.start()
+        for broker in victims:
+            broker.wait_until(broker.answers, "the broker", HEAL_S, pause=0.1)
+
+    def pause(self, victim: Broker) -> None:
+        victim.pause()
+        self._last()
+        victim.resume()
+
+    def cut(self, victim: Broker) -> None:
+        if self.dice.random() < 0.5:
+            self.net.isolate(victim)
+        else:
+            ports = [node.port for node in self.group.controllers] if isinstance(self.group, Controlled) else []
+            self.net.cut(victim, [broker for broker in self.group.brokers if broker is not victim], ports)
+        self._last()
+        self.net.heal()
+
+    def rolling(self, victim: Broker) -> None:
+        before = len(self.judge.failures)
+        for broker in self.dice.sample(self.group.brokers, 3):
+            assert broker.stop(HEAL_S) == 0
+            broker.start_and_wait()
+            elected_master(self.group)
+        self._until_more("sent plain", "sent ordered", "sent trmq", "sent transaction")
+        self.judge.violations += [f"in a rolling restart: {failure}" for failure in self.judge.failures[before:]]
+
+    def wipe(self, victim: Broker) -> None:
+        victim.kill()
+        shutil.rmtree(victim.store)
+        self._last()
+        victim.start_and_wait()
+
+    def full(self, victim: Broker) -> None:
+        with filled(victim, self.dice.choice((0.88, 1.0))):
+            time.sleep(3 * CLEAN_S)
+            self._last()
+
+    def retention(self, victim: Broker) -> None:
+        others, (_, end) = [broker for broker in self.group.brokers if broker is not victim], log_ends(victim)
+        victim.kill()
+        self._until_more("sent plain")
+        self.load.tell("pause")
+        with trmq.sync.connect(self.group.name_server) as mq, mq.producer() as producer:
+            for _ in range(12):
+                producer.send("ballast", self.dice.randbytes(FILE_BYTES // 4), timeout=30)
+        self.until_consumed(0)
+        with filled(others[0], 0.88), filled(others[1], 0.88):
+            wait_for(lambda: all(log_ends(broker)[0] > end + FILE_BYTES for broker in others), "retention passes the slave", HEAL_S)
+        self.load.tell("resume")
+        victim.start_and_wait()
+
+
+def create_topics(group: Group) -> None:
+    master = elected_master(group)
+    with trmq.sync.connect(group.name_server) as mq:
+        for topic in ("work", "orders", "ballast"):
+            mq.admin.create_topic(topic, queues=4)
+    mode = json.dumps({"topic": "work", "consumerGroup": "pop", "mode": "POP", "popShareQueueNum": 0}).encode()
+    assert call(master.port, RequestCode.SET_MESSAGE_REQUEST_MODE, body=mode, ip=master.ip)[0] == 0
+
+
+def run(mode: str, faults: list[str], seed: int, poll_ms: int) -> Judge:
+    folder = Path(tempfile.mkdtemp(prefix=f"healing-{mode}-"))
+    print(f"{mode}: --seed {seed}; stores and logs are in {folder}", flush=True)
+    group = three_brokers(mode, folder, handOverDrainMs=poll_ms + min(5000, 2 * poll_ms), **SETTINGS)
+    with ExitStack() as stack:
+        net = stack.enter_context(closing(network.Network(group.brokers)))
+        for broker in group.brokers:
+            stack.enter_context(own_disk(broker))
+        stack.callback(group.stop)
+        group.start()
+        create_topics(group)
+        rounds = Rounds(group, net, stack.enter_context(closing(Load(group.name_server, folder, poll_ms))), random.Random(seed))
+        rounds.until_healed()
+        for number, fault in enumerate(faults, 1):
+            rounds.play(number, fault)
+        rounds.load.tell("pause")
+        rounds.until_consumed(inf)
+    assert rounds.judge.violations == [], rounds.judge.violations
+    assert [broker.folder.name for broker in group.brokers if "Traceback" in broker.output()] == []
+    shutil.rmtree(folder)
+    return rounds.judge
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=100, help="in each mode")
+    parser.add_argument("--modes", default="vote,controller")
+    parser.add_argument("--faults", default=",".join(FAULTS), help="they are shuffled for each pass")
+    parser.add_argument("--poll", type=int, default=POLL_MS, help="ms between Java's route requests and heartbeats; its default is 30000")
+    parser.add_argument("--seed", type=int, default=random.getrandbits(31), help="chooses the faults, but not their timing")
+    options = parser.parse_args()
+    kinds, dice = options.faults.split(","), random.Random(options.seed)
+    if unknown := set(kinds) - set(FAULTS):
+        parser.error(f"--faults has {', '.join(unknown)}: choose from {', '.join(dict.fromkeys(FAULTS))}")
+    if not jvm.available() or not network.available():
+        parser.error(network.MISSING if jvm.available() else jvm.MISSING)
+    jvm.classes()  # Maven needs the machine's network
+    network.enter("--mount")
+    logging.getLogger("trmq").setLevel(logging.ERROR)  # the client warns of each lost broker
+    faults = [fault for _ in range(options.rounds) for fault in dice.sample(kinds, len(kinds))][: options.rounds]
+    for mode in options.modes.split(","):
+        counts = run(mode, faults, options.seed, options.poll).counts
+        print(f"{mode}: {len(faults)} rounds held: {', '.join(f'{name} {count}' for name, count in sorted(counts.items()))}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,67 @@
+"""The clients of `interop.healing`: `java/Healing.java`, and a producer of trmq's. Their events go to a `Judge` and a file."""
+
+from __future__ import annotations
+
+import subprocess
+import threading
+from itertools import count
+from pathlib import Path
+
+import trio
+
+import trmq
+
+from . import jvm
+from .healing_judge import Judge
+from .pair import now_ms, wait_for
+
+
+class Load:
+    def __init__(self, name_server: str, folder: Path, poll_ms: int) -> None:
+        self.judge, self._lock, self._sends = Judge(), threading.Lock(), True
+        self._events = (folder / "events").open("w", buffering=1)
+        period_ms = min(20_000, 2 * poll_ms)  # 20 s is Java's default
+        options = [f"-Drocketmq.client.rebalance.{name}Interval={period_ms}" for name in ("wait", "lock")]
+        command = ["java", "-Xmx768m", *jvm.QUICK, *options, f"-Duser.home={folder}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*", "Healing"]
+        self._java = subprocess.Popen([*command, name_server, str(poll_ms)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self._threads = [threading.Thread(target=self._read), threading.Thread(target=trio.run, args=(self._produce, name_server))]
+        for thread in self._threads:
+            thread.start()
+
+    def _note(self, ms: int, event: str, key: str, detail: str) -> None:
+        with self._lock:
+            print(ms, event, key, detail, file=self._events)
+            self.judge.event(ms, event, key, detail)
+
+    def _read(self) -> None:
+        assert self._java.stdout is not None
+        for line in self._java.stdout:
+            if len(words := line.rstrip("\n").split(" ", 3)) == 4 and words[0].isdigit():
+                self._note(int(words[0]), words[1], words[2], words[3])
+
+    async def _produce(self, name_server: str) -> None:
+        """Every second message has a sharding key, and so one try."""
+        async with trmq.connect(name_server) as mq, mq.producer(group="own") as producer:
+            numbers = count()
+            while self._java.poll() is None:
+                await trio.sleep(0.04)
+                if self._sends:
+                    key = f"trmq-{(number := next(numbers))}"
+                    try:
+                        sent = await producer.send("work", bytes(200), tag="own", keys=[key], sharding_key=key if number % 2 else None)
+                        self._note(now_ms(), "sent", key, sent.status.name)
+                    except trmq.TrmqError as error:
+                        self._note(now_ms(), "failed", key, str(error))
+
+    def tell(self, command: str) -> None:
+        """`pause` and `resume` are for the producers. `restart` replaces the oldest consumer."""
+        self._sends, before = command != "pause", self.judge.counts[f"done {command}"]
+        print(command, file=self._java.stdin, flush=True)
+        wait_for(lambda: self.judge.counts[f"done {command}"] > before, f"Java has done the {command}", 120)
+
+    def close(self) -> None:
+        self._java.kill()
+        self._java.wait()
+        for thread in self._threads:
+            thread.join()
+        self._events.close()
