@@ -63,19 +63,21 @@ async def test_each_send_at_the_former_master_is_stored_once_and_in_order(autoju
 
 
 @pytest.mark.parametrize("mode", MODES)
-async def test_forwarding_follows_a_second_hand_over_and_ends_after_its_time(autojump_clock, mode):
+@pytest.mark.parametrize("back", [False, True])
+async def test_forwarding_follows_a_second_hand_over_and_ends_after_its_time(autojump_clock, mode, back):
     async with group(mode) as made, made.lab.connect() as mq:
         old = await made.master()
         client = await producer_at(made, old)
         await transfer(made, old)
         await trio.sleep(29)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(mq.admin.elections.transfer, *map(made.lab.address, made.others(old)))
+            second, third = made.others(old)
+            nursery.start_soon(mq.admin.elections.transfer, made.lab.address(second), made.lab.address(old if back else third))
             for _ in range(100):
                 assert (await client.send("T", b"x")).code == OK
                 await trio.sleep(0.002)
         await trio.sleep(10)
-        assert (await client.send("T", b"late")).code == ResponseCode.SERVICE_NOT_AVAILABLE
+        assert (await client.send("T", b"late")).code == (OK if back else ResponseCode.SERVICE_NOT_AVAILABLE)
 
 
 async def test_the_sends_that_waited_for_a_failing_transfer_are_stored(autojump_clock):

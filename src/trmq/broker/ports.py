@@ -126,11 +126,13 @@ class Ports:
             scope.cancel()
             await closed.wait()
 
-    async def keep_senders(self) -> None:
-        """End all that the master's role has begun, but keep the listeners and the connections of producers."""
-        broker, connections = self._broker, list(self._broker.departures.histories)
+    async def keep_senders(self, *, also_consuming: bool) -> None:
+        """End all that the role has begun, but keep the listeners and the connections of producers. A producer may consume on the same
+        connection, and that must end before the log is truncated or gets a new history."""
+        broker, connections = self._broker, dict(self._broker.departures.histories)
         broker.rounds.between = True
-        others = [conn for conn in connections if conn.language and conn not in broker.rounds.senders]
+        kept = {conn for conn in broker.rounds.senders if also_consuming or not connections[conn].size}
+        others = [conn for conn in connections if conn.language and conn not in kept]
         await close_by_turns(others, "this broker has handed over", logging.DEBUG)
         for conn in connections:
             await conn.interrupt()

@@ -9,7 +9,7 @@
 
 A round ends its connections. Clients and slaves assume that the log behind one connection never changes, and they compare logs on each new
 one. Pending answers, held pulls, running jobs and all that the broker knows of a connection end with it. Only producers stay
-connected to a master that hands over (`failover.hand_over`): its log does not change by that.
+connected to a master that hands over (`failover.hand_over`), and while it forwards their sends.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from trmq.errors import DiskFull
 from trmq.remoting import RemotingClient
 
 from .duplicates import window_tasks
+from .failover.forwarding import forwards
 from .failover.hand_over import successor_registered
 from .failover.roles import ElectedRoles
 from .loading import refit_tables
@@ -120,8 +121,6 @@ class Rounds:
             await broker.metadata.write_or_wait()
         if self._elected is not None:
             await self._elected.take_role()
-        if truncation is not None or not broker.is_slave:
-            await self._ports.close()
         if truncation is not None and broker.is_slave:  # a new master keeps a tail that only it has
             await truncate_log(broker, truncation)
         if truncation is not None and broker.store.follows and not broker.is_slave:  # records without indexes are left
@@ -172,15 +171,16 @@ class Rounds:
 
     @asynccontextmanager
     async def _closing_ports(self, tasks: trio.Nursery) -> AsyncIterator[None]:
-        """The ports end in the same step as the role's `tasks`, unless the master has handed over and has answered all that it stored."""
+        """The ports end in the same step as the role's `tasks`, unless the broker forwards sends and has answered all that it stored."""
         broker, kept = self._broker, False
         rule = None if broker.failover is None else broker.failover.serving.rule
         try:
             yield
-            if rule is not None and rule.over and rule.began_transfer and not broker.rounds.closes_store:
+            if rule is not None and rule.over and rule.began_transfer:
                 rule.set_draining(True)
                 broker.rounds.handed_over_at = trio.current_time()
-                await self._ports.keep_senders()
+            if forwards(broker) and not broker.rounds.closes_store:
+                await self._ports.keep_senders(also_consuming=rule is not None)
                 kept = not len(broker.commits) and not len(broker.acks.pending)
         finally:
             if not kept:

@@ -29,6 +29,13 @@ BUFFER_SHARE = 8
 """The waiting sends may have this fraction of bufferBytesMax."""
 
 
+def forwards(broker: BrokerState) -> bool:
+    """Whether the broker is handing over, or has done so within handOverDrainMs."""
+    if broker.failover is not None and (rule := broker.failover.serving.rule) is not None:
+        return rule.transferring or (rule.over and rule.began_transfer)
+    return trio.current_time() < broker.rounds.handed_over_at + broker.config.hand_over_drain_ms / 1000
+
+
 def working_master(broker: BrokerState) -> str | None:
     """The address of the group's master, if this broker knows that it takes sends."""
     assert broker.failover is not None
@@ -52,12 +59,7 @@ class Forwarder:
     def takes(self, command: Command) -> bool:
         """Whether this request of `FORWARDED` is for the successor. It must have passed the access control."""
         broker = self._broker
-        assert broker.failover is not None
-        if (rule := broker.failover.serving.rule) is not None:
-            changing = rule.transferring or (rule.over and rule.began_transfer)
-        else:
-            changing = trio.current_time() < broker.rounds.handed_over_at + broker.config.hand_over_drain_ms / 1000
-        if not changing or command.language == OWN_LANGUAGE:
+        if not (broker.rounds.between or forwards(broker)) or command.language == OWN_LANGUAGE:
             return False
         return command.code != RequestCode.END_TRANSACTION or not broker.guard.limits(command)  # its topic is in the half message
 

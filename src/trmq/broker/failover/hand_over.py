@@ -77,7 +77,7 @@ async def successor_registered(broker: BrokerState) -> None:
 
 async def drain(broker: BrokerState) -> None:
     """Call this before a stop. Returns when no producer needs this broker any more, or when no other broker can serve them."""
-    if broker.failover is None or not _drain_s(broker):
+    if broker.failover is None or not (drain_s := _drain_s(broker)):
         return
     broker.failover.stopping = True
     if (rule := broker.failover.serving.rule) is not None and rule.on_change is not None:  # it serves
@@ -86,13 +86,13 @@ async def drain(broker: BrokerState) -> None:
         await tried.wait()
         if not rule.over:
             return
-    if (left_s := broker.rounds.handed_over_at + _drain_s(broker) - trio.current_time()) > OWN_CLIENTS_S:
+    if (left_s := broker.rounds.handed_over_at + drain_s - trio.current_time()) > OWN_CLIENTS_S:
         logger.info("producers may have an old route, so this broker forwards their sends for up to %.0f s (handOverDrainMs)", left_s)
-    master_seen = trio.current_time()
-    while trio.current_time() < min(broker.rounds.handed_over_at + _drain_s(broker), master_seen + WAIT_S):
+    useful_at = trio.current_time()
+    while trio.current_time() < min(broker.rounds.handed_over_at + drain_s, useful_at + WAIT_S):
         await trio.sleep(LOOK_S)
-        if working_master(broker) not in (None, broker.public_address):
-            master_seen = trio.current_time()
+        if working_master(broker) not in (None, broker.public_address) and _drain_s(broker) >= drain_s:
+            useful_at = trio.current_time()
 
 
 async def _try_each_slave(broker: BrokerState, rule: CommitRule, tried: trio.Event) -> None:
