@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import socket
 import threading
@@ -82,7 +81,7 @@ def elected_master(group: Group) -> Broker:
             return group.view()[0:3:2] == (found[0].port, {broker.port for broker in group.brokers})
         if found and found[0].kind == "apache":
             return len(ids) == len(group.brokers)
-        return bool(found) and json.loads(call(found[0].port, RUNTIME_INFO, ip=found[0].ip)[2])["table"]["haInSync"] == "3"
+        return bool(found) and b'"haInSync":"3"' in call(found[0].port, RUNTIME_INFO, ip=found[0].ip)[2]
 
     wait_for(complete, "the group is complete", 120)
     return found[0]

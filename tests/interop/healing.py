@@ -57,7 +57,15 @@ HEAL_S = 180
 
 
 def log_ends(broker: Broker) -> tuple[int, int]:
-    table = json.loads(call(broker.port, RequestCode.GET_BROKER_RUNTIME_INFO, ip=broker.ip)[2])["table"]
+    """A broker does not answer while it changes its role."""
+    table: dict[str, str] = {}
+
+    def answered() -> bool:
+        code, _, body = call(broker.port, RequestCode.GET_BROKER_RUNTIME_INFO, ip=broker.ip)
+        table.update({} if code else json.loads(body)["table"])
+        return not code
+
+    wait_for(answered, f"{broker.folder.name} answers")
     return int(table["commitLogMinOffset"]), int(table["commitLogMaxOffset"])
 
 

@@ -92,8 +92,13 @@ class Majority(CommitRule):
 
     def __init__(self, own_end: Callable[[], int], others: frozenset[int]) -> None:
         super().__init__(own_end)
-        self._others = others
-        self._quorum = Quorum((1 + len(others)) // 2 + 1, others)
+        self.set_others(others)
+
+    def set_others(self, others: frozenset[int]) -> None:
+        """These voters count from now on."""
+        self._others, self._quorum = others, Quorum((1 + len(others)) // 2 + 1, others)
+        if self.on_change is not None:
+            self.on_change()
 
     @property
     def quorum(self) -> Quorum:

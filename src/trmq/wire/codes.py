@@ -204,6 +204,7 @@ class RequestCode(IntEnum):
     TRMQ_RAFT_MESSAGE = 31020  # trmq only: a message between the members of a Raft group
     TRMQ_NEW_MASTERS = 31021  # trmq only: a name server tells a client which broker groups have a new master
     TRMQ_CHANGE_CONTROLLERS = 31022  # trmq only: an operator adds or removes a node of the controller
+    TRMQ_CHANGE_VOTERS = 31023  # trmq only: an operator adds or removes a voter
     TRMQ_NONCE = 31030  # trmq only: a client asks for the nonce of its connection
     TRMQ_GET_USERS = 31031  # trmq only: a slave copies the sealed users of its master
     CHANGE_MESSAGE_INVISIBLETIME = 200053
