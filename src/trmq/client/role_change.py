@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 import trio
 
-from trmq.errors import ConnectionLost, RequestTimeout
-from trmq.wire.codes import RequestCode
+from trmq.errors import ConnectionLost, RemoteRefused, RequestTimeout
+from trmq.wire.codes import RequestCode, ResponseCode
 
 from .instance import Instance
 
@@ -26,7 +24,12 @@ async def until_role(instance: Instance, address: str, role: str, broker_id: int
     with trio.move_on_after(CHANGE_S):
         while True:
             await trio.sleep(ASK_AGAIN_S)
-            with suppress(ConnectionLost, RequestTimeout):
+            try:
                 if lines.issubset(bytes((await instance.ask(address, RequestCode.GET_BROKER_CONFIG)).body).splitlines()):
                     return
+            except (ConnectionLost, RequestTimeout):
+                pass
+            except RemoteRefused as error:
+                if error.code not in (ResponseCode.SERVICE_NOT_AVAILABLE, ResponseCode.SYSTEM_ERROR):  # between two roles
+                    raise
     raise RequestTimeout(f"the broker at {address} does not serve as {role} after {CHANGE_S:g} s: look at its log")
