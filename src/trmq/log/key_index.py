@@ -190,7 +190,7 @@ class KeyIndex:
 
     def _put_packed(self, keys: bytes) -> None:
         first, last = PACKED_KEY.unpack_from(keys), PACKED_KEY.unpack_from(keys, len(keys) - PACKED_KEY.size)
-        if self._takes(len(keys) // PACKED_KEY.size, first[1], min(PACKED_TIME.iter_unpack(keys))[0]):
+        if self._takes(len(keys) // PACKED_KEY.size, first[1], _not_before_ms(keys, first[2])):
             self._put(keys)
             self._end = last[1]
         else:
@@ -426,3 +426,12 @@ def _next_name(name: str) -> str:
         return _text(datetime.strptime(name + "000", "%Y%m%d%H%M%S%f") + timedelta(milliseconds=1))
     except ValueError:
         return f"{int(name) + 1:017d}"
+
+
+def _not_before_ms(keys: bytes, first_ms: int) -> int:
+    """A lower bound of the store times of packed keys. Under load they differ only in their last byte, which needs no step for each key."""
+    size, count = PACKED_KEY.size, len(keys) // PACKED_KEY.size
+    for at in range(size - 8, size - 1):
+        if keys[at::size] != keys[at : at + 1] * count:
+            return int(min(PACKED_TIME.iter_unpack(keys))[0])
+    return first_ms & ~0xFF
