@@ -177,6 +177,31 @@ async def test_a_filling_disk_rolls_timers_out_of_the_oldest_file(autojump_clock
         assert await after(lab.broker, 42) == [b"x"]
 
 
+@pytest.mark.parametrize("jump_ms", [3_600_000, -3_600_000])
+async def test_timers_from_before_a_step_of_the_clock_outlive_a_forced_deletion(autojump_clock: MockClock, jump_ms: int) -> None:
+    async with running(mapped_file_size_commit_log=1 << 16) as lab:
+        client, start = await lab.client(), trio.current_time()
+        await later(client, 100.7, b"before")
+        await recall(client, await later(client, 100, b"recalled"))
+        lab.world.host("broker").clock.skew_ms = jump_ms
+        await later(client, 90, b"after")
+        for _ in range(2):
+            end = lab.broker.store.max_phy
+            for _ in range(6):
+                await client.send("Other", bytes(40_000))
+            await trio.sleep(6)
+            with trio.fail_after(60):
+                while lab.broker.store.min_phy < end:
+                    lab.disk.capacity = lab.disk.used * 100 // 88
+                    await lab.broker.store_service.cleaner.expire()
+                    await trio.sleep(1)
+            lab.disk.capacity = None
+        await trio.sleep_until(start + 89)
+        assert await after(lab.broker, 0.9) == []
+        assert await after(lab.broker, 10.7) == [b"after"]
+        assert await after(lab.broker, 2.2) == [b"after", b"before"]
+
+
 async def test_a_full_disk_only_delays_timers(autojump_clock: MockClock) -> None:
     async with running() as lab:
         client = await lab.client()

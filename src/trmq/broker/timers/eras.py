@@ -30,6 +30,8 @@ class Era:
     inherited_ms: int | None = None
     """For an inherited era: a store time of its timers, 0 until it is known.
     Then `ahead_ms` gives only the time that has certainly passed since."""
+    of_copies: bool = False
+    """Its timers were rolled out of an era with another wall clock, and keep that era's clock."""
 
 
 class Eras:
@@ -50,13 +52,27 @@ class Eras:
     def storing(self, offset: int, wall_ms: int, steady_ms: int) -> None:
         """A timer is about to get this queue offset."""
         ahead_ms = wall_ms - steady_ms
-        while len(self.all) > 1 and self.all[-1].start >= offset:  # its records were not stored
-            self.all.pop()
-        last = self.all[-1]
-        if last.inherited_ms is not None or (abs(ahead_ms - last.ahead_ms) > JUMP_MS and len(self.all) < ERAS_MAX):
+        last = self._last_before(offset)
+        if last.inherited_ms is not None or last.of_copies or (abs(ahead_ms - last.ahead_ms) > JUMP_MS and len(self.all) < ERAS_MAX):
             self.all.append(Era(offset, ahead_ms))
         else:
             last.ahead_ms = ahead_ms
+
+    def copying(self, offset: int, ahead_ms: int) -> None:
+        """Like `storing`, for a rolled timer that keeps its clock."""
+        last = self._last_before(offset)
+        if not last.of_copies or not -ROUNDING_MS <= ahead_ms - last.ahead_ms <= JUMP_MS:
+            self.all.append(Era(offset, ahead_ms, of_copies=True))
+
+    @property
+    def crowded(self) -> bool:
+        """Copies and new timers that take turns begin an era each time."""
+        return len(self.all) >= ERAS_MAX // 2 and not self.all[-1].of_copies
+
+    def _last_before(self, offset: int) -> Era:
+        while len(self.all) > 1 and self.all[-1].start >= offset:  # its records were not stored
+            self.all.pop()
+        return self.all[-1]
 
     def at(self, offset: int, end: int) -> tuple[Era, int]:
         """The era of an offset, and where it ends, at most at `end`."""

@@ -22,6 +22,7 @@ from trmq.log import StoreService
 from trmq.log.clock import STEP_BACK_MS
 from trmq.log.cold_reads import loaded
 from trmq.log.index_files import UNUSABLE
+from trmq.log.timer_code import SLOT_MS_MAX
 from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_ROLL_TIMES, TIMER_TOPIC, StoredMessage
 
 from .admission import QUEUE
@@ -208,10 +209,21 @@ class Worker:
 
     def _rolls_in_s(self, offset: int, phy: int, store_ms: int) -> float:
         age_s = min(max(self._store.config.reserve_ms / 2000, ROLL_AGE_MIN_S), ROLL_AGE_MAX_S)
-        now_ms = self._now_ms(self._pending.eras.at(offset, offset + 1)[0])
-        if abs(self._service.host.wall_ms() - now_ms) > STEP_BACK_MS:
-            return age_s  # the copy would follow the present clock, and be early or late
-        return 0.0 if phy < self.roll_below else age_s - (now_ms - store_ms) / 1000
+        era = self._pending.eras.at(offset, offset + 1)[0]
+        if self._has_stepped(era):  # a later master would go by the copy's store time, so only a filling disk is a reason
+            return age_s if phy >= self.roll_below or (self._pending.eras.crowded and self._store.writable) else 0.0
+        return 0.0 if phy < self.roll_below else age_s - (self._now_ms(era) - store_ms) / 1000
+
+    def _has_stepped(self, era: Era) -> bool:
+        return abs(self._service.host.wall_ms() - self._now_ms(era)) > STEP_BACK_MS
+
+    def _note_clock_of_copy(self, offset: int) -> None:
+        """Under the present clock, the copy would be early or late. Its own store time makes it due anywhere in its slot."""
+        eras = self._pending.eras
+        if self._has_stepped(era := eras.at(offset, offset + 1)[0]):
+            eras.copying(self._queue.next_offset(), era.ahead_ms if era.of_copies else self._now_ms(era) - steady_ms() - SLOT_MS_MAX)
+        else:
+            self._outlet.storing()
 
     def _put_again(self, message: StoredMessage) -> None:
         if self._outlet.real_topics.was_deleted(message):
@@ -219,7 +231,7 @@ class Worker:
             return
         times = message.properties.get(TIMER_ROLL_TIMES, "")
         properties = {**message.properties, TIMER_ROLL_TIMES: str(int(times) + 1 if times.isdecimal() else 1)}
-        self._outlet.storing()
+        self._note_clock_of_copy(message.queue_offset)
         self._outlet.put(Draft.copy_of(message, TIMER_TOPIC, QUEUE, properties))
         self._outlet.rolled += 1
 
