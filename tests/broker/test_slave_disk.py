@@ -12,6 +12,7 @@ from trio.testing import MockClock
 from broker.harness import bodies
 from broker.pair import NO_SLAVE, OK, pair, put
 from broker.stopping import last_words
+from trmq.broker.detours import Draft
 from trmq.broker.truncation import RETRY_S
 from trmq.log import limits
 from trmq.log.scan import look_torn
@@ -59,6 +60,22 @@ async def test_zeros_that_an_apache_master_accepted_do_not_end_the_log(
         two.lab.world.host("broker-a1").crash(fault, kept="none")
         two.lab.crash("a")
         assert (await two.slave(flush_disk_type=flush)).store.max_phy == master.store.max_phy
+
+
+@pytest.mark.slow
+async def test_zeros_that_are_stored_again_survive_a_power_cut_of_both(autojump_clock: MockClock) -> None:
+    async with pair(slaves=0, flush_disk_type="SYNC_FLUSH") as two:
+        client, master = await two.client(), two.lab.brokers["a"]
+        await two.slave(flush_disk_type="SYNC_FLUSH")
+        await put(client)
+        await trio.sleep(40)
+        master.put(Draft("T", 0, b"again", {"note": "\0" * 1100}, again=True))
+        await master.commit()
+        assert (await put(client)).code == OK
+        for name in "broker-a", "broker-a1":
+            two.lab.world.host(name).crash("power", kept="none")
+        assert (await two.slave()).store.max_phy == master.store.max_phy
+        assert (await two.lab.start_master()).store.max_phy == master.store.max_phy
 
 
 @pytest.mark.parametrize(("properties", "doubted"), [(b"k\x01v\0", True), (b"k\x01v\0\x02", False), (b"", False)])

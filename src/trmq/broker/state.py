@@ -24,6 +24,7 @@ from trmq.host import Address, Held, Host
 from trmq.inner_batch import inner_count
 from trmq.log import Put, Store, StoreService, index_keys
 from trmq.log.config_file import load_json_text
+from trmq.log.scan import LOST_SECTOR
 from trmq.message import (
     CLUSTER,
     COMPACTED_TOPIC,
@@ -336,6 +337,8 @@ class BrokerState:
         born = self.now_ms() if draft.born_ms is None else draft.born_ms, draft.born_host or self.store.config.store_host
         indexed = tags_code(draft.properties.get(TAGS)), index_keys(draft.properties)
         put = self.store.append(*content, *born, draft.reconsume_times, *indexed, draft.prepared_offset, draft.again)
+        if draft.again and LOST_SECTOR in stored:  # only Apache's broker accepts such a message
+            self.store_service.durability.looks_torn_below = put.phy_offset + put.size
         self.stats.topic_puts[draft.topic] += inner_count(draft.sys_flag, put.queue_offset, stored) or 1
         return put
 

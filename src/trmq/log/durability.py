@@ -61,6 +61,8 @@ class Durability:
         """Once this is set, every flush and write-back raises it."""
         self.truncating = False
         self.truncations = 0
+        self.looks_torn_below = 0
+        """The end of the last record whose properties recovery could take for a lost sector. It is safe only below the durable mark."""
         self.on_flushed: Callable[[int], None] = lambda _end: None
         self.on_write_back_step: Callable[[], None] = lambda: None
         self._disk = store.disk
@@ -118,6 +120,8 @@ class Durability:
         if group.end <= self.store.flushed:
             return
         await self.save_log_start()
+        if self.store.flushed < self.looks_torn_below:
+            await self.marks.save(synced=group.end)
         self.marks.note_flushed(group.position)
         self.store.mark_flushed(group.end)
         self.on_flushed(group.end)

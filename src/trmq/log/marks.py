@@ -65,12 +65,12 @@ class MarkKeeper:
         """Write the marks without a sync."""
         self.checkpoints.note(self._current(self._store.log.write_limit))
 
-    async def save(self, apache: ApacheMarks | None = None, *, clean: bool = False) -> None:
-        """Make the marks durable, then raise the log's write limit. Raises `DiskFull`, `DiskFailed`."""
+    async def save(self, apache: ApacheMarks | None = None, *, clean: bool = False, synced: int = 0) -> None:
+        """Make the marks durable, then raise the log's write limit. `synced` may be ahead of `flushed`. Raises `DiskFull`, `DiskFailed`."""
         async with self._saving:
             log = self._store.log
             write_limit = max(log.max_phy, log.next_phy) + REACH_BYTES
-            await self.checkpoints.save(self._current(write_limit, clean=clean), apache or self.checkpoints.apache)
+            await self.checkpoints.save(self._current(write_limit, clean=clean, synced=synced), apache or self.checkpoints.apache)
             log.write_limit = write_limit
 
     async def save_indexed(self, position: Position, *, clean: bool = False) -> None:
@@ -79,14 +79,14 @@ class MarkKeeper:
         old, ms = self.checkpoints.apache, self._store.stored_before_ms(position[0])
         await self.save(ApacheMarks(ms, ms, ms, old.master_flushed, old.confirm) if ms else old, clean=clean)
 
-    def _current(self, write_limit: int, *, clean: bool = False) -> Marks:
+    def _current(self, write_limit: int, *, clean: bool = False, synced: int = 0) -> Marks:
         store, checkpoints = self._store, self.checkpoints
         crc = checkpoints.apache.crc
         return Marks(
             clean=clean,
             incarnation=self.incarnation,
             segment_size=store.config.segment_size,
-            flushed=store.flushed,
+            flushed=max(store.flushed, synced),
             queues=self.indexed[0],
             index=self.indexed[0],
             checksum_position=self.indexed[1],

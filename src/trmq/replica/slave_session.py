@@ -4,7 +4,7 @@ A slave reports only bytes that its next start will keep. Three offsets limit a 
 
     flushed    the log is on the disk up to here; under SYNC_FLUSH the slave reports no more (ref:ha#H4)
     marked     the flushed offset in the durable checkpoint; recovery removes a new log that begins above it
-    unproven   an Apache master sent a record here that recovery mistakes for a torn write, until a checkpoint covers it
+    unproven   the master sent a record here that recovery mistakes for a torn write, until a checkpoint covers it
 
 Times are seconds of a clock that does not jump. A driver carries the bytes and keeps two timers: `heartbeat_at` and `deadline`. The
 drivers are `trmq.replica.slave` and the event simulator.
@@ -24,7 +24,7 @@ from trmq.errors import CorruptRecord, ReplicaError, Unreadable
 from trmq.host import Address, Buffer
 from trmq.log.commit_log import CommitLog
 from trmq.log.index_files import CorruptIndex
-from trmq.log.scan import look_torn
+from trmq.log.scan import LOST_SECTOR, look_torn
 
 from .quorum import EVERYTHING
 from .transfer import REPORT, SILENCE_SHARE_MIN, SlaveEnd, encode_report
@@ -121,9 +121,13 @@ class SlaveSession:
     def receive(self, data: Buffer) -> tuple[int, memoryview] | None:
         """Take bytes from the master. Returns the offset and bytes of the whole records to append, if any. Raises `PeerRefused`."""
         found = self._end.feed(data)
-        if found is not None and self.master.token is None and self.unproven is None and look_torn(*found):
+        if found is not None and self.unproven is None and self._looks_torn(*found):
             self.unproven = found[0]
         return found
+
+    def _looks_torn(self, phy: int, records: memoryview) -> bool:
+        """A trmq master only passes such records on. The search is cheap beside a sync, and without one a power cut may take any record."""
+        return (self.master.token is None or (self.sync_flush and LOST_SECTOR in bytes(records))) and look_torn(phy, records)
 
     def heard(self, now: float) -> None:
         """Note that bytes arrived from the master."""
