@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import attrs
 import pytest
 import trio
 
@@ -16,7 +17,7 @@ from trmq.broker.compaction.snapshots import OFFSET_AT, SEALS, Snapshots
 from trmq.broker.loading import COMPACTION_LOGS
 from trmq.broker.queue_cursor import unit_at
 from trmq.broker.service import Broker
-from trmq.errors import TooManyFiles
+from trmq.errors import ConfigError, TooManyFiles
 from trmq.message import COMPACTED_TOPIC, KEYS
 from trmq.record import decode_records
 from trmq.sim.world import World
@@ -322,3 +323,32 @@ async def test_a_master_does_not_leave_its_seals_to_one_request(autojump_clock, 
         monkeypatch.setattr(Snapshots, "record", counted)
         assert lab.broker.compaction.offset_by_time("S", 0, 0) == 0
         assert len({unit_at(seals, at).phy for at in range(10)}.intersection(reads)) <= 1
+
+
+async def test_a_former_master_that_has_truncated_its_snapshot_is_promoted_only_with_a_new_one(autojump_clock, monkeypatch):
+    async with pair(slave=SMALL, broker_role="ASYNC_MASTER", **SMALL) as made:
+        client, old, new = await made.client(), made.lab.brokers["a"], made.lab.brokers["a1"]
+        await create(client)
+        await send(client, "aab")
+        for _ in range(2):
+            await fill(client)
+        await trio.sleep(1)
+        made.lab.world.net.cut(old.host.name, new.host.name)
+        old.store.config = attrs.evolve(old.store.config, delete_batch_max=1)
+        while not old.store.min_phy:
+            await old.store_service.clean_expired(old.now_ms(), at_once=True)
+            await trio.sleep(1)
+        await old.change_role("SLAVE", 2)
+        with monkeypatch.context() as patch:
+            patch.setattr(new.compaction, "renew_below", lambda phy: None)
+            await new.change_role("ASYNC_MASTER")
+        made.lab.world.net.heal()
+        await trio.sleep(30)
+        await new.change_role("SLAVE", 1)
+        with pytest.raises(ConfigError, match="lacks the older keys of the compaction topic S"):
+            await old.change_role("ASYNC_MASTER")
+        await new.change_role("ASYNC_MASTER")
+        await trio.sleep(30)
+        await new.change_role("SLAVE", 1)
+        await old.change_role("ASYNC_MASTER")
+        assert await read(await made.client("a", "other client")) == "1a 2b"

@@ -192,3 +192,16 @@ async def test_a_read_that_fails_on_a_full_disk_stops_the_broker(autojump_clock:
         client = await lab.client()
         assert (await client.send("T", b"last")).code == 0
         assert bodies(await client.pull("T")) in ([b"first", b"last"], [b"first", b"unknown", b"last"])
+
+
+async def test_a_file_stays_until_its_queue_units_are_on_the_disk(autojump_clock: MockClock) -> None:
+    async with running(world := World(7), mapped_file_size_commit_log=1 << 16) as lab:
+        lab.disk.fail("create", errno.ENOSPC, path="consumequeue/*", times=1000)
+        client = await lab.client()
+        for topic in "Idle", "T", "T", "T":
+            assert (await client.send(topic, bytes(40_000))).code == 0
+        await trio.sleep(10)
+        await lab.broker.store_service.clean_expired(lab.broker.now_ms(), at_once=True)
+        world.host("broker").crash("kill")
+    async with running(world, mapped_file_size_commit_log=1 << 16) as lab:
+        assert (await (await lab.client()).send("Idle")).ext["queueOffset"] == "1"

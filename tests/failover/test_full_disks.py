@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import errno
+
 import pytest
 import trio
 
+from broker import test_compaction as compaction
 from broker.timed import later, messages
 from failover.group import MODES, OK, Group, group, until
+from trmq.broker.failover import change_reader
+from trmq.durable_file import replace_file
 
 SEGMENT = 1 << 16
 BODY = bytes(20_000)
@@ -133,3 +138,38 @@ async def test_equal_disks_at_the_ratio_do_not_move_the_role_with_each_file(auto
             await trio.sleep(7)
         assert made[master].store.min_phy >= start + 3 * SEGMENT
         assert made[master].failover.mandate.epoch == epoch
+
+
+async def test_full_disks_with_a_compaction_topic_elect_a_master_after_a_restart(autojump_clock, mode, seed):
+    async with group(mode, seed=seed, mapped_file_size_commit_log=SEGMENT) as made:
+        await compaction.create(client := await made.client(await made.master()))
+        await compaction.send(client, "ab")
+        await with_backlog(made)
+        for name in made.names:
+            made.crash(name)
+            fill(made, name, 1.0)
+        for name in made.names:
+            await made.start(name)
+        await trio.sleep(90)
+        master = await made.master()
+        assert await compaction.read(await made.client(master)) == "0a 1b"
+        assert await made.send(master, b"x") == [OK]
+
+
+async def test_a_position_that_found_no_room_skips_no_change_after_a_kill(autojump_clock, mode):
+    async with group(mode) as made:
+        master, slave = await with_backlog(made, 1)
+        end = made[slave].store.max_phy
+        made.crash(slave)
+        disk = made.world.host(f"broker-{slave}").disk
+        await replace_file(disk, change_reader.PATH, b"%d\n" % (end * 100))  # as after a truncation
+        disk.fail("create", errno.ENOSPC, path=f"{change_reader.PATH}*", times=1000)
+        await made.start(slave)
+        await trio.sleep(3)
+        disk.fail("create", errno.ENOSPC, path="config/*", times=1000)
+        await compaction.create(await made.client(master))
+        await trio.sleep(1)
+        assert made[slave].store.max_phy > end
+        for name in made.names:
+            made.crash(name)
+        assert change_reader.ChangeReader(await made.start(slave)).position == end

@@ -114,7 +114,7 @@ async def test_files_of_a_deleted_topic_that_cannot_go_now_stop_no_broker(
 
 @pytest.mark.parametrize("room", [True, False])
 async def test_a_quiet_queue_keeps_its_numbering_when_its_newest_messages_go(room: bool, autojump_clock: object) -> None:
-    """If there is no space to write the queue, retention first deletes a segment."""
+    """If there is no space to write the queue, retention deletes nothing."""
     machine = Machine()
     async with serving(machine, close=False) as service:
         put(service, "quiet", 0, b"x")
@@ -123,6 +123,8 @@ async def test_a_quiet_queue_keeps_its_numbering_when_its_newest_messages_go(roo
         service.store.commit()
         await service.flush()
         machine.disk.fail("write", errno.ENOSPC, path="consumequeue/*", times=0 if room else 1)
+        if not room:
+            assert await service.clean_expired(machine.now_ms, at_once=True) == 0
         assert await service.clean_expired(machine.now_ms, at_once=True) == 3
     async with serving(machine) as service:
         assert put(service, "quiet", 0, b"y").queue_offset == 1

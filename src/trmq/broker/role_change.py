@@ -36,6 +36,11 @@ async def request_change(broker: BrokerState, change: RoleChange) -> None:
         return
     await refuse_duplicate_broker(broker.host, config, broker.public_address)
     if broker.is_slave and not config.is_slave:
+        if (topic := await broker.compaction.incomplete()) is not None:
+            raise ConfigError(
+                f"this slave lacks the older keys of the compaction topic {topic}: let it copy a snapshot from its master; if that "
+                "master's store is lost, start this broker with brokerId=0 and a master's brokerRole"
+            )
         await _check_ha_port(broker)
     broker.rounds.change_role(change)
 

@@ -52,6 +52,7 @@ class Cleaner:
         """Gets the end of the oldest segment before its removal. Returns False if it must stay even on a full disk."""
         self.may_force: Callable[[], Awaitable[bool]] | None = None
         """Asked first, if only the full disk allows the removal."""
+        self.before_round: Callable[[], Awaitable[None]] | None = None
         self.level = Pressure.NONE
         """How full the disk was in the last round."""
         self.on_removed: Callable[[int, int], Awaitable[None]] | None = None
@@ -83,6 +84,8 @@ class Cleaner:
         while True:
             with suppress(DiskFull, ConfigError):  # no space, descriptor or permission: the next round tries again
                 await self.clear_removed()
+            if self.before_round is not None:
+                await self.before_round()
             with suppress(DiskFull):  # on some file systems even an overwrite needs space: the next round tries again
                 await self.expire()
             if trio.current_time() >= self._noted_s + NOTE_S:
@@ -172,10 +175,12 @@ class Cleaner:
         return store.segment_ages(now_ms)
 
     async def _remove_oldest(self, truncations: int, *, forced: bool) -> bool:
-        """Remove the first segment, unless a new slave needs it or the log was truncated since the round began."""
+        """Remove the first segment, unless its queue units find no room, a new slave needs it, or the log was truncated meanwhile."""
         durability, log, disk = self._durability, self._store.log, self._host.disk
-        with suppress(DiskFull):  # the segment is removed anyway, because nothing else frees space
-            await durability.save_queues(log.segments[0].end)  # afterwards only the queue files know the next queue offsets
+        try:
+            await durability.save_queues(log.segments[0].end)
+        except DiskFull:  # without the segment, only the queue files know the next queue offsets
+            return False
         if not forced and self.needed_by_new_slaves is not None and self.needed_by_new_slaves() < log.segments[0].end:
             return False
         await disk.ready()

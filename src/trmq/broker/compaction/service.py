@@ -134,7 +134,26 @@ class Compaction:
             index.correct_min(self._store.min_phy)
         return index
 
+    async def incomplete(self) -> str | None:
+        """A topic of which this broker has neither the first messages nor their snapshot."""
+
+        def lacks(topic: str, queue_id: int) -> bool:
+            index, snapshot = self._index(topic, queue_id), self.snapshots.get(topic, queue_id)
+            return index is not None and index.min_offset > (0 if snapshot is None else snapshot.seal.end)
+
+        await self.read_seals()
+        for key in await self._needs():
+            if await loaded(self._store.disk, partial(lacks, *key)):
+                return key[0]
+            await trio.lowlevel.checkpoint()
+        return None
+
     # --- retention
+
+    @property
+    def holds_files(self) -> bool:
+        """Whether retention may be unable to remove a file without a master."""
+        return self.used or bool(self._names())
 
     async def kept_from(self, wanted: int) -> int:
         """The lowest log offset that must stay. Retention wants to remove the log below `wanted`: a master makes that possible soon."""

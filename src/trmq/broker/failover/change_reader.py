@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 
 import msgspec
@@ -24,7 +24,7 @@ from trmq.broker.queue_cursor import QueueUnit, unit_at
 from trmq.broker.reading_rule import member_record, must_read
 from trmq.broker.state import BrokerState
 from trmq.broker.turns import finished
-from trmq.durable_file import read_file, remove_file, replace_file
+from trmq.durable_file import read_file, remove_file, replace_file, sync_name
 from trmq.errors import DiskFull, RemoteProtocolError
 from trmq.host import Disk
 from trmq.log.flush_schedule import SPACE_RETRY_S
@@ -70,12 +70,25 @@ class ChangeReader:
         self.position, self.applied_end = min(self.position, end), min(self.applied_end, end)
         self._saving = min(self._saving, end)
         async with self._writing:
-            if self._saved is None or self._saved > end:
+            while self._saved is None or self._saved > end:
                 try:
-                    await self._write(self.position if self._saved is None else end)
+                    await self._lower(self.position if self._saved is None else end)
                 except DiskFull:
-                    await forget_position(self._broker.host.disk)
-                    self._saved = None
+                    await trio.sleep(SPACE_RETRY_S)  # no event reports free space
+
+    async def _lower(self, position: int) -> None:
+        """On a full disk the file is overwritten. That needs no room, and one sector is written whole or not at all."""
+        disk = self._broker.host.disk
+        try:
+            await self._write(position)
+        except DiskFull:
+            if not disk.exists(PATH):
+                raise
+            with closing(disk.open(PATH)) as file:
+                file.write_at(0, (b"%d\n" % position).rjust(file.size))
+                await file.sync()
+            await sync_name(disk, PATH)
+            self._saved = position
 
     # --- applying
 

@@ -10,11 +10,16 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from hashlib import shake_128
 from math import inf
 
 import trio
 
+from trmq.broker.log_start import ELECTION_BYTES
 from trmq.broker.state import BrokerState
+from trmq.durable_file import replace_file
+from trmq.errors import DiskFull
 from trmq.log.retention import Pressure
 from trmq.replica.commit import CommitRule
 
@@ -30,6 +35,7 @@ OFFER_S = 10.0
 """How long a master waits for a successor before it deletes unexpired files."""
 UNFIT_S = 30.0
 """How long a broker avoids the master's role after a write that hung or was refused."""
+RESERVE_PATH, RESERVE_BYTES = "trmq/reserve", 256 << 10
 
 
 class DiskWatch:
@@ -42,6 +48,7 @@ class DiskWatch:
         self._forced_at, self._forced_while_refusing = -inf, False
         """When this broker last found no successor before a deletion."""
         failover.unfit, self._service.cleaner.may_force = self._is_unfit, self._may_force
+        self._service.cleaner.before_round = self._keep_reserve
 
     def _is_unfit(self) -> bool:
         if trio.current_time() < self._unfit_until:
@@ -64,6 +71,17 @@ class DiskWatch:
             return False
         self._forced_at, self._forced_while_refusing = trio.current_time(), self._store.refuse_writes is not None
         return True
+
+    async def _keep_reserve(self) -> None:
+        """An election writes a few bytes. A broker with a compaction topic cannot delete a file for them, so it sets some room aside."""
+        disk, mandate = self._store.disk, self._failover.mandate
+        with suppress(DiskFull):
+            if disk.exists(RESERVE_PATH):
+                is_electing = not mandate.master or mandate.epoch > self._failover.epochs.last_number
+                if is_electing and disk.space("")[1] < ELECTION_BYTES:
+                    disk.remove(RESERVE_PATH)
+            elif self._broker.compaction.holds_files and disk.space("")[1] > 4 * RESERVE_BYTES:
+                await replace_file(disk, RESERVE_PATH, shake_128().digest(RESERVE_BYTES))  # a file system would compress zeros
 
     def start(self, nursery: trio.Nursery, rule: CommitRule) -> None:
         """Watch one round as the master."""
