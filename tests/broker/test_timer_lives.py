@@ -9,7 +9,8 @@ from trio.testing import MockClock
 from broker.harness import BrokerRig, running
 from broker.pair import pair
 from broker.stopping import does_not_serve, stops
-from broker.timed import after, later, recall
+from broker.timed import after, later, messages, recall
+from trmq.broker.timers.pending import FIRST_OFFSET
 from trmq.broker.timers.queue import TimerQueue
 from trmq.broker.timers.worker import BATCH_BYTES
 from trmq.sim.disk import SimFile
@@ -143,3 +144,22 @@ async def test_a_unit_with_an_impossible_time_does_not_stop_the_broker(autojump_
     async with running() as lab:
         await later(await lab.client(), 5)
         assert [await after(lab.broker, 4), await after(lab.broker, 2)] == [[], [b"x"]]
+
+
+@pytest.mark.parametrize("rolled", [0, 1, 2, 3])
+async def test_a_recall_cancels_only_what_was_sent_before_it(autojump_clock: MockClock, rolled: int) -> None:
+    async with running(world := World(7)) as lab:
+        client, store = await lab.client(), lab.broker.store
+        due, ends = {"TIMER_DELIVER_MS": str(lab.broker.now_ms() + 20_000), "UNIQ_KEY": "K"}, [0]
+        handle = (await client.send("T", b"x", due | {"try": "first"})).ext["recallHandle"]
+        ends.append(store.max_phy)
+        assert (await recall(client, handle)).code == 0
+        ends.append(store.max_phy)
+        await client.send("T", b"x", due | {"try": "second"})
+        lab.broker.timers.roll([*ends, store.max_phy][rolled])
+        await trio.sleep(1)
+        assert lab.broker.timers.outlet.rolled == rolled
+    async with running(world) as lab:
+        await trio.sleep(30)
+        (message,) = messages(lab.broker)
+        assert (message.properties["try"], FIRST_OFFSET in message.properties) == ("second", False)

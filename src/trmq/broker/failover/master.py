@@ -25,7 +25,7 @@ from .confirming import confirming
 from .disk_watch import DiskWatch
 from .lock_journal import QUEUE_ID as LOCK_QUEUE
 from .lock_journal import LockJournal
-from .mandate import Failover
+from .mandate import Failover, Mandate
 
 logger = logging.getLogger("trmq.replica")
 
@@ -63,7 +63,14 @@ class ElectedMaster(MasterRole):
         await nursery.start(self._count_own_copy)
         await nursery.start(self._writer.run)
         await nursery.start(self._writer.locks.run)
+        self._failover.on_master = self._deposed
         await super().start(nursery)
+
+    def _deposed(self, _former: Mandate) -> None:
+        """The round ends some steps later. Records from that time would be a diverged tail."""
+        for work in self._broker.master_work:
+            work.stop()
+        self._broker.compaction.stop()
 
     def _changes_committed(self, queue_id: int, max_offset: int) -> None:
         if queue_id == LOCK_QUEUE:
@@ -139,6 +146,7 @@ class ElectedMaster(MasterRole):
 
     async def finish(self) -> None:
         self._failover.heard(self._rule.committed)
+        self._failover.on_master = lambda former: None
         await super().finish()
 
 

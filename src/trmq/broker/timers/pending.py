@@ -1,7 +1,7 @@
 """`Pending`: the timers that are not done, and the records that cancel them. It is built from the codes of the timer queue.
 
-A recall cancels the timers with its key, topic and TIMER_OUT_MS. A rolled copy cancels the record that it was copied from. Both wait in an
-agenda of their own, and their records are read just before their time. So a pending recall takes 8 bytes too.
+A recall cancels the earlier timers with its key, topic and TIMER_OUT_MS. A rolled copy cancels the record that it was copied from. Both
+wait in an agenda of their own, and their records are read just before their time. So a pending recall takes 8 bytes too.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Hashable, Iterator, Sequence
 from math import inf
 
 from trmq.log.timer_code import CODE_MIN, KIND_BITS, KIND_MASK, RECALL, SLOT_MS_MAX
-from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_OUT_MS, UNIQ_KEY, StoredMessage
+from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_OUT_MS, TIMER_ROLL_TIMES, UNIQ_KEY, StoredMessage
 
 from .agenda import BLOCK, Agenda, Entry
 from .eras import Era, Eras
@@ -18,6 +18,8 @@ from .progress import Done, Progress
 
 CANCELS_FOR_MS = 2 * SLOT_MS_MAX
 """A recall is listed one slot before its own time. Its timers are due within this time from there."""
+FIRST_OFFSET = "TRMQ_TIMER_FIRST"
+"""In a rolled copy: the queue offset of the original."""
 
 
 class Pending:
@@ -97,18 +99,22 @@ class Pending:
         """`entry` has left `unread`, and `message` is its record."""
         self.read.add([entry])
         slot, properties = self._cancelled.setdefault(_out_ms(message), {}), message.properties
+        first = first_offset(message)
         if (key := properties.get(TIMER_DEL_UNIQKEY)) is not None:
             topic = properties.get(REAL_TOPIC)
-            slot[topic, key.removeprefix(f"{topic}+")] = inf  # appendTopicForTimerDeleteKey
+            name: Hashable = topic, key.removeprefix(f"{topic}+")  # appendTopicForTimerDeleteKey
+            below = inf if first is None else first
         else:
-            slot[_identity(message)] = max(slot.get(_identity(message), 0), message.queue_offset)
+            name, below = (_identity(message), first), message.queue_offset
+        slot[name] = max(slot.get(name, 0), below)
 
     def is_cancelled(self, message: StoredMessage) -> bool:
         """`unread` must have no entry up to the message's time."""
         if not self._cancelled or (slot := self._cancelled.get(_out_ms(message))) is None:
             return False
-        recalled = (message.properties.get(REAL_TOPIC), message.properties.get(UNIQ_KEY)) in slot
-        return recalled or message.queue_offset < slot.get(_identity(message), 0)
+        first, identity = first_offset(message), _identity(message)
+        recalled = (first or 0) < slot.get((message.properties.get(REAL_TOPIC), message.properties.get(UNIQ_KEY)), 0)
+        return recalled or message.queue_offset < max(slot.get((identity, first), 0), slot.get((identity, None), 0))
 
     def forget_cancels(self, now_ms: int, count_max: int) -> bool:
         """Drop some of those whose timers are all done. Returns whether more may be left."""
@@ -117,6 +123,14 @@ class Pending:
             return False
         self._cancelled = {out_ms: slot for out_ms, slot in self._cancelled.items() if out_ms > before_ms}
         return all(self.read.pop_until(before_ms) or self.unread.pop_until(before_ms) for _ in range(count_max))
+
+
+def first_offset(message: StoredMessage) -> int | None:
+    """The queue offset before the first roll. None if the copy does not say it, as Apache's do not."""
+    if TIMER_ROLL_TIMES not in message.properties:
+        return message.queue_offset
+    text = message.properties.get(FIRST_OFFSET, "")
+    return int(text) if text.isdecimal() and len(text) < 19 else None
 
 
 def _out_ms(message: StoredMessage) -> int:

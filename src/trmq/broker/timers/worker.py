@@ -6,7 +6,7 @@ It changes `Pending` before the commit. If the commit fails, the service builds 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from math import inf
 
@@ -28,7 +28,7 @@ from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_ROLL_TIM
 from .admission import QUEUE
 from .agenda import Agenda
 from .eras import Era
-from .pending import CANCELS_FOR_MS, Pending
+from .pending import CANCELS_FOR_MS, FIRST_OFFSET, Pending, first_offset
 from .queue import OWED_MAX, PROGRESS_QUEUE, TimerQueue, owe
 
 logger = logging.getLogger("trmq.broker")
@@ -59,6 +59,11 @@ class Outlet:
 
 def steady_ms() -> int:
     return int(trio.current_time() * 1000)
+
+
+def _own_properties(message: StoredMessage) -> Mapping[str, str]:
+    found = message.properties
+    return {name: value for name, value in found.items() if name != FIRST_OFFSET} if FIRST_OFFSET in found else found
 
 
 class Worker:
@@ -138,7 +143,7 @@ class Worker:
             outlet.cancelled += 1
             return
         try:
-            delivered = outlet.real_topics.deliver(message, message.properties)
+            delivered = outlet.real_topics.deliver(message, _own_properties(message))
         except (DiskFull, *UNUSABLE) as error:  # the batch must go on to its progress, or each attempt would repeat its first copies
             owe(self._pending, message.queue_offset, error)
         else:
@@ -230,15 +235,22 @@ class Worker:
             self._outlet.lost += TIMER_DEL_UNIQKEY not in message.properties
             return
         times = message.properties.get(TIMER_ROLL_TIMES, "")
-        properties = {**message.properties, TIMER_ROLL_TIMES: str(int(times) + 1 if times.isdecimal() else 1)}
+        properties = {**_own_properties(message), TIMER_ROLL_TIMES: str(int(times) + 1 if times.isdecimal() else 1)}
         self._note_clock_of_copy(message.queue_offset)
-        self._outlet.put(Draft.copy_of(message, TIMER_TOPIC, QUEUE, properties))
+        first = {} if (offset := first_offset(message)) is None else {FIRST_OFFSET: str(offset)}
+        try:
+            self._outlet.put(Draft.copy_of(message, TIMER_TOPIC, QUEUE, properties | first))
+        except MessageIllegal:  # the properties have no room for it
+            self._outlet.put(Draft.copy_of(message, TIMER_TOPIC, QUEUE, properties))
         self._outlet.rolled += 1
 
     # --- the log
 
     async def write(self, appends: list[Callable[[], None]]) -> None:
         """Append records, and then the progress that counts them. A stop in between would deliver them again."""
+        while self._store.paused is not None:  # outside the shield, because the pause may end with this master's role
+            await self._store.paused()
+        await trio.lowlevel.checkpoint_if_cancelled()
         with trio.CancelScope(shield=True):
             for append in (*appends, self._put_progress):
                 while (held := self._try(append)) is not None:
