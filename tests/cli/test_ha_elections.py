@@ -31,7 +31,9 @@ async def test_a_dead_voter_is_a_problem(autojump_clock):
 
 
 def test_different_lists_of_voters_are_a_problem():
-    voters = [{"enableDLegerCommitLog": "true", "dLegerPeers": peers, "dLegerSelfId": "n0"} for peers in ("n0-a:1", "n0-a:1; ", "n0-b:1")]
+    voters = [
+        {"enableDLegerCommitLog": "true", "dLegerPeers": peers, "dLegerSelfId": "n0"} for peers in ("n0-a:1", "n0-b:1; ", "n0-a:1;n1-b:1")
+    ]
     assert voter_problems(voters[:2]) == []
     assert "different dLegerPeers" in voter_problems(voters)[0]
 

@@ -18,7 +18,7 @@ VERBS = {
     "group": ["list", "create", "show", "reset", "clone", "delete"],
     "message": ["get", "query", "resume", "trace"],
     "cluster": ["list"],
-    "ha": ["status", "promote", "demote", "transfer", "elect", "forget", "retire", "controllers", "epochs"],
+    "ha": ["status", "promote", "demote", "transfer", "elect", "forget", "retire", "voters", "controllers", "epochs"],
     "store": ["check", "resync", "tail"],
     "demo": ["failover"],
     "config": ["show", "keys"],

@@ -247,6 +247,7 @@ def the_floor_ends_before_the_flush(patch: Patch) -> None:
 def a_wiped_voter_votes_at_once(patch: Patch) -> None:
     load = VoteFile.load
     patch.setattr(VoteFile, "load", lambda self: load(self) or Vote(0, None, None))
+    patch.setattr(Election, "forget", lambda self, now: None)
 
 
 @mutant("P-EL-4", story="the_second_copy_is_damaged/vote")

@@ -156,31 +156,16 @@ async def test_a_vote_that_a_start_has_read_survives_a_power_cut(autojump_clock)
     ("saved", "accepted", "refused"),
     [("abc", ["abcde", "ab", "abd", "abc"], ["a", "ad", "ade", "abde", "abcdef"]), ("a", ["a"], ["ab", "abc"]), ("ab", ["abc"], ["a"])],
 )
-async def test_another_list_must_share_a_majority_with_that_of_the_last_vote(autojump_clock, saved, accepted, refused):
+async def test_the_saved_voters_count_and_a_list_that_is_far_from_them_is_refused(autojump_clock, saved, accepted, refused):
     def file(members: str) -> VoteFile:
         return VoteFile(disk, "trmq/vote.json", parse_group("g", ";".join(f"{one}-{one}:1" for one in members), "a"))
 
     disk = World(1).host("a").disk
-    await file(saved).save(Vote(1, "a"))
+    await file(saved).save(Vote(1, "a"), file(saved).view)
     for members in accepted:
-        (started := file(members)).load()
-        await started.settle()
+        started = file(members)
+        assert (started.load(), started.view.roster.members) == (Vote(1, "a"), tuple(saved))
+        await started.save(Vote(1, "a"), started.view)
         for other in refused:
             with pytest.raises(StoreMismatch, match=f"a group of {', '.join(saved)}, but dLegerPeers has {', '.join(other)}:"):
                 file(other).load()
-
-
-async def test_the_former_list_counts_until_the_member_has_caught_up_under_the_new_one(autojump_clock):
-    def loaded(members: str) -> VoteFile:
-        file = VoteFile(disk, "trmq/vote.json", parse_group("g", ";".join(f"{one}-{one}:1" for one in members), "a"))
-        file.load()
-        return file
-
-    disk = World(1).host("a").disk
-    await loaded("abc").save(Vote(1, "a"))
-    for term in 2, 3:
-        await loaded("abd").save(Vote(term, None, Position(1, 100)))
-        with pytest.raises(StoreMismatch, match="a group of a, b, c, but dLegerPeers has a, d, e:"):
-            loaded("ade")
-    await loaded("abd").save(Vote(3, None))
-    loaded("ade")

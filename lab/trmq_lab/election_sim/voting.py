@@ -44,7 +44,7 @@ class Voting:
         self._file, preferred = VoteFile(node.disk, PATH, group), "n0" if world.plan.preferred else None
         saved = self._file.load()
         self._election = Election(group.me, group.addresses, saved, node.failover.position, world.rng, world.seconds, TIMEOUTS, preferred)
-        self._voter, self._listening = Voter(self._election, node.failover, self._ids, lambda: node.name), True
+        self._voter, self._listening = Voter(self._election, node.failover, lambda: node.name), True
         Task(world, node, self._run())
 
     async def _run(self) -> None:

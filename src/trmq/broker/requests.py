@@ -142,6 +142,7 @@ DELETE_EXPIRED_COMMITLOG                 -                           admin.delet
 GET_BROKER_RUNTIME_INFO                  -                           runtime_info.runtime_info         any    both Get:cluster    steps
 TRMQ_JOIN                                Join                        replica.join                      any    both Update:super   steps
 TRMQ_CHANGE_ROLE                         ChangeRole                  replica.change_role               any    both Update:cluster steps
+TRMQ_CHANGE_VOTERS                       ChangeVoters                voters.change                     master both Update:cluster steps
 TRMQ_TRANSFER_MASTER                     TransferMaster              failover.transfer                 master both Update:cluster steps
 NOTIFY_BROKER_ROLE_CHANGED               -                           failover.role_changed             any    both Update:anyone  now
 GET_BROKER_EPOCH_CACHE                   -                           failover.epochs                   any    both Get:cluster    steps

@@ -86,6 +86,7 @@ NOUNS: dict[str, dict[str, str]] = {
         "elect": "Ask the controller to elect a slave.",
         "forget": "Remove the id of a lost broker from the controller.",
         "retire": "Let the name servers forget a broker group that is gone.",
+        "voters": "Add a voter to a running group, or remove one.",
         "controllers": "Add a node to the running controller, or remove one.",
         "epochs": "The epochs of a group's logs: which master wrote from where.",
     },

@@ -29,6 +29,7 @@ from .exit_codes import EXIT_FAILED, explain
 from .ha_cluster import describe_deletions, disk_problem, down_groups, name_server_problems
 from .ha_cluster import retire_ha as retire_ha
 from .ha_elections import ask_controllers, controller_problems, describe_controller, show_controllers, voter_problems
+from .ha_elections import voters_ha as voters_ha
 from .options import Format, NameServer
 from .output import Output, show
 from .session import with_client

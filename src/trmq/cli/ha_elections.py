@@ -1,4 +1,4 @@
-"""What `trmq ha status` adds for a group that elects its master.
+"""What `trmq ha status` adds for a group that elects its master, and `trmq ha voters`.
 
 Name servers forget a dead broker at once. So only the list of voters, or the controller, shows that a member is missing.
 """
@@ -13,10 +13,43 @@ import trio
 from trmq.client import Client
 from trmq.client.elections import ControllerReport, controller_addresses
 from trmq.config.fields import peer_entries
+from trmq.errors import ConfigError
 
+from .options import NameServer
 from .output import Output, show
+from .session import with_client
 
 Config = Mapping[str, str]
+
+
+def voters_ha(broker: str, peers: str | None = None, /, *, namesrv: NameServer = None) -> int:
+    """Add a voter to a running group, or remove one. Start a new voter first, with an empty store and the new list.
+
+    Example: trmq ha voters a "n0-10.0.0.3:40911;n1-10.0.0.4:40911;n2-10.0.0.5:40911;n3-10.0.0.6:40911"
+
+    Parameters
+    ----------
+    broker
+        The broker group (brokerName).
+    peers
+        The new value of dLegerPeers. It has one voter more or less than the present one. Without it, the present list is printed.
+    """
+
+    async def work(mq: Client) -> int:
+        master = next((info.address for info in await mq.admin.cluster() if (info.broker_name, info.broker_id) == (broker, 0)), None)
+        if master is None:
+            raise ConfigError(f"no master of a group {broker} is registered: `trmq ha status` shows the groups and their problems")
+        if (config := await mq.admin.broker_config(master)).get("enableDLegerCommitLog") != "true":
+            raise ConfigError(f"{broker} has no voters: only a group that was started with --voters has them")
+        if peers is None:
+            print(config["dLegerPeers"])
+        else:
+            await mq.admin.elections.change_voters(master, peers)
+            print(f"the voters of {broker} are now {', '.join(member for member, _ in peer_entries(peers))}")
+            print("write this list into each voter's dLegerPeers; no restart is needed")
+        return 0
+
+    return with_client(work, namesrv)
 
 
 async def ask_controllers(mq: Client, configs: Sequence[Config]) -> dict[str, ControllerReport]:
@@ -75,12 +108,13 @@ def _too_few_copies(brokers: Sequence[Mapping[str, Any]], configs: Mapping[str, 
 def voter_problems(configs: Sequence[Config]) -> list[str]:
     """`configs` has one entry for each registered broker of a group. It is empty for a broker that does not answer."""
     voting = [config for config in configs if config.get("enableDLegerCommitLog") == "true"]
-    lists = {frozenset(peer_entries(config["dLegerPeers"])) for config in voting}
-    if len(lists) > 1:
-        return ["the voters have different dLegerPeers, so they ignore each other: give all the same list"]
-    present = {config["dLegerSelfId"] for config in voting}
-    missing = sorted(entry for voters in lists for entry in voters if entry[0] not in present)
-    return [f"the voter {member}-{address} is missing: start it, with an empty store if its own is gone" for member, address in missing]
+    lists = [dict(peer_entries(config["dLegerPeers"])) for config in voting]
+    if len({frozenset(voters) for voters in lists}) > 1:
+        return ["the voters have different dLegerPeers: give the voters of a new group the same ids; else repeat `trmq ha voters`"]
+    voters, present = lists[0] if lists else {}, {config["dLegerSelfId"] for config in voting}
+    missing, guests = sorted(voters.keys() - present), sorted(present - voters.keys())
+    found = [f"the voter {member}-{voters[member]} is missing: start it, with an empty store if its own is gone" for member in missing]
+    return found + [f"{member} runs, but is no voter: add it with `trmq ha voters`, or stop it" for member in guests]
 
 
 def show_controllers(groups: Sequence[Mapping[str, Any]]) -> None:

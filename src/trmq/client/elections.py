@@ -102,6 +102,25 @@ class Elections:
         await self._at_controller(controller_addresses(config), lambda controller: controller.designate(*group, broker_id))
         await until_role(self._instance, slave, "SYNC_MASTER", 0)
 
+    async def change_voters(self, master: str, peers: str) -> None:
+        """Give the group of this master a list of voters that has one more or less. Start a new voter first, with an empty store.
+
+        Returns when the list counts for good. After a timeout or a lost connection, call it again.
+
+        >>> async def main():
+        ...     async with trmq.testing.cluster(mode="raft", seed=1) as cluster, trmq.connect(cluster.namesrv) as mq:
+        ...         master = cluster.address(await cluster.master())
+        ...         config = await mq.admin.broker_config(master)
+        ...         voters = config["dLegerPeers"].split(";")
+        ...         voters.remove(next(one for one in voters if not one.startswith(config["dLegerSelfId"])))
+        ...         await mq.admin.elections.change_voters(master, ";".join(voters))
+        ...         print(len((await mq.admin.broker_config(master))["dLegerPeers"].split(";")))
+        >>> import trio.testing
+        >>> trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+        2
+        """
+        await self._instance.ask(master, RequestCode.TRMQ_CHANGE_VOTERS, {"peers": peers}, timeout=CHANGE_S)
+
     async def change_controllers(self, peers: str) -> None:
         """Give trmq's controller this list of nodes, which has one node more or less. Returns when a new node can vote.
 

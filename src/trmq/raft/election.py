@@ -298,6 +298,15 @@ class Election:
         if self.role is not Role.FOLLOWER:
             self._step_down(now)
 
+    def forget(self, now: float) -> None:
+        """The saved state has turned out to be old. Begin again like a member without one."""
+        self._follow(None)
+        self.blank, self.deadline, self._survey, self._survey_token = True, now, {}, self._dice.getrandbits(62)
+
+    def end_campaign(self) -> None:
+        if self.role in (Role.PRE_CANDIDATE, Role.CANDIDATE):
+            self._follow(None)
+
     def set_members(self, members: Iterable[str], now: float) -> None:
         """Change the voters. This is safe only for one member at a time, and after the previous change is committed."""
         before, self.members = self.members, tuple(sorted(members))

@@ -113,7 +113,7 @@ class Peers:
         With `only`, a message counts only if that user has signed it.
         """
         service: Service = self if only is None else OneUser(self._host, self, only)
-        ip, port = self.group.addresses[self.group.me]
+        ip, port = self.group.addresses.get(self.group.me) or self._stranger[self.group.me]
         await serve_remoting(self._host, service, (bind or ip, port), key=f"{self.group.keys}Peers", task_status=task_status)
 
     # --- sending
@@ -122,19 +122,23 @@ class Peers:
         """Hand the messages to the transport, or keep them until their connection is open."""
         now = trio.current_time()
         for message in messages:
-            member, body = message.to, msgspec.msgpack.encode(message)
+            member = message.to
             if (address := self.group.addresses.get(member) or self._stranger.get(member)) is None:
                 continue  # it has just been removed
             if now - self._unanswered_since.setdefault(member, now) > SILENCE_SECONDS and member not in self._backlogs:
                 self._unanswered_since[member] = now
                 self._client.abandon(address)
-            if member in self._backlogs:
-                self._backlogs[member].append(body)
-            elif (conn := self._client.connected(address)) is not None:
-                self._post(conn, body)
-            else:
-                self._backlogs[member] = deque([body], BACKLOG_MAX)
-                self._nursery.start_soon(self._dial, member, address)
+            self._send(member, address, message)
+
+    def _send(self, member: str, address: Address, message: Message) -> None:
+        body = msgspec.msgpack.encode(message)
+        if member in self._backlogs:
+            self._backlogs[member].append(body)
+        elif (conn := self._client.connected(address)) is not None:
+            self._post(conn, body)
+        else:
+            self._backlogs[member] = deque([body], BACKLOG_MAX)
+            self._nursery.start_soon(self._dial, member, address)
 
     def _post(self, conn: Connection, body: bytes) -> None:
         conn.oneway(RequestCode.TRMQ_RAFT_MESSAGE, self._header, body)
@@ -166,11 +170,11 @@ class Peers:
         except ValueError as error:
             self._complain(conn, f"its message cannot be read ({error}): run the same version of trmq on all members")
             return
-        if problem := self._mismatch(header, message):
-            self._complain(conn, problem)
-            return
         if (message.sender, message.to) != (header.sender, self.group.me):
             self._complain(conn, f"its message is for {message.to[:100]}: correct the addresses in {self.group.keys}Peers")
+            return
+        if (problem := self._mismatch(header, message)) is not None:
+            self._complain(conn, problem)
             return
         if header.sender in self.group.addresses:
             self._incoming[header.sender] = conn
@@ -179,6 +183,7 @@ class Peers:
         self._on_message(message)
 
     def _mismatch(self, header: RaftMessage, message: Message) -> str | None:
+        """Why the message is ignored, or None. An empty reason is not logged."""
         group, keys = self.group, self.group.keys
         if header.group != group.name:
             return f"it has {keys}Group={header.group[:100]}, not {group.name}: give all members the same name"
@@ -209,7 +214,7 @@ class Peers:
         return False
 
     def _complain(self, conn: Connection, problem: str) -> None:
-        if problem not in self._complaints and len(self._complaints) < COMPLAINTS_MAX:
+        if problem and problem not in self._complaints and len(self._complaints) < COMPLAINTS_MAX:
             self._complaints.add(problem)
             log.error("the peer at %s is ignored, because %s", conn.peer[0], problem)
 

@@ -1,4 +1,4 @@
-"""The file with a member's term and vote. It is durable before any message that depends on it is sent (ref:ha#H26)."""
+"""The file with a member's term, vote and view. It is durable before any message that depends on it is sent (ref:ha#H26)."""
 
 from __future__ import annotations
 
@@ -6,17 +6,19 @@ import msgspec
 
 from trmq.durable_file import replace_file, sync_name
 from trmq.errors import StoreMismatch
-from trmq.host import Disk
+from trmq.host import Address, Disk
 
 from .group import Group, Owned
 from .messages import Vote
+from .roster import View
 
 
 class _Content(Owned):
     vote: Vote
     members: list[str] | None = None
-    former: list[str] | None = None
-    """The last list under which this member had all that was committed, until it has caught up under a new one."""
+    """For older versions, which have no `view`. An empty list marks a vote that does not count."""
+    view: View | None = None
+    configured: dict[str, Address] = msgspec.field(default_factory=dict)
 
 
 class VoteFile:
@@ -25,72 +27,48 @@ class VoteFile:
         self._path = path
         self._group = group
         self.term = 0
-        """The term that `load` found, also if it returned None. A member must keep it, or a removed leader's term is used again."""
-        self._other_list = False
-        self._former: list[str] | None = None
+        """The term that `load` found, also if it returned None."""
+        self.view = View.of(group)
+        """The view to start with. Its voters count, whatever ids the settings have."""
+        self.saved_view: View | None = None
         self._has_floor = True  # a missing vote protects like a floor
 
     def load(self) -> Vote | None:
-        """None if there is no file, or if the list of members has changed since: a majority of the new list may lack what was committed.
-        So the next election needs all of them, like the first. Raises `StoreMismatch`."""
+        """None if there is no vote. Raises `StoreMismatch`."""
         found = self._group.read_own(self._disk, self._path, msgspec.json.Decoder(_Content).decode)
         self.term = 0 if found is None else found.vote.term
-        self._former = None if found is None else found.former or found.members
-        for former in () if found is None else (found.members, found.former):
-            self._check_members(former)
-        self._other_list = found is not None and found.members not in (None, sorted(self._group.addresses))
-        if found is not None and self._other_list:
-            self._check_caught_up(found)
-        if found is None or self._other_list:
+        if found is None or found.members == []:
             return None
+        self._check_members(found)
+        self.view = (found.view or self.view).at_start(self._group, found.configured)
+        self.saved_view = found.view if found.configured == self._group.addresses else None
         self._has_floor = found.vote.floor is not None
         return found.vote
 
-    def _check_members(self, former: list[str] | None) -> None:
-        """The members that both lists have must be a majority of each.
-
-        Of the former list: then one of them has all that was committed, and the others cannot elect. Of the new list: a store that has
-        served apart from a group must not return to it, because its later epoch would win against the group's committed records.
-        """
-        listed = sorted(self._group.addresses)
-        if former and 2 * len(set(former) & set(listed)) <= max(len(former), len(listed)):
+    def _check_members(self, found: _Content) -> None:
+        """The settings may be behind the saved voters, or a little ahead. A new list that is far from them means another group."""
+        listed, saved = set(self._group.addresses), set(found.members or self._group.addresses)
+        near = found.view is not None and 2 * len(saved & listed) > max(len(saved), len(listed))
+        if not near and listed not in (saved, set(found.configured)):
             raise StoreMismatch(
-                f"{self._path} belongs to a group of {', '.join(former)}, but {self._group.keys}Peers has {', '.join(listed)}: "
-                "a change must keep a majority of both lists, or committed messages may be lost. Start with the former ids, or join "
-                "with an empty store. To found a new group on this log, remove the file, and give all other voters empty stores"
-            )
-
-    def _check_caught_up(self, found: _Content) -> None:
-        """A member below its floor may only go back. Each further change could remove one more of those that have all that was committed,
-        and an id that is in both lists may have an empty store by now."""
-        listed = sorted(self._group.addresses)
-        if found.vote.floor is not None and listed != found.former:
-            members = ", ".join(found.members or ())
-            raise StoreMismatch(
-                f"{self._path} shows that this voter has not caught up in the group of {members}, but {self._group.keys}Peers has "
-                f"{', '.join(listed)}: this change may lose committed messages. Start the group with {members} until all have caught up"
+                f"{self._path} belongs to a group of {', '.join(sorted(saved))}, but {self._group.keys}Peers has "
+                f"{', '.join(sorted(listed))}: start with the former ids, and change them with `trmq ha voters`; "
+                "only an empty store can join another group"
             )
 
     async def settle(self) -> None:
-        """Make durable what `load` has returned. Call this before the first message. Raises like `save`.
-
-        A killed process may have left a vote that a power cut would undo. And one answer may let a new list elect without this member, so
-        its old vote must not count again if the old list returns.
-        """
-        if self._other_list:
-            content = _Content(self._group.name, self._group.me, Vote(self.term, None, None), [], self._former)
-            await replace_file(self._disk, self._path, msgspec.json.encode(content))
-            self._other_list = False
-        elif self._disk.exists(self._path):
+        """Call this before the first message: a killed process may have left a vote that a power cut would undo. Raises like `save`."""
+        if self._disk.exists(self._path):
             await sync_name(self._disk, self._path)
 
     def loses_floor(self, vote: Vote) -> bool:
         """Whether saving `vote` ends the protection of records that this member has lost. Their new copies must be durable first."""
         return self._has_floor and vote.floor is None
 
-    async def save(self, vote: Vote) -> None:
+    async def save(self, vote: Vote, view: View | None = None) -> None:
         """Raises `DiskFull` or `DiskFailed`. The member must then send nothing more."""
-        listed = sorted(self._group.addresses)
-        former = None if vote.floor is None or self._former == listed else self._former
-        await replace_file(self._disk, self._path, msgspec.json.encode(_Content(self._group.name, self._group.me, vote, listed, former)))
-        self._has_floor, self._former = vote.floor is not None, former
+        group, members = self._group, list((view or self.view).roster.members)
+        await replace_file(
+            self._disk, self._path, msgspec.json.encode(_Content(group.name, group.me, vote, members, view, group.addresses))
+        )
+        self._has_floor, self.saved_view = vote.floor is not None, view

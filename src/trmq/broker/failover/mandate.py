@@ -64,6 +64,9 @@ class Failover:
         """Tells the slave's role that it must leave the master of the former mandate."""
         self.transfer: Callable[[int], Awaitable[None]]
         """Begins to hand the master's role to the slave with this id. Raises `TrmqError`. The elector sets it."""
+        self.voters = ""
+        """Under a vote: the list that counts now, in the form of dLegerPeers."""
+        self.change_voters: Callable[[str], Awaitable[None]] | None = None
         self.retire: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
         """The master is about to stop, and its slaves have its log. An elector may begin the next election now."""
         self.lost_tail = lost_tail

@@ -8,7 +8,6 @@ Source: ref:ha#7; ref:design#D7. It has DLedger's keys, but neither its files no
 from __future__ import annotations
 
 import logging
-import re
 from functools import partial
 
 import trio
@@ -16,30 +15,38 @@ import trio
 from trmq.broker.state import BrokerState
 from trmq.broker.transitions import STOP_GRACE_S
 from trmq.durable_file import remove_file
-from trmq.errors import ConfigError, DiskFull
+from trmq.errors import ConfigError, DiskFull, StoreMismatch
 from trmq.host import Disk
 from trmq.raft.election import Election, Timeouts
 from trmq.raft.group import Group, parse_group
+from trmq.raft.membership import objection
 from trmq.raft.messages import ElectionMessage, Position, Vote
-from trmq.raft.peers import Peers
+from trmq.raft.peers import LIST_MAX
+from trmq.raft.reconfiguration import Reconfiguration
+from trmq.raft.roster import VOTER_ID, View
 from trmq.raft.vote_file import VoteFile
+from trmq.raft.voter_peers import VoterPeers
+from trmq.replica.commit import CommitRule
 from trmq.signals import Broadcast
 
 from .mandate import Failover
-from .voter import MasterHeartbeat, Voter
+from .vote_port import open_port
+from .voter import MasterHeartbeat, Voter, broker_id_of
 
 logger = logging.getLogger("trmq.replica")
 
 PATH = "trmq/vote.json"
 FULL_DISK_S = 1.0
+CHANGE_S = 20.0
+"""A change of the voters is answered within this time, before the client gives up."""
 
 
 def broker_ids(group: Group) -> dict[str, int]:
-    """Voter -> its broker id as a slave: n0 has 1, as in Apache. Raises `ConfigError`."""
+    """Voter -> its broker id. Raises `ConfigError`."""
     for member in group.addresses:
-        if not re.fullmatch(r"n(0|[1-9][0-9]{0,8})", member):
+        if not VOTER_ID.fullmatch(member):
             raise ConfigError(f"dLegerPeers has the id {member!r}: an id is n and a number, such as n0")
-    return {member: int(member[1:]) + 1 for member in group.addresses}
+    return {member: broker_id_of(member) for member in group.addresses}
 
 
 async def forget_vote(disk: Disk) -> None:
@@ -55,12 +62,16 @@ class GroupVote:
         self._broker, self._failover = broker, failover
         self._group = group = parse_group(config.dleger_group or config.broker_name, config.dleger_peers, config.dleger_self_id)
         self._ids = broker_ids(group)
-        preferred = self._known(config.preferred_leader_id, "preferredLeaderId") if config.preferred_leader_id else None
         self._file = VoteFile(host.disk, PATH, group)
         saved, now, timeouts = self._file.load(), trio.current_time(), Timeouts.of_ms(config.voter_election_timeout_ms)
-        self._election = Election(group.me, group.addresses, saved, failover.position, host.random, now, timeouts, preferred)
+        members, preferred = self._file.view.roster.members, config.preferred_leader_id or None
+        if preferred and preferred not in (*members, *self._ids):
+            raise ConfigError(f"preferredLeaderId names {preferred[:40]!r}, which is not in dLegerPeers: use one of {', '.join(members)}")
+        self._election = Election(group.me, members, saved, failover.position, host.random, now, timeouts, preferred)
+        self._voters, self._vote = Reconfiguration(self._election, self._file.view, broker.now_ms), saved
+        failover.change_voters, self._changing = self._change, trio.Lock()
         self._election.term = max(self._election.term, self._file.term)
-        self._voter = Voter(self._election, failover, self._ids, lambda: broker.public_address)
+        self._voter = Voter(self._election, failover, lambda: broker.public_address)
         failover.transfer, failover.on_loss = self._transfer, self._note_loss
         self._note_loss()
         self._sent = Broadcast()
@@ -70,36 +81,56 @@ class GroupVote:
         if (former := self._failover.lost_tail.former) is not None:
             self._election.lost(Position(former.epoch, former.end), trio.current_time())
 
-    def _known(self, member: str, key: str) -> str:
-        if member not in self._ids:
-            raise ConfigError(f"{key} names {member[:40]!r}, which is not in dLegerPeers: use one of {', '.join(self._ids)}")
-        return member
-
     async def own_id(self) -> int:
         if self._group.warning:
             logger.warning("%s", self._group.warning)
         return self._ids[self._group.me]
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
-        """Vote until cancelled. Raises `ConfigError` if the port is not available."""
+        """Vote until cancelled. Raises `ConfigError` if the port is not available, and `StoreMismatch` if this voter was replaced."""
         election, config = self._election, self._broker.config
         user = config.inner_credentials
         async with trio.open_nursery() as nursery:
-            peers = Peers(self._broker.host, nursery, self._group, self._on_message, self._on_lost, ElectionMessage | MasterHeartbeat, user)
-            await nursery.start(partial(peers.serve, only=user if config.authentication_enabled else None))
+            kind, voters = ElectionMessage | MasterHeartbeat, self._voters
+            peers = VoterPeers(self._broker.host, nursery, self._group, self._on_message, self._on_lost, kind, user)
+            peers.voters = voters
+            self._announce(peers, voters.view)
+            listen = partial(nursery.start, partial(peers.serve, only=user if config.authentication_enabled else None))
+            await open_port(listen, self._group.addresses[self._group.me][0], config.bind_address)
             task_status.started()
             await self._settle_file()
             while True:
-                with trio.move_on_at(election.deadline):
+                with trio.move_on_at(min(election.deadline, voters.deadline)):
                     await self._failover.wake.wait()
+                self._stop_if_displaced()
                 self._voter.tick(trio.current_time())
-                term, (vote, messages) = election.term, election.ready()
-                if vote is not None:
-                    await self._save(vote)
+                term, view, (vote, messages) = election.term, voters.view, election.ready()
+                messages += voters.calls(trio.current_time())
+                if not election.blank and (unsaved := vote or (self._vote if view != self._file.saved_view else None)):
+                    await self._save(unsaved, view)
+                self._announce(peers, view)
                 peers.send(map(self._voter.with_address, messages))
                 if term == election.term:
                     self._voter.act(trio.current_time())
                 self._sent.notify_all()
+
+    def _announce(self, peers: VoterPeers, view: View) -> None:
+        before, me = peers.group, self._group.me
+        peers.announce(view)
+        self._failover.voters = listed = peers.group.peers
+        if peers.group == before:
+            return
+        if me not in view.roster.members:
+            logger.warning("the voters are %s, so %s only copies the log: add it with `trmq ha voters`, or stop it", listed, me)
+        elif peers.group != self._group:
+            logger.warning("the voters are %s: write that into dLegerPeers; only `trmq ha voters` changes the ids", listed)
+
+    def _stop_if_displaced(self) -> None:
+        if (seat := self._voters.displaced_by) is not None:
+            raise StoreMismatch(
+                f"another store has become the voter {self._group.me}, at {seat.address[0]}:{seat.address[1]}: leave this broker stopped; "
+                f"or stop that one, remove {PATH} from this store, and start it while all other voters run"
+            )
 
     def _on_message(self, message: ElectionMessage) -> None:
         self._voter.on_message(message, trio.current_time())
@@ -118,14 +149,15 @@ class GroupVote:
                 await trio.sleep(FULL_DISK_S)
                 unsaved = self._election.ready().vote or unsaved  # drops the answers so far
         if unsaved is not None:
-            await self._save(unsaved)
+            await self._save(unsaved, self._voters.view)
 
-    async def _save(self, vote: Vote) -> None:
+    async def _save(self, vote: Vote, view: View) -> None:
         """While the disk is full, the answers to new messages are dropped. Raft repeats what is lost."""
         while True:
             try:
                 await self._flush_for(vote)
-                return await self._file.save(vote)
+                self._vote = vote
+                return await self._file.save(vote, view)
             except DiskFull as error:
                 self._failover.problem = f"this voter cannot save its vote: {error}"
                 await trio.sleep(FULL_DISK_S)
@@ -146,7 +178,49 @@ class GroupVote:
 
     async def _transfer(self, broker_id: int) -> None:
         """Raises `ConfigError`."""
-        election, member = self._election, self._known(f"n{broker_id - 1}", f"broker id {broker_id}")
+        election, member = self._election, f"n{broker_id - 1}"
         if not election.transfer(member, trio.current_time()):
-            raise ConfigError(f"{election.me} cannot hand over to {member}: ask the master, and name another voter")
+            raise ConfigError(f"{election.me} cannot hand over to {member}: ask the master, and name another voter of dLegerPeers")
         self._failover.wake.set()
+
+    # --- changes of the voters
+
+    async def _change(self, peers: str) -> None:
+        """Returns when this list counts for good. Raises `ConfigError`."""
+        if len(peers) > LIST_MAX:
+            raise ConfigError(f"the list has more than {LIST_MAX} characters: use shorter host names")
+        wanted, rule, voters = self._group.with_peers(peers), self._failover.mandate.rule, self._voters
+        ids, goal = broker_ids(wanted), rule.committed if rule else 0
+        unfinished = late = "the change is not finished, and may still take effect: repeat it when the voters run and have a master"
+        with trio.move_on_after(CHANGE_S):
+            async with self._changing:
+                while rule is not None and not rule.over:
+                    if problem := self._objection(wanted):
+                        raise ConfigError(problem)
+                    behind = [one for one in ids.keys() - voters.roster.members if rule.replicas.identified.get(ids[one], -1) < goal]
+                    late = (
+                        f"{behind[0]} has not copied the log yet: repeat this when `trmq ha status` shows no lag" if behind else unfinished
+                    )
+                    if not behind and self._advance(tuple(sorted(ids)), rule):
+                        return
+                    await self._sent.wait()
+        raise ConfigError(late)
+
+    def _advance(self, members: tuple[str, ...], rule: CommitRule) -> bool:
+        if self._voters.view != self._file.saved_view or self._election.leader != self._group.me:
+            return False
+        done = self._voters.advance(members, trio.current_time(), holds_committed=0 < rule.committed <= rule.replicas.held(rule.quorum))
+        self._voter.recount()
+        return done
+
+    def _objection(self, wanted: Group) -> str | None:
+        view, now = self._voters.view, trio.current_time()
+        group, callers, answering = view.group(self._group), self._voters.callers(now), self._election.answering(now)
+        if older := sorted(set(answering) - callers):
+            return f"{older[0]} runs a version of trmq that cannot change the voters: upgrade it first"
+        if group.me not in wanted.addresses:
+            return f"{group.me} is the master: move that role with `trmq ha transfer` before you remove it"
+        if wanted == group:
+            return None
+        new = [one for one in callers - group.addresses.keys() if view.seats[one].address == wanted.addresses.get(one)]
+        return objection(group, wanted, answering, (new[0], wanted.peers) if new else None)

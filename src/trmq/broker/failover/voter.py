@@ -6,7 +6,7 @@ term has changed meanwhile.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 
 import msgspec
 
@@ -35,11 +35,16 @@ class MasterHeartbeat(Heartbeat, frozen=True):
     address: str
 
 
-class Voter:
-    """`ids` maps each voter to its broker id. `address` gives this broker's client address."""
+def broker_id_of(member: str) -> int:
+    """A voter's id as a slave: n0 has 1, as in Apache."""
+    return int(member[1:]) + 1
 
-    def __init__(self, election: Election, failover: Failover, ids: Mapping[str, int], address: Callable[[], str]) -> None:
-        self._election, self._failover, self._ids, self._address = election, failover, ids, address
+
+class Voter:
+    """`address` gives this broker's client address."""
+
+    def __init__(self, election: Election, failover: Failover, address: Callable[[], str]) -> None:
+        self._election, self._failover, self._address = election, failover, address
         self._leader_at = 0, ""
         """A term, and the client address of its leader."""
         self._rule: Majority | None = None
@@ -84,6 +89,14 @@ class Voter:
             self._decline(now, pause=False)
         self._fence()
 
+    def _others(self) -> frozenset[int]:
+        return frozenset(broker_id_of(member) for member in self._election.members if member != self._election.me)
+
+    def recount(self) -> None:
+        """Call this in the step in which a leader has changed the voters."""
+        if self._rule is not None:
+            self._rule.set_others(self._others())
+
     def _decline(self, now: float, *, pause: bool) -> None:
         self._election.decline(now + self._decline_s, pause=pause)
         self._decline_s = min(2 * self._decline_s, DECLINE_MAX_S)
@@ -102,8 +115,7 @@ class Voter:
         election, failover = self._election, self._failover
         term, address = self._leader_at
         if election.role is Role.LEADER and self._rule is None:
-            others = frozenset(number for member, number in self._ids.items() if member != election.me)
-            self._rule, self._majority_seen = Majority(failover.own_end, others), now
+            self._rule, self._majority_seen = Majority(failover.own_end, self._others()), now
             self._interim_until = now + INTERIM_TIMEOUTS * election.timeouts.election
             if self._taking_over or now > self._failed_at + FORGET_S:
                 self._taking_over, self._lonely_s = 0, LONELY_S
@@ -112,6 +124,8 @@ class Voter:
             failover.assign(Mandate(term, address))
         if election.awaited:
             failover.problem = f"this voter is new, so it waits until it reaches {', '.join(election.awaited)} (dLegerPeers)"
+        elif election.me not in election.members and not election.leader:
+            failover.problem = f"{election.me} is no voter, and finds no master among {', '.join(election.members)}"
         elif election.rebooted and not election.leader:
             failover.problem = f"this voter may have lost records in a reboot, so an election waits up to {COMPARE_S:g} s for all voters"
         else:

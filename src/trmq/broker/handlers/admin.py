@@ -7,6 +7,8 @@ Source: ref:protocol#11.6; `AdminBrokerProcessor`.
 
 from __future__ import annotations
 
+import attrs
+
 from trmq.broker.offsets import MAX_PHY, WITH_RESETS
 from trmq.broker.state import BrokerState
 from trmq.broker.turns import gathered
@@ -62,7 +64,9 @@ CORES = "clientCallbackExecutorThreads=1\n"
 
 
 def get_config(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    version, text = encode_body(broker.config_version).decode(), properties_text(broker.config) + CORES
+    voters = broker.failover and broker.failover.voters
+    config = attrs.evolve(broker.config, dleger_peers=voters) if voters else broker.config
+    version, text = encode_body(broker.config_version).decode(), properties_text(config) + CORES
     return encode_response(command, ResponseCode.SUCCESS, GetBrokerConfigResponse(version), body=text.encode())
 
 

@@ -156,12 +156,13 @@ class ApplyBrokerIdResponse(Header):
 
 class RaftMessage(Header):
     """31020, trmq only, one-way. The sender names its group and its peer list, so that the receiver can compare them with its own. The body
-    is a message of `trmq.raft` in MessagePack. With `changed`, the list comes from the sender's log."""
+    is a message of `trmq.raft` in MessagePack. With `changed`, the list comes from the sender's log. A voter adds its `View` as JSON."""
 
     group: str
     peers: str
     sender: str
     changed: bool | None = None
+    view: str | None = None
 
 
 class ChangeControllers(Header):

@@ -52,6 +52,12 @@ class ChangeRole(Header):
     broker_id: Int64
 
 
+class ChangeVoters(Header):
+    """31023, operator to the master of a vote: the new value of dLegerPeers, with one voter more or less."""
+
+    peers: str
+
+
 class TransferMaster(Header):
     """31004, operator to an elected master: let the slave with this broker id take over."""
 

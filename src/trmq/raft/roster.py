@@ -1,0 +1,69 @@
+"""What a voter knows of its group: who votes, and where each voter is. It saves this with its vote, and sends it with each message."""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+import msgspec
+
+from trmq.host import Address
+
+from .group import Group
+
+VOTER_ID = re.compile(r"n(0|[1-9][0-9]{0,8})")
+
+
+class Roster(msgspec.Struct, frozen=True):
+    """The ids of the voters. `founders` is the group's first list: rosters with different founders belong to different groups.
+
+    `version` counts the changes, and `term` is that of the last leader that has made or confirmed this roster.
+    """
+
+    members: tuple[str, ...]
+    founders: tuple[str, ...]
+    term: int = 0
+    version: int = 0
+
+    @property
+    def stamp(self) -> tuple[int, int]:
+        return self.term, self.version
+
+
+class Seat(NamedTuple):
+    """Where a voter is. `life` is higher for each new store under its id, and 0 if unknown. `moves` counts that store's new addresses."""
+
+    life: int
+    moves: int
+    address: Address
+
+    @property
+    def stamp(self) -> tuple[int, int]:
+        return self.life, self.moves
+
+
+class View(msgspec.Struct, frozen=True):
+    """A removed voter keeps its seat, so its old store cannot displace a later one. Unless `founded`, the roster is only a setting."""
+
+    roster: Roster
+    seats: dict[str, Seat]
+    founded: bool = False
+
+    @classmethod
+    def of(cls, group: Group) -> View:
+        members = tuple(sorted(group.addresses))
+        return cls(Roster(members, members), {member: Seat(0, 0, address) for member, address in group.addresses.items()})
+
+    def group(self, configured: Group) -> Group:
+        return Group(
+            configured.name, configured.me, {member: self.seats[member].address for member in self.roster.members}, configured.keys
+        )
+
+    def at_start(self, group: Group, before: dict[str, Address]) -> View:
+        """With this voter's own address from the settings, and each address there that was edited since they were `before`."""
+        seats, own = dict(self.seats), self.seats[group.me]
+        for member, address in group.addresses.items():
+            if address != before.get(member):
+                seats[member] = seats.get(member, Seat(0, 0, address))._replace(address=address)
+        address = group.addresses[group.me]
+        return View(self.roster, seats | {group.me: Seat(own.life or 1, own.moves + (address != own.address), address)}, True)

@@ -1,0 +1,64 @@
+"""`VoterPeers`: the links between voters. Each message carries its sender's `View`, which replaces the comparison of the lists."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import msgspec
+import trio
+
+from trmq.wire.headers.controller import RaftMessage
+
+from .messages import Message, Position, SurveyAnswer
+from .peers import Peers
+from .reconfiguration import Reconfiguration, Verdict
+from .roster import VOTER_ID, View
+
+NOTICES = ""
+"""Names the link to an outdated voter, whose id may belong to another address by now."""
+VIEW_MAX = 32 * 1024
+_decode_view = msgspec.json.Decoder(View).decode
+
+
+class VoterPeers(Peers):
+    """Set `voters`, and call `announce`, before the port opens."""
+
+    voters: Reconfiguration
+    announced: View | None = None
+
+    def announce(self, view: View) -> None:
+        """Send this view from now on, and use its addresses."""
+        if view != self.announced:
+            self.announced = view
+            self.use(view.group(self.group), changed=False)
+            self._header = RaftMessage(self.group.name, self.group.peers, self.group.me, view=msgspec.json.encode(view).decode())
+            self._stranger = {member: seat.address for member, seat in view.seats.items()}
+
+    def _mismatch(self, header: RaftMessage, message: Message) -> str | None:
+        group, roster = self.group, self.voters.roster
+        if header.view is None and roster.version:
+            return "its version of trmq cannot follow a change of the voters: upgrade it"
+        if header.view is None or header.group != group.name or header.sender == group.me:
+            return super()._mismatch(header, message)
+        if (view := _view_of(header)) is None:
+            return "its list of voters cannot be read: run the same version of trmq on all members"
+        verdict = self.voters.hear(message, view, trio.current_time())
+        if verdict is Verdict.FOREIGN:
+            remedy = "start the stores that are not of this group empty" if view.founded else "give all members the same ids"
+            theirs, ours = ", ".join(view.roster.founders)[:500], ", ".join(roster.founders)
+            return f"its group began with {theirs} in {group.keys}Peers, not with {ours}: {remedy}"
+        if verdict is Verdict.HEARD:
+            return None
+        is_notice = isinstance(message, SurveyAnswer) and not message.token  # two outdated voters must not answer each other for ever
+        if not is_notice and NOTICES not in self._backlogs:
+            self._send(NOTICES, view.seats[header.sender].address, SurveyAnswer(group.me, header.sender, 0, 0, Position(0, 0)))
+        return ""
+
+
+def _view_of(header: RaftMessage) -> View | None:
+    with suppress(ValueError):
+        view = _decode_view((header.view or "")[:VIEW_MAX])
+        valid = all(VOTER_ID.fullmatch(member) and 0 <= seat.address[1] <= 65535 for member, seat in view.seats.items())
+        if valid and view.roster.members and view.seats.keys() >= {header.sender, *view.roster.members}:
+            return view
+    return None
