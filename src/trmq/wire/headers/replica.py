@@ -22,13 +22,14 @@ class Join(Header):
     tail_size: Int64 = 0
     tail_digest: str = ""
     sync_from_last_file: bool = False
+    log_id: str | None = None
 
 
 class JoinResponse(Header):
     """Answer to 31001. With the `verdict` "follow", the slave sends `token` first on the HA port. With "longer" or "diverged", its log is
     not a copy of the master's. With "shorter tail", it compares again from `min_offset` on. Other problems get an error answer. The offsets
     refer to the master's log. `parted_at` is where that log diverges from the previous master's, if consumers may have read beyond that
-    offset."""
+    offset. `log_id` names the store in which the log began. A slave with the same id gets "outlived" if its records are deleted here."""
 
     verdict: str
     token: Int64 = 0
@@ -36,6 +37,7 @@ class JoinResponse(Header):
     max_offset: Int64 = 0
     parted_at: Int64 | None = None
     ha_address: str = ""
+    log_id: str = ""
 
 
 class MetadataChanged(Header):
