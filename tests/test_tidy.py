@@ -90,6 +90,7 @@ SHELL_MODULES = {
     "raft/node.py",
     "raft/peers.py",
     "raft/vote_file.py",
+    "raft/voter_peers.py",
     "replica/dispatcher.py",
     "replica/epoch_slave.py",
     "replica/master.py",

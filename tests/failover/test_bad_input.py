@@ -14,6 +14,7 @@ from trmq.broker.failover.broker_id import PATH as ID_PATH
 from trmq.broker.service import Broker
 from trmq.durable_file import replace_file
 from trmq.errors import ConfigError
+from trmq.raft.election import COMPARE_S
 from trmq.sim.world import SimHost
 from trmq_lab.elections import servers as lab
 from trmq_lab.elections.play import Run
@@ -48,7 +49,7 @@ async def test_a_store_that_has_nothing_but_its_id_is_not_elected(autojump_clock
         assert await made.read(slave) == [b"1"]
 
 
-async def test_a_claim_that_a_kill_has_left_does_not_bring_the_old_id_back(autojump_clock):
+async def test_a_claim_that_a_kill_has_left_does_not_bring_the_place_in_the_set_back(autojump_clock):
     """`trmq store resync` removes the id, so that a store without a log is not elected."""
     async with group("controller", 2) as made:
         await whole(made)
@@ -59,10 +60,14 @@ async def test_a_claim_that_a_kill_has_left_does_not_bring_the_old_id_back(autoj
         made.lab.nursery.start_soon(made.start, "1")
         await until(lambda: host.disk.exists(ID_PATH), 5)
         host.crash("kill")
-        old = (await made.start("1")).failover.own_id
+        await made.start("1")
+        await whole(made)
+        made.crash("0")
         made.crash("1")
         made.world.host("broker-1").disk.remove(ID_PATH)
-        assert (await made.start("1")).failover.own_id != old
+        await made.start("1")
+        await trio.sleep(5)
+        assert made["1"].is_slave
 
 
 async def test_a_copy_of_a_running_slave_does_not_follow_in_its_name(autojump_clock, seed):
@@ -122,7 +127,7 @@ async def test_a_broker_does_not_serve_an_epoch_that_its_copy_has_won(autojump_c
         made.crash(slave)
         host = made.world.host(f"broker-{slave}")
         nursery.start_soon(take_the_id_and_win)
-        with pytest.raises(ConfigError, match="elected under this broker's id"), trio.fail_after(30):
+        with pytest.raises(ConfigError, match="elected under this broker's id"), trio.fail_after(30 + COMPARE_S):
             await Broker(host, config).run()
 
 

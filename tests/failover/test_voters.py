@@ -250,6 +250,21 @@ async def test_a_store_that_was_forced_to_serve_alone_returns_only_empty(autojum
         assert await made.read("0") == [b"1"]
 
 
+async def test_a_wrong_address_does_not_mix_two_groups_with_one_name(autojump_clock, seed, caplog):
+    async with group("vote", 3, seed) as made:
+        mandate = made[master := await made.master()].failover.mandate
+        theirs = ";".join(f"n{name}-{made.world.host(f'broker-x{name}').ip}:40911" for name in "012")
+        keys = {"broker_name": "b", "dleger_group": "a"}
+        for name in "012":
+            await made.start(f"x{name}", dleger_self_id=f"n{name}", dleger_peers=theirs, **keys)
+        for name in "012":
+            made.crash(f"x{name}")
+        await made.start("x0", dleger_self_id="n0", dleger_peers=f"{theirs.split(';')[0]};{listed(made, '12')}", **keys)
+        await trio.sleep(5)
+        assert (made[master].failover.mandate, made[master].failover.voters) == (mandate, made.peers)
+        assert "belongs to another group" in caplog.text
+
+
 async def test_a_majority_with_the_files_of_an_older_version_elects_and_changes_its_voters(autojump_clock, seed):
     async with group("vote", 3, seed) as made:
         await made.settled()

@@ -22,7 +22,7 @@ from enum import Enum, auto
 from msgspec.structs import replace
 
 from .election import Election, Role
-from .messages import Heartbeat, HeartbeatAnswer, Message, Survey, VoteRequest
+from .messages import Heartbeat, HeartbeatAnswer, Message, Survey, SurveyAnswer, VoteRequest
 from .roster import Roster, Seat, View
 
 SEATS_MAX = 64
@@ -33,9 +33,9 @@ class Verdict(Enum):
     HEARD = auto()
     """The election gets the message."""
     OUTDATED = auto()
-    """The sender must learn this voter's view first."""
+    """The message is dropped, and its sender gets this voter's view."""
     FOREIGN = auto()
-    """The sender belongs to a group with other founders."""
+    """The sender belongs to another group."""
 
 
 class Reconfiguration:
@@ -59,8 +59,10 @@ class Reconfiguration:
     def hear(self, message: Message, theirs: View, now: float) -> Verdict:
         election, sender = self._election, message.sender
         founded = self._founded or not election.blank
-        if theirs.roster.founders != self.roster.founders and founded == theirs.founded:
+        if founded == theirs.founded and (theirs.roster.founders != self.roster.founders or (founded and self._has_other_stores(theirs))):
             return Verdict.FOREIGN
+        if theirs.founded and not founded and not isinstance(message, SurveyAnswer):  # an empty store joins only a group that it has asked
+            return Verdict.OUTDATED
         if sender in self._seats and theirs.seats[sender].stamp < self._seats[sender].stamp:
             return Verdict.OUTDATED
         self._take_seats(sender, theirs, now)
@@ -75,6 +77,12 @@ class Reconfiguration:
             if isinstance(message, HeartbeatAnswer) and message.term == election.term:
                 self._saved_by[sender] = theirs.roster.stamp
         return Verdict.HEARD
+
+    def _has_other_stores(self, theirs: View) -> bool:
+        """Another group may have the same name and ids. In this group, stores are replaced one at a time, and all voters learn of it."""
+        lives = [(seat.life, theirs.seats[member].life) for member, seat in self._seats.items() if member in theirs.seats]
+        same = [mine == told for mine, told in lives if mine and told]
+        return len(same) > 1 and not any(same)
 
     def _take_seats(self, sender: str, theirs: View, now: float) -> None:
         for member, seat in theirs.seats.items():

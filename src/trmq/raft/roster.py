@@ -66,4 +66,4 @@ class View(msgspec.Struct, frozen=True):
             if address != before.get(member):
                 seats[member] = seats.get(member, Seat(0, 0, address))._replace(address=address)
         address = group.addresses[group.me]
-        return View(self.roster, seats | {group.me: Seat(own.life or 1, own.moves + (address != own.address), address)}, True)
+        return View(self.roster, seats | {group.me: Seat(own.life, own.moves + (address != own.address), address)}, True)

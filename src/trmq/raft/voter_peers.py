@@ -44,9 +44,9 @@ class VoterPeers(Peers):
             return "its list of voters cannot be read: run the same version of trmq on all members"
         verdict = self.voters.hear(message, view, trio.current_time())
         if verdict is Verdict.FOREIGN:
-            remedy = "start the stores that are not of this group empty" if view.founded else "give all members the same ids"
-            theirs, ours = ", ".join(view.roster.founders)[:500], ", ".join(roster.founders)
-            return f"its group began with {theirs} in {group.keys}Peers, not with {ours}: {remedy}"
+            if view.founded:
+                return f"its store belongs to another group with the name {group.name}: correct its {group.keys}Peers, or stop it"
+            return f"it has {group.keys}Peers={header.peers[:500]}, not {group.peers}: give all members the same ids"
         if verdict is Verdict.HEARD:
             return None
         is_notice = isinstance(message, SurveyAnswer) and not message.token  # two outdated voters must not answer each other for ever
