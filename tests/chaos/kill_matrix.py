@@ -24,8 +24,8 @@ import pytest
 
 from chaos import event_sim_mutants, every
 from controller import random_requests
+from failover import healing_bugs, healing_stories, stories
 from failover import mutants as election_mutants
-from failover import stories
 from features import every as features
 from property import upkeep, upkeep_mutants
 from property.mutants import Mutant
@@ -33,7 +33,7 @@ from raft import seeded_bugs
 from trmq.log import marks
 from trmq_lab import atlas, judging
 from trmq_lab.event_sim import play as event_sim
-from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, PAGES, RAFT, STORE, pages
+from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, PAGES, RAFT, STORE, pages
 from trmq_specs.clause import REGISTRY, Verdict
 
 DOCS = Path(__file__).parent.parent.parent / "docs"
@@ -67,9 +67,8 @@ Row = dict[str, Any]
 def registered() -> dict[Key, tuple[str, ...]]:
     """Every seeded bug, with the clauses (at L2: or rules) that must catch it."""
     found: dict[Key, tuple[str, ...]] = {}
-    for name in (
-        name for part in (upkeep_mutants, every, election_mutants, seeded_bugs, random_requests, features) for name in part.MUTANTS
-    ):
+    parts = upkeep_mutants, every, election_mutants, healing_bugs, seeded_bugs, random_requests, features
+    for name in (name for part in parts for name in part.MUTANTS):
         found[STORIES, name] = tuple(sorted(id for id, clause in REGISTRY.items() if name in clause.mutants))
     for name, mutant in event_sim_mutants.MUTANTS.items():
         found[CORES, name] = mutant.kills
@@ -165,6 +164,7 @@ def rows_of(wanted: Iterable[Key], commit: str) -> list[Row]:
             (seeded_bugs.MUTANTS, seeded_bugs.SCENARIOS, RAFT),
             (random_requests.MUTANTS, random_requests.SCENARIOS, CONTROLLER),
             (features.MUTANTS, features.SCENARIOS, FEATURES),
+            (healing_bugs.MUTANTS, healing_stories.SCENARIOS, HEALING),
         )
         for mutants, scenarios, ids in parts:
             green: dict[str, bool] = {}

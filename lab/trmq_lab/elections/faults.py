@@ -12,7 +12,7 @@ from trmq.wire.headers.controller import ElectMaster
 from trmq.wire.headers.replica import TransferMaster
 from trmq_lab.coverage_goals import SHELL_MOMENTS
 from trmq_lab.elections.clients import Clients
-from trmq_lab.elections.plan import UNREADABLE
+from trmq_lab.elections.plan import NEARLY_FULL, UNREADABLE
 from trmq_lab.elections.servers import CONTROLLER_PORT, GROUP, Servers, Stop
 from trmq_specs.elections import HEALS_S
 from trmq_specs.history import FaultBegan, FaultsHealed
@@ -94,6 +94,9 @@ class Faults:
             self._lasts(node, kind, lasts_s, partial(setattr, clock, "skew_ms", 0))
         elif kind == "full" and node in servers.brokers:
             self.fill_disk(node, lasts_s, self._rng.choice((0, 300, 5000)))
+        elif kind == NEARLY_FULL and (slaves := [name for name, broker in servers.serving.items() if broker.is_slave]):
+            slave = node if node in slaves else self._rng.choice(slaves)
+            self.fill_disk(slave, lasts_s, room=self._hosts[slave].disk.used // 7)
         elif kind == UNREADABLE:
             await self._fail_reads(node, lasts_s)
 

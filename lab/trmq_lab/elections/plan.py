@@ -11,6 +11,8 @@ from trmq_specs.elections import HEALS_S
 KINDS = ("kill", "power", "blackout", "disk", "stop", "pause", "isolate", "cut", "split", "reset", "jump", "transfer", "full")
 UNREADABLE = "unreadable"
 """Reads of the log or the queues fail for a while. Only the stories of features get this kind."""
+NEARLY_FULL = "nearly-full"
+"""Another program fills most of a slave's disk, and forced deletion is on. Never together with "full", which would let masters delete."""
 
 
 @attrs.frozen
@@ -35,6 +37,8 @@ class Plan:
     """The brokers have a window over UNIQ_KEY, which no key leaves during a run."""
     patience_s: float = HEALS_S
     """How long the run waits for the group to heal."""
+    push_consumers: bool = False
+    """Some groups run a consumer like Java's."""
 
     @property
     def mode(self) -> str:
@@ -42,7 +46,7 @@ class Plan:
 
     def __str__(self) -> str:
         chooser = f"{self.controllers} controllers" if self.controllers else "vote"
-        also = [name for name in ("sync_flush", "reckless", "applications", "preferred", "window") if getattr(self, name)]
+        also = [name for name in ("sync_flush", "reckless", "applications", "preferred", "window", "push_consumers") if getattr(self, name)]
         return ", ".join([f"elections seed {self.seed}: {self.brokers} brokers", chooser, *also, "/".join(self.kinds)])
 
 
@@ -50,7 +54,7 @@ def draw(seed: int) -> Plan:
     """A run has only some kinds of fault. With all kinds at once, the interesting runs would be rare."""
     rng = random.Random(f"elections/{seed}")
     sync_flush = rng.random() < 0.55
-    return Plan(
+    plan = Plan(
         seed,
         brokers=rng.choice((2, 3, 3, 3, 3, 4, 5)),
         controllers=rng.choice((0, 0, 0, 1, 1, 3)),
@@ -64,3 +68,5 @@ def draw(seed: int) -> Plan:
         preferred=rng.random() < 0.15,
         window=rng.random() < 0.3,
     )
+    also = (NEARLY_FULL,) if rng.random() < 0.3 and "full" not in plan.kinds else ()
+    return attrs.evolve(plan, kinds=plan.kinds + also, push_consumers=rng.random() < 0.6)

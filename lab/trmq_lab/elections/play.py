@@ -14,6 +14,7 @@ from trmq_lab.elections.clients import Clients
 from trmq_lab.elections.faults import Faults
 from trmq_lab.elections.locks import Members
 from trmq_lab.elections.plan import Plan
+from trmq_lab.elections.push_consumer import PushConsumer
 from trmq_lab.elections.servers import Servers
 from trmq_lab.elections.tables import Operator
 from trmq_specs.history import History
@@ -28,6 +29,13 @@ class Run:
     servers: Servers
     clients: Clients
     faults: Faults
+    consumers: list[PushConsumer] = attrs.Factory(list)
+
+    def start_consumer(self, *, poll_s: float, handle_s: float) -> str:
+        """Returns the name of its host."""
+        self.consumers.append(consumer := PushConsumer(self.servers, f"push{len(self.consumers)}", poll_s=poll_s, handle_s=handle_s))
+        consumer.start()
+        return consumer.name
 
 
 @attrs.frozen
@@ -49,6 +57,9 @@ async def random_faults(run: Run) -> None:
     nursery.start_soon(Members(run.servers, run.clients).keep_competing)
     for node in run.servers.brokers:
         nursery.start_soon(run.clients.keep_reading, node)
+    rng = run.servers.world.rng("consumers")
+    for handle_s in (0.0, 0.5, 1.0, 2.0, 4.0) if run.servers.plan.push_consumers else ():
+        run.start_consumer(poll_s=rng.uniform(1.0, 8.0), handle_s=handle_s)
     await run.faults.run()
 
 
@@ -90,6 +101,11 @@ async def _finish(run: Run) -> None:
     servers.look()
     for node in servers.brokers:
         await clients.list_queue(node)
+    deadline = trio.current_time() + DRAIN_PATIENCE * patience_s
+    for consumer in run.consumers:
+        consumer.handle_s = 0.0
+    for consumer in run.consumers:
+        await consumer.drained(deadline - trio.current_time())
 
 
 async def _settle(servers: Servers) -> None:

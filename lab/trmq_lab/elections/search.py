@@ -25,7 +25,7 @@ from trmq_specs.history import RecordRead
 
 FAILED = "a server failed"
 LEVEL = "elected-shell"
-CLAUSES = (*ELECTIONS, "P-ONCE-1")
+CLAUSES = (*ELECTIONS, "P-ONCE-1", "P-HEAL-1", "P-HEAL-2", "P-HEAL-4")
 
 
 @attrs.define

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Literal
 
@@ -23,7 +23,8 @@ from trmq.sim.platter import Kept
 from trmq.sim.world import SimHost, World
 from trmq_lab.cluster import NAMES, SEGMENT, SMALL, root
 from trmq_lab.disks import DiskLog
-from trmq_lab.elections.plan import Plan
+from trmq_lab.elections.plan import NEARLY_FULL, Plan
+from trmq_specs.healing import LogSpans
 from trmq_specs.history import (
     BrokerRemembers,
     BrokerStarted,
@@ -54,6 +55,11 @@ async def until(condition: Callable[[], object], within: float) -> bool:
             break
         await trio.sleep(LOOK_S)
     return bool(condition())
+
+
+def log_spans(brokers: Mapping[str, Broker]) -> list[LogSpans]:
+    spans = [LogSpans(trio.current_time(), name, not one.is_slave, one.store.min_phy, one.store.max_phy) for name, one in brokers.items()]
+    return sorted(spans, key=lambda one: not one.is_master)
 
 
 class WatchedBroker(Broker):
@@ -132,7 +138,7 @@ class Servers:
         if name in self.brokers:
             broker = WatchedBroker(host, BrokerConfig(**self._keys(name)))
             broker.on_round = partial(self._round_began, host, broker)
-            broker.before_master = lambda: self.before_master(name)
+            broker.before_master = partial(self._becomes_master, host)
             return broker
         if name in self.controllers:
             peers = self._peers(self.controllers, CONTROLLER_PORT)
@@ -141,12 +147,19 @@ class Servers:
             return controller
         return NameServer(host, NamesrvConfig(bind_address=NAMES))
 
+    def _becomes_master(self, host: SimHost) -> None:
+        if NEARLY_FULL in self.plan.kinds:  # a master would be right to delete
+            host.disk.capacity = None
+        self.before_master(host.name)
+
     def _peers(self, names: tuple[str, ...], port: int) -> str:
         return ";".join(f"n{name[1:]}-{self.ips[name]}:{port}" for name in names)
 
     def _keys(self, name: str) -> dict[str, Any]:
         plan, keys = self.plan, SMALL | KEYS
         keys["flush_disk_type"] = "SYNC_FLUSH" if plan.sync_flush else "ASYNC_FLUSH"
+        if NEARLY_FULL in plan.kinds:
+            keys |= {"clean_file_forcibly_enable": True, "clean_resource_interval": 500}
         if plan.window:
             keys |= {"duplicate_window_keys": WINDOW_KEYS, "duplicate_window_ms": WINDOW_S * 1000}
         if plan.controllers:
@@ -232,6 +245,7 @@ class Servers:
 
     def look(self) -> None:
         """Record the log and the epochs of each serving broker."""
+        self.events += log_spans(self.serving)
         for name, broker in self.serving.items():
             assert broker.failover is not None
             log, epochs = self._log(name), tuple((number, start) for number, start in broker.failover.epochs.entries)

@@ -1,0 +1,257 @@
+"""# Healing: from the log to the consumer
+
+A message that the log has kept must also reach its consumers (ref:articles#consuming). A broker can hide it in two ways. It can move a
+consumer past it: Java's push consumer then drops what it has fetched, and commits the new offset (ref:client#4). Or it can delete a log
+file that the group still needs.
+
+A group must also regain its copies without an operator, and must say what it cannot mend. P-LCK-4 covers the locks of orderly consumers.
+
+**Not promised**:
+
+- That no message comes twice. A broker that doubts an offset moves the consumer back.
+- A message that the master's retention has deleted.
+- That a consumer without a trail is moved back, if it stays away for over ten minutes after the group has lost records.
+"""
+
+from __future__ import annotations
+
+from .clause import ELECTED, MODES, PAIRS, Witnesses, clause
+from .elections import FAULTS, HEALS_S, is_listed
+from .history import History, MessageHandled, QueueListed, SendAcknowledged, TopicDrained
+from .history.event import FeatureEvent, event
+
+GROUPS, EVERYWHERE = (*PAIRS, *ELECTED), (*MODES, *ELECTED)
+SAVED_S = 6.0
+
+
+@event
+class ConsumerMoved(FeatureEvent):
+    """A pull got PULL_OFFSET_MOVED. The consumer has handled all messages below `finished`. The broker's queue begins at `first`."""
+
+    at: float
+    asked: int
+    to: int
+    finished: int
+    first: int
+
+
+@event
+class LogSpans(FeatureEvent):
+    """The ends of a running broker's log. An observer looks at the masters first."""
+
+    at: float
+    node: str
+    is_master: bool
+    start: int
+    end: int
+
+
+@event
+class ReplicaReturned(FeatureEvent):
+    """A broker began to run as a slave. No fault, no send and no operator follows."""
+
+    at: float
+    node: str
+
+
+@event
+class SlaveTookCommit(FeatureEvent):
+    """A slave without a master took a group's last commit, and then ran for `ran_s`."""
+
+    offset: int
+    ran_s: float
+
+
+@event
+class MasterShowedOffset(FeatureEvent):
+    """The group's offset at the master, after that slave has joined it."""
+
+    offset: int | None
+
+
+@event
+class TimersCounted(FeatureEvent):
+    """All timers are due. `stored` has the log offset of each one's first record."""
+
+    stored: tuple[tuple[str, int], ...]
+    delivered: frozenset[str]
+
+
+@event
+class DeletionReported(FeatureEvent):
+    """A broker's status names this part of the log as deleted."""
+
+    node: str
+    start: int
+    end: int
+
+
+@event
+class StatusChecked(FeatureEvent):
+    """The problems that `trmq ha status --check` found while these name servers (by address) and groups (by name) were down."""
+
+    down: tuple[str, ...]
+    problems: tuple[str, ...]
+
+
+class GroupLog:
+    """Model: the group has one log, and only a master moves its ends."""
+
+    def __init__(self) -> None:
+        self.start = self.end = 0
+
+    def step(self, seen: LogSpans) -> None:
+        if seen.is_master:
+            self.start, self.end = max(self.start, seen.start), seen.end
+
+
+# --- consumers
+
+
+@clause(
+    "P-HEAL-1",
+    "Without a reset, a broker never moves a push consumer past a message that its queue has and the consumer has not handled.",
+    source="ref:client#4",
+    upstream="a pull beyond the end is moved to the end, whatever the consumer has handled",
+    modes=ELECTED,
+    faults=FAULTS,
+    visible="client",
+    mutants=("a_new_master_moves_consumers_to_its_epoch",),
+)
+def a_move_skips_nothing(history: History) -> Witnesses:
+    for moved in history.all(ConsumerMoved):
+        yield moved, moved.to <= max(moved.finished, moved.first)
+
+
+@clause(
+    "P-HEAL-2",
+    "A consumer group eventually gets each acknowledged message that a broker still has. This also holds after power cuts that lost other"
+    " messages, whose offsets were then used again.",
+    source="ref:articles#consuming",
+    upstream="a consumer that has read the lost messages skips those that get their offsets",
+    kind="eventually",
+    modes=ELECTED,
+    faults=FAULTS,
+    visible="client",
+    mutants=("only_the_first_master_knows_of_a_loss", "a_new_master_moves_consumers_to_its_epoch"),
+)
+def what_is_kept_is_consumed(history: History) -> Witnesses:
+    handled = {(one.consumer_group, one.id) for one in history.all(MessageHandled)}
+    kept = [ack for ack in history.all(SendAcknowledged) if any(is_listed(ack, queue) for queue in history.all(QueueListed))]
+    for drained in history.all(TopicDrained):
+        for ack in kept:
+            yield (drained.consumer_group, ack), (drained.consumer_group, ack.id) in handled
+
+
+@clause(
+    "P-HEAL-3",
+    f"A commit that a slave took while its master was down reaches the master, even if the slave restarts {SAVED_S:g} s or more after it.",
+    source="ref:client#4.2",
+    upstream="a slave overwrites its offsets with those of the returning master",
+    kind="eventually",
+    modes=PAIRS,
+    faults=("close", "kill"),
+    visible="client",
+    mutants=("a_slave_forgets_what_it_owes",),
+)
+def owed_commits_arrive(history: History) -> Witnesses:
+    owed: SlaveTookCommit | None = None
+    for one in history.of(SlaveTookCommit, MasterShowedOffset):
+        if isinstance(one, SlaveTookCommit):
+            owed = one
+        elif isinstance(one, MasterShowedOffset) and owed is not None and owed.ran_s >= SAVED_S:
+            yield (owed, one), one.offset == owed.offset
+
+
+# --- the log's beginning
+
+
+@clause(
+    "P-HEAL-4",
+    "A slave deletes only what a master has deleted, even if its own disk is nearly full.",
+    source="ref:store#8",
+    upstream="each broker deletes by its own disk, and can then be elected",
+    modes=GROUPS,
+    faults=("disk-full",),
+    mutants=("a_slave_deletes_by_its_own_disk",),
+)
+def the_master_decides_the_beginning(history: History) -> Witnesses:
+    log = GroupLog()
+    for seen in history.all(LogSpans):
+        log.step(seen)
+        if not seen.is_master:
+            yield seen, seen.start <= log.start
+
+
+@clause(
+    "P-HEAL-5",
+    "A timer is delivered although a nearly full disk made the master delete the file of its record, however few files the log has.",
+    source="ref:store#8",
+    upstream="forced deletion does not wait for timers",
+    kind="eventually",
+    modes=EVERYWHERE,
+    faults=("disk-full",),
+    mutants=("a_file_goes_with_its_timers",),
+)
+def timers_outlive_their_file(history: History) -> Witnesses:
+    start = max((seen.start for seen in history.all(LogSpans) if seen.is_master), default=0)
+    for counted in history.all(TimersCounted):
+        yield from ((id, id in counted.delivered) for id, log_offset in counted.stored if log_offset < start)
+
+
+@clause(
+    "P-HEAL-6",
+    "A master that deletes unexpired messages names that part of the log in its status.",
+    source="ref:store#8",
+    upstream="only its log file names the deleted files",
+    modes=EVERYWHERE,
+    faults=("disk-full",),
+    mutants=("a_forced_deletion_is_silent",),
+)
+def deletions_are_reported(history: History) -> Witnesses:
+    """For histories that are shorter than `fileReservedTime`."""
+    starts: dict[str, int] = {}
+    for seen in history.all(LogSpans):
+        if seen.is_master and seen.start > starts.get(seen.node, seen.start):
+            yield seen, DeletionReported(seen.node, starts[seen.node], seen.start) in history.all(DeletionReported)
+        starts[seen.node] = seen.start
+
+
+# --- servers that were away
+
+
+@clause(
+    "P-HEAL-7",
+    f"A replica with a short log to copy has its master's log within {HEALS_S:g} s, without an operator. That includes a broker of an"
+    " electing group that outlived retention, and a former master that came back empty and took fewer messages than its successor has.",
+    source="ref:ha#3",
+    upstream="an operator must empty the replica's store",
+    kind="eventually",
+    modes=GROUPS,
+    faults=("kill", "disk"),
+    mutants=("an_outlived_log_waits_for_the_operator", "an_emptied_master_waits_for_the_operator"),
+)
+def a_replica_returns(history: History) -> Witnesses:
+    for returned in history.all(ReplicaReturned):
+        log, is_copy = GroupLog(), False
+        for seen in history.all(LogSpans):
+            log.step(seen)
+            if seen.node == returned.node and returned.at <= seen.at <= returned.at + HEALS_S:
+                is_copy |= (seen.start, seen.end) == (log.start, log.end)
+        yield returned, is_copy
+
+
+@clause(
+    "P-HEAL-8",
+    "`trmq ha status --check` names each name server that is down, and each group that lost all its brokers while a name server ran.",
+    source="ref:client#1",
+    upstream="a tool asks one name server, which lists only running brokers",
+    modes=EVERYWHERE,
+    faults=("kill",),
+    visible="client",
+    mutants=("the_status_ignores_dead_name_servers",),
+)
+def the_status_names_the_dead(history: History) -> Witnesses:
+    for checked in history.all(StatusChecked):
+        for name in checked.down:
+            yield (name, checked), any(name in problem for problem in checked.problems)
