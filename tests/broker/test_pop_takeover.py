@@ -11,6 +11,7 @@ from trio.testing import MockClock
 
 from broker.harness import BrokerRig, running
 from broker.popping import ack, fill, misdirect, pop, seen
+from broker.stopping import stops
 from trmq.broker.detours import Draft
 from trmq.sim.world import World
 
@@ -71,13 +72,13 @@ async def test_a_full_disk_and_a_power_cut_skip_none(autojump_clock: MockClock, 
         assert {1, 5, 7} <= {number for number, _ in seen(await pop(await lab.client()))}
 
 
-async def test_a_unit_that_points_behind_the_log_only_delays_the_copies(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with running() as lab:
+async def test_a_unit_that_points_behind_the_log_skips_no_copy(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with stops(world := World(3), "queue") as lab:
         await popped_at_apache(lab)
         misdirect(lab, monkeypatch, "T", 0)
-        await trio.sleep(30)
-        monkeypatch.undo()
-        await trio.sleep(70)
+    monkeypatch.undo()
+    async with running(world) as lab:
+        await trio.sleep(10)
         assert seen(await pop(await lab.client())) == [(1, 1), (5, 1), (7, 0)]
 
 

@@ -25,7 +25,6 @@ from trmq.broker.detours import DETOUR_PROPERTIES, Draft
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal
 from trmq.host import Held
 from trmq.log.cold_reads import loaded
-from trmq.log.index_files import UNUSABLE
 from trmq.message import RETRY_PREFIX, TAGS, StoredMessage
 from trmq.record import decode_record
 from trmq.wire.pop import MESSAGES_MAX, RETRY_V1, real_topic
@@ -135,10 +134,9 @@ class Revival:
             index = self._store.queue(topic, queue_id)  # the topic may have been deleted, or the log may have lost its end
             return None if index is None or not 0 <= offset < index.max_offset else record_at(self._store, topic, queue_id, offset)
 
+        record = await loaded(self._store.disk, read)
         try:
-            return None if (record := await loaded(self._store.disk, read)) is None else decode_record(record)
-        except UNUSABLE:
-            raise
+            return None if record is None else decode_record(record)
         except CorruptRecord as error:
             logger.error("a popped message may not come again: record %d in queue %d of %s: %s", offset, queue_id, topic, error)
             return None
