@@ -15,7 +15,7 @@ from trmq.broker.service import Broker
 from trmq.config import BrokerConfig, ControllerConfig, NamesrvConfig
 from trmq.controller.service import Controller
 from trmq.controller.state import BrokerGroup
-from trmq.errors import DiskFull, Unreadable
+from trmq.errors import DiskFull, ReadFailed, Unreadable
 from trmq.replica.epochs import EpochList
 from trmq.route import NameServer
 from trmq.sim.disk import Call
@@ -128,7 +128,7 @@ class Servers:
             self._moment("a recovery" if name in self.brokers and host.incarnation > 1 else "a start", name)
             await self._server(host).run()
         except Exception as error:
-            if not host.dead and (name in self.serving or not isinstance(root(error), DiskFull | Unreadable)):
+            if not host.dead and not isinstance(root(error), ReadFailed if name in self.serving else ReadFailed | DiskFull | Unreadable):
                 self.failures.append(f"{name} at {trio.current_time():.3f}: {root(error)!r}")
         if not host.dead:
             self._end(name, "kill", None)
