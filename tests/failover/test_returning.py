@@ -156,9 +156,19 @@ async def outlive_master(two: Pair) -> None:
 
 
 @pytest.mark.slow
+async def test_a_slave_copies_again_at_once_if_its_own_master_has_deleted_what_it_needs(autojump_clock):
+    async with pair(slave=SMALL, **SMALL) as two:
+        await outlive_master(two)
+        slave = await two.slave(**SMALL)
+        await until(lambda: is_copy(slave, two.lab.brokers["a"]), 10)
+        assert (await put(await two.client())).code == OK
+
+
+@pytest.mark.slow
 async def test_a_slave_gives_up_a_log_that_it_cannot_compare_only_when_that_has_expired(autojump_clock):
     async with pair(slave=SMALL, **SMALL) as two:
         await outlive_master(two)
+        two.lab.brokers["a"].identity.store_id = "as after a wipe"
         slave = await two.slave(file_reserved_time=1, **SMALL)
         await trio.sleep(10)
         assert await bodies(two, "a1") == [b"old"]

@@ -13,6 +13,7 @@ master may save the extra tail to a file and truncate. A former slave may not, b
 * `beganEmpty`: `partedAt` was noted when the store was created. An earlier log was lost with its disk, and consumers that started later
   have read only this log.
 * `stoodBack`: this was a master's store, then another broker was the master, and this store has not followed it yet.
+* `logId`: the store in which this log began, if that is another one.
 * `catchesUp`: under elections, the broker may not have copied again yet what an unclean stop has lost.
 """
 
@@ -54,6 +55,7 @@ class Identity(Body):
     began_empty: bool = False
     stood_back: bool = False
     catches_up: bool = False
+    log_id: str = ""
 
     @property
     def was_master(self) -> bool:
@@ -77,6 +79,7 @@ class Identity(Body):
             parted_ms=self.parted_ms,
             began_empty=self.began_empty,
             catches_up=self.catches_up,
+            log_id=self.log_id,
         )
 
     def may_lack(self, host: Host, how: str) -> bool:

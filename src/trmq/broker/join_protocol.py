@@ -2,7 +2,8 @@
 
 The slave sends the end of its log and a digest of its last bytes. The master gives it a token if that log is a prefix of its own.
 Otherwise a former master saves its diverged tail and truncates. Any other slave waits for the operator, because it may hold acknowledged
-messages that its master lost. A slave whose log ends before the master's begins is refused with `EXPIRED`, and copies everything again.
+messages that its master lost. A slave whose log ends before the master's begins is refused with `EXPIRED`, and copies everything again:
+at once if both logs began in the same store, because the master has then deleted these records for its group.
 
 Source: ref:ha#3. Upholds P-HA-1.
 """
@@ -149,7 +150,7 @@ def identity_of(join: Join) -> SlaveIdentity:
     return SlaveIdentity(join.broker_id, join.broker_addr, join.store_id, join.sync_from_last_file)
 
 
-def answer_join(sessions: MasterSessions, join: Join, ip: str, refused: Callable[[str, str], None]) -> JoinResponse:
+def answer_join(sessions: MasterSessions, join: Join, ip: str, refused: Callable[[str, str], None], log_id: str = "") -> JoinResponse:
     """The master's answer. `refused` gets the slave's name and the reason. Raises `RemoteProtocolError` if the slave does not fit."""
     log, name = sessions.log, f"{join.broker_addr} (id {join.broker_id})"
     if complaint := sessions.dismissed or _wrong_settings(sessions, join) or _wrong_offsets(join):
@@ -157,6 +158,8 @@ def answer_join(sessions: MasterSessions, join: Join, ip: str, refused: Callable
         raise RemoteProtocolError(complaint, ResponseCode.NO_PERMISSION)
     if 0 < join.max_offset < log.min_phy:
         refused(name, complaint := expired(join.max_offset, log.min_phy))
+        if join.log_id == log_id:
+            return JoinResponse("outlived", 0, log.min_phy, log.max_phy)
         raise RemoteProtocolError(complaint, EXPIRED)
     verdict = may_follow(log, join)
     if verdict in ("longer", "diverged"):
@@ -164,7 +167,7 @@ def answer_join(sessions: MasterSessions, join: Join, ip: str, refused: Callable
     token = sessions.admit(identity_of(join), ip) if verdict == "follow" else 0
     if token:
         sessions.slave_begins_at(join.min_offset)
-    return JoinResponse(verdict, token, log.min_phy, log.max_phy)
+    return JoinResponse(verdict, token, log.min_phy, log.max_phy, log_id=log_id)
 
 
 def may_follow(log: CommitLog, join: Join) -> Verdict:

@@ -14,13 +14,14 @@ from functools import partial
 from typing import NoReturn
 
 import trio
+from msgspec.structs import replace
 
 from trmq.errors import ConfigError, ConnectionLost, RequestTimeout
 from trmq.log.cold_reads import loaded
 from trmq.log.follower import Follower
 from trmq.remoting import Connection, RemotingClient, parse_address
 from trmq.replica.quorum import EVERYTHING
-from trmq.replica.slave_session import CannotFollow, MasterAddress, TruncationNeeded
+from trmq.replica.slave_session import CannotFollow, MasterAddress, NewCopyNeeded, TruncationNeeded
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.replica import Join, JoinResponse
@@ -44,6 +45,7 @@ class Joining:
         self.master = ""
         """The master's client address, or "" if only its HA port is known."""
         self.apache = False
+        self.log_id = broker.identity.log_id
         self.parted_at: int | None = None
         """The offset at which the master's log diverges from the previous master's."""
         self.master_end = EVERYTHING
@@ -115,10 +117,14 @@ class Joining:
             self._broker.registration.refresh()  # it may have become a slave
             raise CannotFollow(f"the master at {self.master} refuses this slave: {answer.remark}")
         told = answer.header(JoinResponse)
+        if told.verdict == "outlived":
+            end = self._broker.store.max_phy
+            self._truncate(NewCopyNeeded(end, expired(end, told.min_offset)))
         if told.verdict != "follow":
             await self._differs(told.max_offset, told.min_offset)
         self._broker.offsets.guard.follow(told.parted_at, trio.current_time())
         self.parted_at, self.master_end = told.parted_at, told.max_offset
+        self.log_id = "" if self._broker.config.elects else told.log_id  # the epochs say more
         return MasterAddress(parse_address(ha), self.master, token=told.token)
 
     async def _ask_to_join(self) -> Command:
@@ -151,7 +157,9 @@ class Joining:
     def _request(self, since: int) -> Join:
         broker = self._broker
         address = broker.registration.broker_addr or f"{broker.config.broker_ip1}:{broker.address[1]}"
-        return join_request(broker.config, broker.store.log, address, broker.identity.store_id, since)
+        join = join_request(broker.config, broker.store.log, address, broker.identity.store_id, since)
+        may_have_a_tail = self.rules.was_master or broker.config.elects
+        return join if may_have_a_tail else replace(join, log_id=self.log_id or None)
 
     async def _why_no_master(self) -> str:
         config = self._broker.config

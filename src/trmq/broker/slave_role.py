@@ -204,6 +204,8 @@ class SlaveRole:
     async def _note_role(self) -> None:
         async with self._noting:
             news = self._broker.identity.follow(self._joining.parted_at, self._broker.now_ms())
+            if self._broker.identity.log_id != self._joining.log_id:
+                self._broker.identity.log_id, news = self._joining.log_id, True
             await self._broker.note_role(stands_back=self._joining.rules.was_master, changed=news)
 
     def _on_request(self, conn: Connection, command: Command) -> Answer:

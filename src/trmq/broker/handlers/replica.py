@@ -32,7 +32,7 @@ def join(broker: BrokerState, conn: Connection, command: Command) -> Answer:
         raise RemoteProtocolError(f"the broker at {broker.public_address} is no master", ResponseCode.NO_PERMISSION)
     if broker.changes is not None and header.max_offset == header.min_offset:
         broker.changes.admit_empty_slave(from_last_file=header.sync_from_last_file)
-    answer = answer_join(master.sessions, header, conn.peer[0], master.refuse)
+    answer = answer_join(master.sessions, header, conn.peer[0], master.refuse, broker.identity.log_id or broker.identity.store_id)
     if answer.token:
         broker.replication.slave_joined(conn, identity_of(header))
     guard = broker.offsets.guard
