@@ -88,6 +88,55 @@ async def test_a_last_master_that_starts_too_late_keeps_its_log_and_says_why(aut
         assert "make this slave the master (stop the other brokers, then `trmq ha forget`" in caplog.text
 
 
+async def leave_one_behind(made: Group) -> tuple[str, str]:
+    """The stopped group gets a controller that knows nothing. Returns the last master, and a broker that lacks its epoch and a message."""
+    short = made.others(first := await made.master())[0]
+    assert await made.send(first, b"1") == [OK]
+    await made.settled()
+    made.crash(short)
+    made.crash(first)
+    await made.start(first)
+    master = await made.master()
+    assert await made.send(master, b"2") == [OK]
+    await trio.sleep(1)
+    for name in made.others(short):
+        made.crash(name)
+    for name in made.names:
+        made.world.host(f"broker-{name}").disk.remove("brokerIdentity")
+    made.mode, made.controller = "controller", await start_controller(made.world, made.lab.nursery, "n1")
+    return master, short
+
+
+@pytest.mark.parametrize("mode", ["vote", "controller"])
+@pytest.mark.parametrize("second", ["master", "slave"])
+async def test_a_new_controller_does_not_elect_the_shorter_log_that_starts_first(autojump_clock, mode, second, seed):
+    async with group(mode, seed=seed) as made:
+        master, short = await leave_one_behind(made)
+        await made.start(short)
+        await trio.sleep(10)
+        await made.start(master if second == "master" else next(name for name in made.others(short) if name != master))
+        assert await made.read(await made.master(within=30)) == [b"1", b"2"]
+
+
+@pytest.mark.parametrize("mode", ["vote", "controller"])
+async def test_a_log_that_comes_too_late_for_a_new_controller_is_not_truncated(autojump_clock, mode, seed):
+    async with group(mode, seed=seed) as made, made.lab.connect() as mq:
+        master, short = await leave_one_behind(made)
+        await made.start(short)
+        await trio.sleep(35)
+        await made.start(master)
+        made.crash(master)
+        await made.start(master)
+        await trio.sleep(10)
+        assert "make this slave the master" in made[master].replication.slave.problem
+        made.crash(short)
+        await trio.sleep(1)
+        await mq.admin.elections.forget([made.controller], "DefaultCluster", "a", 1)
+        await mq.admin.elections.elect(made.lab.address(master))
+        await trio.sleep(1)
+        assert await made.read(master) == [b"1", b"2"]
+
+
 async def test_a_store_from_an_earlier_vote_does_not_remove_what_a_manual_master_wrote(autojump_clock, seed):
     async with group("vote", seed=seed) as made:
         master = await made.master()

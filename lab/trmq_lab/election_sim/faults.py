@@ -237,6 +237,7 @@ class Faults:
         node.role = None
         if how == "power":
             node.log.lose_power()
+            node.rebooted = not node.log.sync_flush
             sometimes["a power cut took records"] += node.log.max_phy < before
         elif how == "disk":
             node.log.wipe()

@@ -65,7 +65,7 @@ class Node(Machine):
         self.files = Files(world, self._renamed)
         self.log = MemoryStore(world, self.files)
         self.store, self.disk = cast(Store, self.log), cast(Disk, self.files)
-        self.store_id = "0"
+        self.store_id, self.rebooted = "0", False
         self.role: Role | None = None
         self.window: Window | None = None
         self.truncate_at: int | None = None
@@ -78,7 +78,8 @@ class Node(Machine):
         found = {path: data for path, data in self.files.now.items() if path != VOTE}
         self.files.durable = found | {path: data for path, data in self.files.durable.items() if path == VOTE}
         self.wake, self.leaving, self.truncate_at, self._flushing = Wake(), Wake(), None, False
-        self.failover = Failover(self.store, LostTail(self.disk), self.leaving.set)
+        self.failover = Failover(self.store, LostTail(self.disk), self.leaving.set, rebooted=self.rebooted)
+        self.rebooted = False
         self.failover.wake = cast(Signal, self.wake)
 
     def config(self, broker_id: int) -> BrokerConfig:

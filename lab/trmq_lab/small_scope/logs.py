@@ -30,6 +30,7 @@ class _Failover(mandate.Failover):
 
     def __init__(self, log: Log, epoch: int = 0) -> None:
         self.epochs, self.mandate, self.committed = EpochList(log.epochs), mandate.Mandate(epoch), 0
+        self.newcomer = False
         self._records, self.lost_tail = log.records, cast(Any, SimpleNamespace(damaged_at=None))
         self._store = cast(Any, SimpleNamespace(min_phy=0, max_phy=len(log.records)))
 

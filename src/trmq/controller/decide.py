@@ -145,7 +145,7 @@ class Rules:
             return _unregistered(name, id)
         elector = self.elector(group, now)
         if not group.master_epoch:
-            winner = elector.best(group.members) if id == -1 else id
+            winner = elector.best(group.members) if id == -1 else id if request.designate_elect else elector.founder(id)
         elif elector.has_master and (id in (-1, group.master) or not request.designate_elect):
             return _elected(group)._replace(code=Code.CONTROLLER_MASTER_STILL_EXIST, remark=f"broker {group.master} stays master of {name}")
         elif request.designate_elect and id != -1:

@@ -99,6 +99,14 @@ class Elector:
             heard = {id: one for id, one in heard.items() if start[id] == min(start.values())}
         return min(heard, key=lambda id: (-heard[id].epoch, -heard[id].max_offset, start[id], heard[id].priority, id), default=None)
 
+    def founder(self, asker: int) -> int | None:
+        """The first master: the broker that asks, unless a trmq broker reports a better log. Then the asker's own report is needed."""
+        logs = {id: (one.epoch, one.max_offset) for id, one in self._heard(self.group.members).items() if one.keeps_set or id == asker}
+        best = max(logs, key=logs.__getitem__, default=None)
+        if best is None or logs[best] <= logs.get(asker, (0, 0)):
+            return asker
+        return best if asker in logs else None
+
     def successor(self) -> int | None:
         if self.awaited or self.now < self.compares_until(self.group.in_sync):
             return None

@@ -90,6 +90,8 @@ class ControllerTalk(ABC):
         self._serve_s, self._serve_by = SERVE_S, math.inf
         self._id_taken_since = math.inf
         self._decline_s, self._began = DECLINE_S, 0
+        self._founds_at = -math.inf
+        """The time from which this broker asks for the group's first election. A former slave lets its master come first."""
 
     @abstractmethod
     def _store_id(self) -> str: ...
@@ -163,12 +165,15 @@ class ControllerTalk(ABC):
             return
         await self._register()
         if epoch < max(failover.mandate.epoch, failover.position()[0]):
-            self._complain(f"the controller is in epoch {epoch}, but this broker knows a later one")
+            if epoch:
+                self._complain(f"the controller is in epoch {epoch}, but this broker knows a later one")
         elif is_mine:
             await self._lead(epoch, members, told.alive_ids, asked_at)
         else:
             self._follow(Mandate(epoch, told.master_address or ""))
-        if not told.master_address:
+        if not epoch and self._clock() < self._founds_at:
+            failover.problem = f"this store was a slave's, so the first election waits up to {COMPARE_S:g} s for the last master"
+        elif not told.master_address:
             await self._stand()
 
     def _follow(self, mandate: Mandate) -> None:
@@ -214,7 +219,7 @@ class ControllerTalk(ABC):
             raise ConfigError(reason)
 
     async def _stand(self) -> None:
-        """Ask for an election. The first one goes to the broker that asks."""
+        """Ask for an election. The first one goes to the broker that asks, unless trmq's controller hears of a better log."""
         if self._beats and not self._config.async_learner:
             fields = ElectMaster(*self._group, self._failover.own_id, invoke_time=self._broker.now_ms())
             lost = (ResponseCode.CONTROLLER_ELECT_MASTER_FAILED, ResponseCode.CONTROLLER_MASTER_NOT_AVAILABLE)
@@ -291,11 +296,14 @@ class ControllerLink(ControllerTalk):
         code = f"{broker.public_address};{broker.now_ms()}{broker.host.random.getrandbits(20)}"
         while (found := saved_id(disk, self._config)) is None:
             try:
+                await self._failover.mark_newcomer()
                 await claim_id(disk, self._config, self._controller, code)
             except (*NO_ANSWER, DiskFull) as error:
                 self._complain(f"this new broker waits for an id from the controller: {error}")
                 await trio.sleep(self._config.broker_heartbeat_interval / 1000)
         await remove_file(disk, CLAIM_PATH)  # a kill may have left it, and it would bring this id back to an emptied store
+        if broker.identity.role == "SLAVE" and broker.store.max_phy:
+            self._founds_at = trio.current_time() + COMPARE_S
         return found
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:

@@ -24,6 +24,9 @@ from trmq.replica.slave_session import CannotFollow
 from trmq.signals import Signal
 
 PATH = "epochFileCheckpoint"
+NEWCOMER_PATH = "trmq/newcomer"
+"""Marks a log from other elections than the present ones. Their winner may lack its committed records, and may use its epochs again. So it
+is compared by its records and never truncated, until this broker has followed a master or has become one."""
 EPOCHS_KEPT = 900
 """Beyond this number, the epochs of expired segments are dropped. An Apache master can send 1,000."""
 
@@ -55,6 +58,7 @@ class Failover:
         self.serving = self.mandate
         """The mandate with which the present round began."""
         self.epochs = _load(store.disk)
+        self.newcomer = store.disk.exists(NEWCOMER_PATH)
         self.spent_epoch = self.epochs.last_number
         """This broker must not become the master of this epoch or an earlier one. It may have lost records that it wrote there."""
         self.committed = 0
@@ -173,22 +177,35 @@ class Failover:
             if len(epochs.entries) > EPOCHS_KEPT:
                 epochs.truncate_prefix(self._store.min_phy)
             await self._save(epochs)
+        await self._settle_in()
         return self.epochs.entries[-1].start
 
     def shared_end(self, master: str, epoch: int, theirs: EpochList, their_end: int, *, serves: bool) -> int | None:
         """`common_end` with a broker's log. Raises `CannotFollow` unless that broker `serves` as the master of `epoch`."""
         if not serves or theirs.last_number != epoch:
             raise CannotFollow(f"the broker at {master} does not serve as the master of epoch {epoch}")
-        return common_end(self.epochs, self._store.max_phy, theirs, their_end)
+        return None if self.newcomer else common_end(self.epochs, self._store.max_phy, theirs, their_end)
 
     async def adopt(self, epoch: int, theirs: EpochList, their_end: int) -> None:
         end = self._store.max_phy
         if theirs.last_number != epoch or not self.is_current(epoch):
             raise CannotFollow(f"the master's last epoch is {theirs.last_number}, but this broker follows epoch {self.mandate.epoch}")
-        if common_end(self.epochs, end, theirs, their_end) not in (None, end):
+        if not self.newcomer and common_end(self.epochs, end, theirs, their_end) not in (None, end):
             raise CannotFollow("the master's log has changed since it was compared with this slave's")
         if theirs.entries != self.epochs.entries:
             await self._save(theirs)
+        await self._settle_in()
+
+    async def mark_newcomer(self) -> None:
+        """Raises `DiskFull`."""
+        if self.position()[0] and not self.newcomer:
+            await replace_file(self._store.disk, NEWCOMER_PATH, b"")
+            self.newcomer = True
+
+    async def _settle_in(self) -> None:
+        if self.newcomer:
+            await remove_file(self._store.disk, NEWCOMER_PATH)
+            self.newcomer = False
 
     async def trim(self) -> None:
         """Drop the epochs that have no record here. Apache's broker would take them for a part of this log. Raises `DiskFull`."""
@@ -208,6 +225,7 @@ class Failover:
 
 async def forget_epochs(disk: Disk) -> bool:
     """Remove the file from a store that is used without elections. Its next records belong to no epoch. Returns whether it was there."""
+    await remove_file(disk, NEWCOMER_PATH)
     if disk.exists(PATH):
         disk.remove(f"{PATH}.bak")
     return await remove_file(disk, PATH)

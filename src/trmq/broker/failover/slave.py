@@ -96,9 +96,10 @@ class ElectedJoining(Joining):
         log, common = self._broker.store.log, self._common
         if common is None:  # no election has shown that these records are uncommitted
             same = await self.rules.records.consistent_point(ApacheMaster(self.client, self.master).holds, low)
+            when = "before the controller knew it" if self._failover.newcomer else "without elections"
             keep = f"to keep the rest instead of the master's own part, make this slave the master ({self._how_to_promote}); "
             raise CannotFollow(
-                f"this log was written without elections and ends at {log.max_phy}, but the elected master at {self.master} has "
+                f"this log was written {when} and ends at {log.max_phy}, but the elected master at {self.master} has "
                 f"{'none of it' if same is None else f'it only up to {same}'}: {keep if log.max_phy > high else ''}"
                 f"to move this log to a folder and follow, {RESYNC} with --master-too"
             )

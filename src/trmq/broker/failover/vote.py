@@ -14,7 +14,7 @@ import trio
 
 from trmq.broker.state import BrokerState
 from trmq.broker.transitions import STOP_GRACE_S
-from trmq.durable_file import remove_file
+from trmq.durable_file import sync_name
 from trmq.errors import ConfigError, DiskFull, StoreMismatch
 from trmq.host import Disk
 from trmq.raft.election import Election, Timeouts
@@ -29,7 +29,7 @@ from trmq.raft.voter_peers import VoterPeers
 from trmq.replica.commit import CommitRule
 from trmq.signals import Broadcast
 
-from .mandate import Failover
+from .mandate import NEWCOMER_PATH, Failover
 from .vote_port import open_port
 from .voter import MasterHeartbeat, Voter, broker_id_of
 
@@ -51,7 +51,9 @@ def broker_ids(group: Group) -> dict[str, int]:
 
 async def forget_vote(disk: Disk) -> None:
     """Remove the file from a store that is used in another mode. A majority need not get its next records, so the next vote needs all."""
-    await remove_file(disk, PATH)
+    if disk.exists(PATH):
+        disk.rename(PATH, NEWCOMER_PATH)  # this needs no room
+        await sync_name(disk, NEWCOMER_PATH)
 
 
 class GroupVote:
