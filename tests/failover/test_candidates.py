@@ -42,6 +42,9 @@ async def lose_both_holders(made: Group, how: str, **options: str) -> str:
 async def test_a_rebooted_broker_waits_for_the_one_that_has_what_it_lost(autojump_clock, mode, seed):
     async with group(mode, seed=seed, **NEVER_FLUSHES) as made:
         master = await lose_both_holders(made, "power", kept="none")
+        for name in made.others(master):
+            made.crash(name)
+            await made.start(name)
         await trio.sleep(15)
         assert masters(made) == []
         await made.start(master)

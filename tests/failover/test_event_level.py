@@ -79,6 +79,10 @@ def test_a_master_that_returns_from_a_power_cut_does_not_win_against_slaves_whos
     assert search.search([533101]).violations == []
 
 
+def test_a_rebooted_master_does_not_win_against_the_old_heartbeat_of_a_slave_that_has_caught_up_since() -> None:
+    assert search.search([581, 100115, 102390, 102679]).violations == []
+
+
 def test_a_seed_is_one_run() -> None:
     for plan in map(draw, range(4)):
         assert play(plan).history == play(plan).history

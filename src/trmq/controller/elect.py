@@ -67,10 +67,14 @@ class Elector:
         return {id: one for id, one in heard.items() if not one.rebooted} or heard
 
     def compares_until(self, ids: Iterable[int]) -> float:
-        """If these members have all rebooted, an election waits until then for the rest of the set, which may have what they have lost."""
-        heard = self._heard(ids)
-        if heard and len(heard) < len(self.group.in_sync) and all(one.rebooted for one in heard.values()):
-            return min(one.linked_at for one in heard.values()) + COMPARE_S
+        """If these members have all rebooted, an election waits until then for the final log of each member of the set.
+
+        A heartbeat shows that only if its sender knew that the group has no master. After an earlier one, it may have caught up.
+        """
+        heard, group = self._heard(ids), self.group
+        final = sum(group.master is None and one.known_epoch >= group.master_epoch for one in heard.values())
+        if heard and max(1, final) < len(group.in_sync) and all(one.rebooted for one in heard.values()):
+            return min(one.linked_at for one in heard.values()) + COMPARE_S if final == len(heard) else math.inf
         return -math.inf
 
     def may_lead(self, id: int) -> bool:
@@ -154,4 +158,5 @@ class Elector:
         if self.has_master and self.group.master is not None:
             return self.liveness.deadline(self.group, self.group.master)
         ends = [self.compares_until(self.group.in_sync), *(self.liveness.missed_until(self.group, id, self.now) for id in self.awaited)]
+        ends += [one.expires for one in self._heard(self.group.in_sync).values() if one.rebooted]
         return min((end for end in ends if end > self.now), default=math.inf)

@@ -133,6 +133,7 @@ class ControllerTalk(ABC):
             trmq_keeps_set=True,
             trmq_min_offset=failover.begins if failover.mandate.rule is None else self._began,
             trmq_rebooted=failover.rebooted or None,
+            trmq_known_epoch=max(epoch, failover.mandate.epoch),
             trmq_all_ack=config.all_ack_in_sync_state_set,
             trmq_has_room=None if declines and not failover.lacks_room else not failover.lacks_room,
         )
@@ -142,6 +143,7 @@ class ControllerTalk(ABC):
 
     async def _look(self) -> None:
         failover, asked_at = self._failover, self._clock()
+        failover.note_reboot()
         if isinstance(rule := failover.mandate.rule, SyncStateSet) and rule.on_change is not None:
             rule.note_progress()  # a slave that is not a member yet can be given up without the controller
             rule.on_change()
@@ -183,6 +185,8 @@ class ControllerTalk(ABC):
         self._failover.problem = "" if mandate.master else vacant
         if mandate != self._failover.mandate:
             self._failover.assign(mandate)
+            if not mandate.master:
+                self._beat_soon()
 
     async def _replica_info(self) -> tuple[GetReplicaInfoResponse, bodies.SyncStateSet]:
         unknown = (ResponseCode.CONTROLLER_BROKER_METADATA_NOT_EXIST,)

@@ -8,13 +8,14 @@ Source: ref:ha#4.3, #4.7; `ReplicasManager`.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 import attrs
 import trio
 
 from trmq.broker.lost_tail import LostTail
 from trmq.durable_file import read_file, remove_file, replace_file
-from trmq.errors import StoreMismatch, Unreadable
+from trmq.errors import DiskFull, StoreMismatch, Unreadable
 from trmq.host import Disk
 from trmq.log import Store
 from trmq.replica.commit import CommitRule
@@ -27,6 +28,7 @@ PATH = "epochFileCheckpoint"
 NEWCOMER_PATH = "trmq/newcomer"
 """Marks a log from other elections than the present ones. Their winner may lack its committed records, and may use its epochs again. So it
 is compared by its records and never truncated, until this broker has followed a master or has become one."""
+REBOOTED_PATH = "trmq/rebooted"
 EPOCHS_KEPT = 900
 """Beyond this number, the epochs of expired segments are dropped. An Apache master can send 1,000."""
 
@@ -83,9 +85,11 @@ class Failover:
         """The broker has handed over, and will stop when its producers have moved."""
         self.interim = False
         """This master is about to hand over to a broker with older records. Its own consumers would skip those."""
-        self._store, self._end_round, self._rebooted = store, end_round, rebooted
+        self._reboot_noted = store.disk.exists(REBOOTED_PATH)
+        self._store, self._end_round, self._rebooted = store, end_round, rebooted or self._reboot_noted
         self._intact_at = 0 if intact and lost_tail.former is None else None
         """The first commit that this broker heard of after a possible loss."""
+        self.note_reboot()
 
     # --- mandates
 
@@ -162,6 +166,16 @@ class Failover:
     def rebooted(self) -> bool:
         """Whether this broker has neither caught up nor won an election since it lost its page cache."""
         return self._rebooted and not self.intact
+
+    def note_reboot(self) -> None:
+        """Keep `rebooted` for the start after a kill. The file needs no sync, because the next reboot shows itself."""
+        if self.rebooted != self._reboot_noted:
+            with suppress(DiskFull):
+                if self._reboot_noted:
+                    self._store.disk.remove(REBOOTED_PATH)
+                else:
+                    self._store.disk.open(REBOOTED_PATH).close()
+                self._reboot_noted = self.rebooted
 
     @property
     def unsure(self) -> bool:

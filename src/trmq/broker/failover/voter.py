@@ -71,6 +71,7 @@ class Voter:
     def tick(self, now: float) -> None:
         election, rule = self._election, self._rule
         election.reluctant, election.begins = self._failover.lacks_room or self._failover.stopping, self._failover.begins
+        self._failover.note_reboot()
         election.intact, election.rebooted = self._failover.intact, self._failover.rebooted
         self._failover.interim = now < self._interim_until and election.heir(now) is not None
         if rule is not None and election.role is Role.LEADER:

@@ -73,7 +73,7 @@ class BrokerHeartbeat(Header):
 
     `trmqHasRoom` is false if its disk is too full for sends, and true if it can take over from such a master. `trmqMinOffset` is the start
     of its log; a master names the start at its election. With `trmqRebooted`, it may have lost acknowledged records in a power cut.
-    `trmqAllAck` is its allAckInSyncStateSet.
+    It acknowledges nothing to a master before `trmqKnownEpoch`. `trmqAllAck` is its allAckInSyncStateSet.
     """
 
     cluster_name: str
@@ -89,6 +89,7 @@ class BrokerHeartbeat(Header):
     trmq_has_room: bool | None = None
     trmq_min_offset: Int64 | None = None
     trmq_rebooted: bool | None = None
+    trmq_known_epoch: Int32 | None = None
     trmq_all_ack: bool | None = None
 
 
