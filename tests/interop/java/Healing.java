@@ -23,6 +23,11 @@ public class Healing {
     public static void main(String[] arguments) throws Exception {
         nameServer = arguments[0];
         pollMs = Integer.parseInt(arguments[1]);
+        DefaultMQProducer first = configured(new DefaultMQProducer("first")); // it loads the classes, which takes longer than a timeout
+        first.setMqClientApiTimeout(60_000);
+        first.start();
+        first.fetchPublishMessageQueues("work");
+        first.shutdown();
         Deque<DefaultMQPushConsumer> members = new ArrayDeque<>();
         for (String group : List.of("push", "orderly", "pop", "push", "orderly")) members.add(consumer(group));
         produce();
