@@ -27,64 +27,27 @@ PULLS = "CONSUME_ACTIVELY"
 
 
 @attrs.define
-class Units:
-    parting: int
-
-    def find(self, phy: int) -> int:
-        return self.parting
-
-    def holds_below(self, offset: int, phy: int) -> bool:
-        return offset <= self.parting
-
-
 class Queue:
-    def __init__(self, parting: int, number: int = 1) -> None:
-        self.number = number
-        self.index = Units(parting)
-
-
-def place(guard: OffsetGuard, offset: int, history: ConnectionHistory | None = None, client: str = "c", **known: int) -> int:
-    return guard.place(history or ConnectionHistory(), client, "g", Queue(20), offset, **({"committed": 0} | known))
+    number: int = 1
 
 
 def test_an_offset_is_good_if_this_broker_gave_it_out() -> None:
     guard, history = OffsetGuard(), ConnectionHistory()
-    assert place(guard, 20) == 20, "both histories have it"
-    assert place(guard, 30) == 20
-    assert place(guard, 30, committed=25) == 25
-    assert place(guard, 30, committed=30) == 30
-    history.tell(Queue(20), 30)
-    assert [place(guard, offset, history) for offset in (29, 30, 31)] == [20, 30, 20], "it asked for the queue's end"
-    guard.serve(history, ("c", "10.0.0.9"), "g", Queue(20))
-    assert place(guard, 40, history) == 40
-    assert place(guard, 40, ConnectionHistory()) == 40, "the same client on another connection"
-    assert place(guard, 40, ConnectionHistory(), "other") == 20
-    assert guard.place(history, "c", "g", Queue(0, 2), 40, committed=0) == 0, "its topic was deleted and made again"
+    assert not guard.gave_out(history, "c", "g", Queue(), 30)
+    history.tell(Queue(), 30)
+    assert [guard.gave_out(history, "c", "g", Queue(), offset) for offset in (29, 30, 31)] == [False, True, False], "it asked for the end"
+    guard.serve(history, ("c", "10.0.0.9"), "g", Queue())
+    assert guard.gave_out(history, "c", "g", Queue(), 40)
+    assert not guard.gave_out(history, "c", "g", Queue(2), 40), "its topic was deleted and made again"
+    for client, known in ("c", True), ("other", False), ("10.0.0.9", True), ("10.0.0.8", False):
+        assert guard.gave_out(ConnectionHistory(), client, "g", Queue(), 40) == known, "on another connection"
 
 
 def test_who_is_older_than_a_store_that_began_empty_has_read_none_of_it() -> None:
     """This also holds after a restart, when the store is no longer empty."""
-
-    class Index(Units):
-        def find(self, phy: int) -> int:
-            return phy // 100
-
-        def holds_below(self, offset: int, phy: int) -> bool:
-            return offset <= phy // 100
-
-    guard, queue = OffsetGuard(), Queue(0)
-    guard.parted_at, guard.empty_ms, queue.index = 2000, 1000, Index(0)
-    assert guard.place(ConnectionHistory(), "c", "g", queue, 15, committed=0, since_ms=999) == 0
-    assert guard.place(ConnectionHistory(), "c", "g", queue, 15, committed=0, since_ms=1000) == 15
-    assert guard.place(ConnectionHistory(), "c", "g", queue, 25, committed=0, since_ms=1000) == 20
-
-
-def test_who_has_not_introduced_itself_yet_is_known_by_its_machine() -> None:
     guard = OffsetGuard()
-    assert place(guard, 30, client="10.0.0.9") == 20
-    guard.serve(ConnectionHistory(), ("c", "10.0.0.9"), "g", Queue(20))
-    assert place(guard, 30, client="10.0.0.9") == 30
-    assert place(guard, 30, client="10.0.0.8") == 20, "whatever others of its group have been given"
+    guard.parted_at, guard.empty_ms = 2000, 1000
+    assert [guard.parted_for(since_ms) for since_ms in (999, 1000)] == [0, 2000]
 
 
 # --- consumers that report their last messages

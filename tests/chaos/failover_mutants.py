@@ -6,7 +6,7 @@ from typing import Any
 
 from chaos.mutants import MUTANTS, Patch, mutant
 from property.mutants import wrap
-from trmq.broker.handlers import offset as offset_handler
+from trmq.broker import offset_check, slave_role
 from trmq.broker.handlers import pull as pull_handler
 from trmq.broker.identity import Identity
 from trmq.broker.master_role import MasterRole
@@ -34,20 +34,21 @@ def alone_skips_the_flush(patch: Patch) -> None:
 @mutant("P-ALO-1", "P-ALO-3", scenarios=("read_on_then_switched", "read_on_at_one_that_stood_in"))
 def other_histories_are_served(patch: Patch) -> None:
     """The broker does not check which log a consumer's offset comes from."""
-    patch.setattr(OffsetGuard, "place", lambda self, learned, client, group, queue, offset, *, committed, since_ms=0: offset)
-    patch.setattr(pull_handler, "committed_here", lambda broker, group, topic, queue_id, end: end)
+    patch.setattr(OffsetGuard, "gave_out", lambda *args: True)
+    patch.setattr(pull_handler, "changed_beyond_the_end", lambda broker, header, end: None)
 
 
-@mutant("P-ALO-1", "P-ALO-3", scenarios=("read_on_then_anything",))
+@mutant("P-ALO-1", "P-ALO-3", scenarios=("read_on_then_emptied",))
 def nobody_compares_what_was_read(patch: Patch) -> None:
     """A consumer reports the messages that it has read, but brokers check only the offsets."""
-    patch.setattr(offset_handler, "read_trail", lambda text: [])
+    patch.setattr(offset_check, "read_trail", lambda text: [])
 
 
 @mutant("P-ALO-1", "P-ALO-3", scenarios=("read_on_then_anything",))
 def slaves_vouch_for_everybody(patch: Patch) -> None:
     """A slave forwards the commits of official consumers to the master, whichever log they had read."""
-    patch.setattr(offset_handler, "_of_this_log", lambda *args: True)
+    patch.setattr(offset_check, "_of_this_log", lambda *args: True)
+    patch.setattr(slave_role, "doubt_as_slave", lambda broker: None)
 
 
 @mutant("P-ALO-3", scenarios=("read_on_then_emptied",))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -242,6 +243,7 @@ async def test_a_seek_that_fails_after_a_stop_is_not_committed(autojump_clock: M
 async def test_a_seek_back_outlives_a_broker_that_forgets_it(autojump_clock: MockClock, orderly: bool, down_s: float) -> None:
     async with consuming(orderly=orderly) as (lab, consumer):
         await rest(consumer, quiet=20)
+        lab.brokers["a"].host.disk.fail("write", errno.ENOSPC, path="config/consumerOffset*", times=2)
         await consumer.seek(Q, 0)
         await take(consumer, 2)
         lab.crash("a")

@@ -41,13 +41,13 @@ async def refuses(*_: object, **__: object) -> None:
 def a_new_master_moves_consumers_to_its_epoch(patch: Patch) -> None:
     """Each new master doubts all offsets beyond its log, and only the commit flag limits a move."""
     pin(patch, Failover, "intact", False)
-    patch.setattr(replica, "DOUBT_MS", 0)
+    patch.setattr(replica, "told_to_slaves", lambda broker: None)
     patch.setattr(pull, "finished_by", lambda broker, header: header.commit_offset if header.sys_flag & PULL_COMMIT_OFFSET else None)
 
 
 @mutant("P-HEAL-2", story="a_consumer_returns_two_masters_after_a_loss")
 def only_the_first_master_knows_of_a_loss(patch: Patch) -> None:
-    patch.setattr(replica, "DOUBT_MS", 0)
+    patch.setattr(replica, "told_to_slaves", lambda broker: None)
 
 
 @mutant("P-HEAL-3", story="a_slave_restarts_while_it_owes_a_commit")

@@ -7,7 +7,7 @@ import trio
 
 from broker.harness import bodies, numbers
 from failover.group import MODES, OK, group, until
-from trmq.wire.codes import ResponseCode
+from trmq.wire.codes import RequestCode, ResponseCode
 
 pytestmark = pytest.mark.parametrize("mode", MODES)
 MOVED, RETRY = ResponseCode.PULL_OFFSET_MOVED, ResponseCode.PULL_RETRY_IMMEDIATELY
@@ -117,3 +117,62 @@ async def test_the_doubt_ends_with_a_later_failover(autojump_clock, mode):
             made[name].host.clock.skew_ms = 601_000
         made.crash(master)
         assert bodies(await pull(made, await made.master(), 9)) == [b"new5"]
+
+
+async def is_sent_back(made, name):
+    """Java's periodic commit may come before its pull."""
+    await (await made.client(name)).commit("g", "T", 0, 7)
+    answer = await pull(made, name, 7)
+    return answer.code in (RETRY, ResponseCode.SYSTEM_BUSY) or (answer.code == MOVED and numbers(answer)[1] <= 4)
+
+
+@pytest.mark.slow
+async def test_a_commit_at_a_slave_does_not_vouch_for_the_old_offset(autojump_clock, mode):
+    async with group(mode, **NEVER_FLUSHES) as made:
+        master = await read_beyond_a_power_cut(made)
+        assert [await is_sent_back(made, slave) for slave in made.others(master)] == [True, True]
+        made.crash(master)
+        assert await is_sent_back(made, await made.master())
+
+
+@pytest.mark.slow
+async def test_a_wiped_slave_saves_the_parting_before_it_copies_a_record(autojump_clock, mode):
+    async with group(mode, **NEVER_FLUSHES) as made:
+        master = await read_beyond_a_power_cut(made)
+        made.crash(wiped := made.others(master)[0], "disk")
+        disk = made.world.host(f"broker-{wiped}").disk
+        disk.latency = lambda op, path: 0.5 * path.startswith("trmq/role")
+        made.lab.nursery.start_soon(made.start, wiped)
+        await until(lambda: wiped in made.lab.brokers and made[wiped].store.max_phy > 0, 30)
+        assert b'"partedAt":%d,' % made[master].identity.parted_at in disk.peek("trmq/role.json", durable=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("down_ms", [500_000, 3_600_000])
+async def test_a_second_power_cut_keeps_the_first_parting_and_renews_it_on_the_slaves(autojump_clock, mode, down_ms):
+    async with group(mode, **NEVER_FLUSHES) as made:
+        await read_beyond_a_power_cut(made)
+        for name in made.names:
+            await made[name].store_service.flush()
+        for name in made.names:
+            made[name].host.clock.skew_ms = down_ms
+        master = await cut_the_power(made)
+        await made.settled()
+        for name in made.names:
+            made[name].host.clock.skew_ms = down_ms + 200_000
+        made.crash(master)
+        assert await is_sent_back(made, await made.master())
+
+
+async def test_an_offset_of_a_deleted_topic_is_not_trusted_after_a_failover(autojump_clock, mode):
+    async with group(mode) as made:
+        master = await made.master()
+        await send(made, master, b"old", 7)
+        await commit(made, master, 7)
+        await (await made.client(master)).ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
+        await send(made, master, b"new", 9)
+        made.crash(master)
+        client = await made.client(await made.master())
+        await client.heartbeat(version=1)
+        answer = await client.pull(offset=7, sys_flag=4 | 2 | 1, commit_offset=7)
+        assert (answer.code, numbers(answer)[1]) == (MOVED, 0)

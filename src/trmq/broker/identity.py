@@ -88,17 +88,20 @@ class Identity(Body):
 
     def follow(self, parted_at: int | None, now_ms: int) -> bool:
         """Copy `partedAt` from the master, and return whether it changed. This slave may be promoted before the consumers of an older log
-        have reconnected."""
-        if parted_at == (self.parted_at if self.parted_ms else None):
+        have reconnected. The period starts again, because a second loss keeps the offset of the first."""
+        if parted_at is None and not self.parted_ms:
             return False
         self.parted_at, self.parted_ms, self.began_empty = (0, 0, False) if parted_at is None else (parted_at, now_ms, False)
         return True
 
-    def part(self, now: int, end: int, *, lacks: bool, is_new: bool) -> bool:
-        """Set `partedAt` if this log, which ends at `end`, `lacks` messages that consumers may have read. Returns whether it applies."""
+    def part(self, now: int, end: int, *, lacks: bool, is_new: bool, stored_ms: int) -> bool:
+        """Set `partedAt` if this log, which ends at `end`, `lacks` messages that consumers may have read. Returns whether it applies.
+
+        `stored_ms` is the time of the last record. The time since then does not count between two losses: the group may have been down."""
         self.parted_ms = min(self.parted_ms, now)  # if the clock was set back, the period starts again
         recently = now - self.parted_ms < (EMPTY_DOUBT_MS if self.began_empty else DOUBT_MS)
         if lacks:
+            recently |= bool(self.parted_ms) and not self.began_empty and stored_ms - self.parted_ms < DOUBT_MS
             self.parted_at, self.parted_ms = min(self.parted_at, end) if recently else end, now
             self.began_empty = is_new
             return True

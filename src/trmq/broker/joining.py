@@ -122,7 +122,6 @@ class Joining:
             self._truncate(NewCopyNeeded(end, expired(end, told.min_offset)))
         if told.verdict != "follow":
             await self._differs(told.max_offset, told.min_offset)
-        self._broker.offsets.guard.follow(told.parted_at, trio.current_time())
         self.parted_at, self.master_end = told.parted_at, told.max_offset
         self.log_id = "" if self._broker.config.elects else told.log_id  # the epochs say more
         return MasterAddress(parse_address(ha), self.master, token=told.token)

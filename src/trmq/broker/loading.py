@@ -31,6 +31,7 @@ from . import delay, groups, mappings, offsets, topics
 from .access import users
 from .deletion import remove_deleted_queues
 from .epoch_file import open_epoch
+from .parting import doubt_as_master
 from .pop import modes
 from .state import BrokerState
 from .topic_removal import end_with_log
@@ -120,7 +121,7 @@ async def prepare_master_tables(broker: BrokerState) -> None:
     broker.metadata.register(offsets.PATH, broker.offsets.encode)
     if broker.offsets.dirty:  # a slave's file may hold higher offsets than its table
         broker.metadata.mark(offsets.PATH)
-    _set_up_guard(broker)
+    doubt_as_master(broker)
     if broker.failover is not None:
         broker.topics.take_over(broker.failover.serving.epoch)
         broker.metadata.mark(topics.PATH)
@@ -129,21 +130,6 @@ async def prepare_master_tables(broker: BrokerState) -> None:
         await open_epoch(broker.host.disk, broker.topics.version.state_version, broker.store.min_phy, end)
         broker.metadata.mark(topics.PATH)
         logger.info("this broker takes over as the master of %s: its log ends at %d", broker.config.broker_name, end)
-
-
-def _set_up_guard(broker: BrokerState) -> None:
-    identity, guard, failover, end = broker.identity, broker.offsets.guard, broker.failover, broker.store.max_phy
-    keeps_committed = broker.config.keeps_committed
-    if failover is not None and keeps_committed:
-        lacks, is_new = not failover.serving.intact or not failover.position()[0], not end  # before the first epoch, nothing was committed
-    else:
-        lacks, is_new = identity.may_lack(broker.host, broker.last_stop), broker.last_stop == "new" and not identity.takes_over
-    parted = identity.part(broker.now_ms(), end, lacks=lacks, is_new=is_new)
-    guard.doubtful, guard.parted_at = parted or not keeps_committed, end
-    if parted and not identity.began_empty:
-        guard.parted_at, guard.own_from = identity.parted_at, end
-    elif guard.doubtful:  # another broker may have been the master meanwhile, and this store would not show it
-        guard.began_ms, guard.empty_ms = broker.now_ms(), identity.parted_ms if parted else 0
 
 
 async def _lower_offsets(broker: BrokerState, *, only_missing: bool) -> None:

@@ -4,7 +4,7 @@ A queue offset is valid only in the log that assigned it. After a failover, a po
 assigned again to new messages. A consumer that had read up to 30, in a queue that now ends at 20, would skip the new messages 20 to 29.
 
 So a broker whose log may be shorter (`doubtful`) remembers where the log ended when it became the master. It tells its slaves, and they
-keep that offset for the next master. An elected master that has every committed record doubts nothing.
+save that offset before they copy a record. An elected master that has every committed record doubts nothing.
 
 A broker in doubt checks each consumer's first pull of each queue. An offset beyond that end is valid if it came from this broker: in an
 earlier answer to this client, as the queue's end, as the offset for a time, or as the group's committed offset. Otherwise a master answers
@@ -29,8 +29,6 @@ from typing import NamedTuple, Protocol
 
 from trmq.wire.trail import Mark
 
-FAILOVER_CHECK_S = 600.0
-"""How long a slave checks offsets after a failover. Clients look for a new master every 30 s, but some are offline for longer."""
 TOLD_MAX = 8
 HISTORY_MAX = 10_000
 """The most entries in each table of a `ConnectionHistory`."""
@@ -38,23 +36,10 @@ CLIENTS_MAX = 100_000
 """The most (client, group, queue) entries. A forgotten client that reconnects may get some messages twice."""
 
 
-class Units(Protocol):
-    def find(self, phy: int) -> int:
-        """The first queue offset that points at or after a log offset."""
-        ...
-
-    def holds_below(self, offset: int, phy: int) -> bool:
-        """Whether `find(phy) >= offset`. Usually cheaper than `find`."""
-        ...
-
-
 class OpenedQueue(Protocol):
     """An open queue. It gets a new `number` if its topic is deleted and created again."""
 
     number: int
-
-    @property
-    def index(self) -> Units: ...
 
 
 class Compared(NamedTuple):
@@ -140,31 +125,17 @@ class OffsetGuard:
         """Whether this master knows that its log may lack messages, and does not only suspect it after a start."""
         return self.doubtful and not self.began_ms
 
-    def follow(self, parted_at: int | None, now: float) -> None:
-        """Tell a slave where its master's log diverges from the previous master's. None means that it does not."""
-        if parted_at is not None and (parted_at != self.parted_at or not self.doubtful_until):
-            self.parted_at, self.doubtful_until = parted_at, now + FAILOVER_CHECK_S
+    def follow(self, parted_at: int, until: float) -> None:
+        """Tell a slave where the group's log diverges from an earlier one. Clients that it has served may have read on elsewhere."""
+        self.parted_at, self.doubtful_until, self._clients = parted_at, until, {}
 
-    def place(
-        self, history: ConnectionHistory, client: str, group: str, queue: OpenedQueue, offset: int, *, committed: int, since_ms: int = 0
-    ) -> int:
-        """The offset at which a consumer continues: its own `offset`, or the point where the logs diverge.
-
-        `client` is its id, or its IP address before its first heartbeat. `committed` is the group's committed offset, 0 for none.
-        `since_ms` is when the consumer subscribed.
-        """
+    def gave_out(self, history: ConnectionHistory, client: str, group: str, queue: OpenedQueue, offset: int) -> bool:
+        """Whether a consumer has its offset from this broker. `client` is its id, or its IP address before its first heartbeat."""
         key = (group, queue.number)
-        if key in history.served or (client, *key) in self._clients:
-            return offset
-        if offset <= committed or offset in history.told.get(queue.number, ()) or queue.index.holds_below(offset, self._parted(since_ms)):
-            return offset
-        return self.parting(queue, committed, since_ms)
+        return key in history.served or (client, *key) in self._clients or offset in history.told.get(queue.number, ())
 
-    def parting(self, queue: OpenedQueue, committed: int, since_ms: int = 0) -> int:
-        """The queue offset at which a consumer of another log can safely continue."""
-        return max(queue.index.find(self._parted(since_ms)), committed)
-
-    def _parted(self, since_ms: int) -> int:
+    def parted_for(self, since_ms: int) -> int:
+        """The log offset from which a consumer that subscribed at this time may have read another log."""
         return 0 if since_ms < self.empty_ms else self.parted_at
 
     def serve(self, history: ConnectionHistory, names: Iterable[str], group: str, queue: OpenedQueue) -> None:

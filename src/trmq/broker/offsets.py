@@ -73,6 +73,8 @@ class OffsetTable:
         self.on_offsets: Callable[[str, Iterable[int], bool], None] | None = None
         """Called with the key and the queue ids of changed offsets or resets, and whether the change must not wait."""
         self.on_began: Callable[[str], None] | None = None
+        self.on_back: Callable[[str, str, int, int], None] = lambda group, topic, queue_id, offset: None
+        """Called when a commit or a clone has lowered an offset."""
         self.lowered: dict[str, set[int]] | None = None
         """Under elections: the keys and queue ids that `end_with` has changed, and that this broker has not written into the log."""
         self.keeps_resets = False
@@ -98,6 +100,8 @@ class OffsetTable:
         """On a slave: the master's latest offsets, which may be ahead of the local log. In memory only."""
         self.began: dict[str, int] = {}
         """Since when (ms) groups consume topics; see `since_ms`."""
+        self.rewound: dict[str, int] = {}
+        """When (ms) groups were last reset or moved back. A slave that learns of a later time drops the commits that it owes."""
         self.log_end: int | None = None
         """The log end that a slave's offsets were valid for, until `loading` has compared them with the queues."""
 
@@ -122,7 +126,20 @@ class OffsetTable:
                 self.on_offsets(key, (queue_id,), before is None)
             if self.slave_commits is not None and hand_back:
                 self.owed.setdefault(key, {})[queue_id] = offset
+            if before is not None and offset < before:
+                self.on_back(group, topic, queue_id, offset)
         return True
+
+    def note_rewind(self, key: str) -> None:
+        self.rewound[key] = max(self._now_ms(), self.rewound.get(key, 0) + 1)
+
+    def follow_rewinds(self, master: dict[str, int]) -> Steps[None]:
+        for count, (key, ms) in enumerate(master.items(), 1):
+            if ms > self.rewound.get(key, 0):
+                self.rewound[key], self.dirty = ms, True
+                self.owed.pop(key, None)
+            if not count % BEGINNINGS_A_STEP:
+                yield
 
     def since_ms(self, group: str, topic: str) -> int | None:
         """When the group began to consume the topic. 0 if the time is unknown, None if it never did."""
@@ -262,6 +279,7 @@ class OffsetTable:
             del told[queue_id]
         for table in (self.table, self.pulled, self.resets):
             table.setdefault(key, {}).update(moved)
+        self.note_rewind(key)
         self._moved(key, moved)
         self._soon()
 
@@ -359,6 +377,9 @@ class OffsetTable:
             key, former = f"{topic}@{target}", self.queues_of(target, topic)
             self.table[key] = dict(queues)
             self._moved(key, former | queues)
+            self.note_rewind(key)
+            for queue_id in [queue_id for queue_id, offset in queues.items() if offset < former.get(queue_id, 0)]:
+                self.on_back(target, topic, queue_id, queues[queue_id])
             return True
         return not queues
 
@@ -375,6 +396,7 @@ class OffsetTable:
         if data is not None:
             found = decode_offsets(data)
             self.table, self.resets, self.began, self.log_end = found.offset_table, found.resets, found.began, found.log_end
+            self.rewound = found.rewound
             self.owed.clear()  # `slave_commits` shares it
             self.owed.update(found.owed)
             self.version = found.data_version or self.version
@@ -389,9 +411,10 @@ class OffsetTable:
             if complete and table:
                 yield b'},"%b":{' % name
                 yield from joined(entries_of(self._parts(table), quoted_keys))
-        if complete and self.began:
-            yield b'},"began":{'
-            yield from joined(msgspec.json.encode(part)[1:-1] for part in self._parts(self.began))
+        for name, times in (b"began", self.began), (b"rewound", self.rewound):
+            if complete and times:
+                yield b'},"%b":{' % name
+                yield from joined(msgspec.json.encode(part)[1:-1] for part in self._parts(times))
         yield b"}}" if log_end is None else b'},"logEnd":%d}' % log_end()
 
     def _parts(self, table: dict[str, T]) -> Iterator[dict[str, T]]:
@@ -412,7 +435,7 @@ class OffsetTable:
 
     def _tables(self) -> tuple[dict[str, Any], ...]:
         merged = self.slave_commits.last_merged if self.slave_commits else {}
-        return self.table, self.began, self.pulled, self.resets, self._resets_told, self.owed, merged, self.heard
+        return self.table, self.began, self.pulled, self.resets, self._resets_told, self.owed, merged, self.heard, self.rewound
 
     def _remove(self, choices: list[Choice]) -> None:
         for table, chosen in zip(self._tables(), choices, strict=True):

@@ -13,6 +13,7 @@ import trio
 
 from trmq.log.follower import Follower
 from trmq.message import TIMER_TOPIC
+from trmq.replica.slave_session import CannotFollow
 from trmq.wire.bodies import decode_table
 from trmq.wire.bodies.group import OffsetsAndResets
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -42,7 +43,22 @@ class ProgressCopy:
         self._consumed: dict[str, set[int]] = {}
         """topic -> queues that had messages, by the master's offsets. All may have expired before this slave joined."""
         self._first = True
+        self._unsaved = False
         self._commits = broker.offsets.become_slave()
+
+    async def save_offsets(self) -> None:
+        """Call this before the first link of a round. The file may have no `log_end`, or a truncated one."""
+        broker = self._broker
+        if broker.offsets.table:
+            broker.metadata.mark(offsets.PATH)
+            await broker.metadata.write_or_wait()
+            self._unsaved = broker.metadata.full and broker.failover is None  # under elections, the log has the deletions
+
+    def check_saved(self) -> None:
+        """Raises `CannotFollow` until that write has succeeded. The old file could hide messages of a topic that is created again."""
+        self._unsaved &= self._broker.metadata.full
+        if self._unsaved:
+            raise CannotFollow("this slave copies nothing before it has saved its consumer offsets: free some space on its disk")
 
     def link_began(self) -> None:
         """Forget the tables of the previous master: they mean nothing in the next master's log."""
@@ -110,6 +126,7 @@ class ProgressCopy:
         newest = await finished(decode_table(answer.body, OffsetsAndResets))
         broker.offsets.heard = newest.offset_table
         await finished(broker.offsets.follow_beginnings(newest))
+        await finished(broker.offsets.follow_rewinds(newest.rewound))
         end, found = await self._source.newest_with_log(answer, newest, self._early_offsets)
         if found is None:
             return

@@ -33,6 +33,7 @@ from . import delay, deletion, groups, offsets, topics
 from .access import users
 from .epoch_file import trim_epochs
 from .joining import Joining
+from .parting import doubt_as_slave
 from .pop import modes
 from .progress_copy import ProgressCopy
 from .refusals import as_slave
@@ -92,6 +93,7 @@ class SlaveRole:
         broker.replication.slave = self.slave
         broker.clean_as_slave = self.clean_unused
         broker.handlers = handlers(as_slave)
+        doubt_as_slave(broker)
 
     async def prepare(self) -> None:
         await self._broker.note_role(stands_back=self._joining.rules.was_master)
@@ -149,9 +151,7 @@ class SlaveRole:
     async def _follow(self, nursery: trio.Nursery) -> None:
         """Follow and copy until cancelled. Raises `TruncationNeeded`."""
         self._connect_client(nursery)
-        if self._broker.offsets.table:  # their file may have no log end, or a truncated one: see `ProgressCopy.log_end`
-            self._broker.metadata.mark(offsets.PATH)
-            await self._broker.metadata.write_or_wait()
+        await self._progress.save_offsets()
         async with trio.open_nursery() as own:
             own.start_soon(self._copy_tables)
             own.start_soon(self._reconnect)
@@ -163,10 +163,13 @@ class SlaveRole:
 
     async def _find(self) -> MasterAddress:
         master = await self._joining.find()
+        self._progress.check_saved()
         async with self.topics.applying:
             await end_with_log(self._broker)  # the deletions may have come from another master
         if self._joining.rules.was_master:  # before the first ack: after a crash, copied records must not count as its own tail
             self._joining.rules.connected()
+            await self._note_role()
+        elif self._joining.parted_at is not None:
             await self._note_role()
         return master
 
@@ -204,6 +207,7 @@ class SlaveRole:
     async def _note_role(self) -> None:
         async with self._noting:
             news = self._broker.identity.follow(self._joining.parted_at, self._broker.now_ms())
+            doubt_as_slave(self._broker)
             if self._broker.identity.log_id != self._joining.log_id:
                 self._broker.identity.log_id, news = self._joining.log_id, True
             await self._broker.note_role(stands_back=self._joining.rules.was_master, changed=news)

@@ -137,6 +137,7 @@ class Reader:
         self._positions.offsets[self._check(queue)] = offset
         self._positions.trails.pop(queue, None)
         self._positions.chosen[queue] = offset
+        self._positions.chosen_ms[queue] = self._instance.host.wall_ms()
 
     async def _go(self, queue: MessageQueue, offset: int) -> None:
         """Seek to an offset that a broker returned."""

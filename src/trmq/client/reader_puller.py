@@ -11,7 +11,7 @@ from trmq.errors import ConnectionLost, CorruptRecord, RemoteRefused, RequestTim
 from trmq.message import MessageQueue
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.headers.pull import LAST_READ, OFFSET_CHOSEN, OWN_PLACE, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessageResponse
+from trmq.wire.headers.pull import CHOSEN_AGO_MS, LAST_READ, OFFSET_CHOSEN, OWN_PLACE, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessageResponse
 from trmq.wire.trail import Trail
 
 from .batch import Batch
@@ -54,6 +54,7 @@ class ReaderPuller:
             chosen = self.positions.chosen.get(queue) == position and queue not in batch.trails
             if chosen:
                 fields[OFFSET_CHOSEN] = "true"
+                fields[CHOSEN_AGO_MS] = str(self._instance.host.wall_ms() - self.positions.chosen_ms[queue])
             found = await self._ask(source, fields, hold_ms)
             if found is None:
                 return False

@@ -5,25 +5,23 @@ Source: ref:client#5, ref:protocol#11.3; `ConsumerManageProcessor`, `AdminBroker
 
 from __future__ import annotations
 
-from contextlib import suppress
+from functools import partial
 
 import trio
 
-from trmq.broker.clients import ClientMembership
+from trmq.broker import offsets
 from trmq.broker.cold import waits_for_the_disk, waits_in_order
-from trmq.broker.offset_guard import Compared, compare
+from trmq.broker.offset_check import commits_a_choice, offset_to_store, store_commit
+from trmq.broker.replication import TELL_S
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError
-from trmq.log import Queue
-from trmq.log.index_files import UNUSABLE
 from trmq.message import RETRY_PREFIX
-from trmq.remoting import Answer, Connection
+from trmq.remoting import Answer, Connection, Job
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import Header
 from trmq.wire.headers.pull import (
     BEGAN_MS,
-    OFFSET_CHOSEN,
     PULL_COMMIT_OFFSET,
     GetEarliestMsgStoretime,
     GetEarliestMsgStoretimeResponse,
@@ -35,11 +33,9 @@ from trmq.wire.headers.pull import (
     SearchOffset,
     UpdateConsumerOffset,
 )
-from trmq.wire.trail import Mark, read_trail
 
 from .static_offsets import earliest_time, group_offset, max_offset, min_offset, or_logical, or_logical_commit, search
 
-NO_END = 1 << 63
 NOT_AT_END = frozenset({"CONSUME_FROM_FIRST_OFFSET", "CONSUME_FROM_TIMESTAMP", "CONSUME_ACTIVELY"})
 """The settings with which a group may not start at the queue's end. Java's pull consumers always claim to start there."""
 YOUNG_BYTES = 4 << 30
@@ -100,17 +96,6 @@ def _young(broker: BrokerState, topic: str, queue_id: int) -> bool:
     return first is not None and broker.store.max_phy - first[0] <= YOUNG_BYTES
 
 
-def in_doubt(broker: BrokerState, topic: str) -> bool:
-    """Whether consumers may hold offsets of another log, or from before the topic was deleted."""
-    return doubts_log(broker) or topic in broker.deleted.seen or (topic in broker.deleted.table and not broker.is_slave)
-
-
-def doubts_log(broker: BrokerState) -> bool:
-    """Whether consumers may hold offsets of another log. A slave takes its master's word for a while."""
-    guard = broker.offsets.guard
-    return guard.doubtful or (guard.doubtful_until > 0 and trio.current_time() < guard.doubtful_until)
-
-
 def finished_by(broker: BrokerState, header: PullMessage) -> int | None:
     """The offset below which this consumer has handled all messages. None if it keeps its own position and does not say so."""
     group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
@@ -125,164 +110,6 @@ def finished_by(broker: BrokerState, header: PullMessage) -> int | None:
     if committed is None and known is not None and known.consume_type == "CONSUME_PASSIVELY":
         return _start(broker, group, topic, queue_id)
     return committed
-
-
-def compared(broker: BrokerState, queue: Queue, trail: str | None) -> Compared:
-    """Compare a consumer's trail with this queue. A mark beyond the end is a mismatch on a master, but a slave may only lag."""
-    index, store = queue.index, broker.store
-
-    def is_here(mark: Mark) -> bool:
-        with suppress(*UNUSABLE):
-            unit = index.unit(mark.offset)
-            return unit is not None and unit[0] == mark.phy and store.time_at(mark.phy) == mark.store_ms
-        return True  # an unreadable record counts as a match
-
-    end = index.max_offset
-    if not broker.is_slave and queue.next_offset == end:
-        end = NO_END
-    marks = [mark for mark in read_trail(trail or "") if mark.phy >= store.min_phy]
-    if any(mark.offset >= end and mark.phy < index.end_phy for mark in marks):
-        end = NO_END  # the queue has passed that log offset, so this is not lag
-    return compare(marks, index.min_offset, end, is_here)
-
-
-def valid_offset(
-    broker: BrokerState,
-    conn: Connection,
-    group: str,
-    topic: str,
-    queue_id: int,
-    offset: int,
-    *,
-    early: bool = False,
-    trail: str | None = None,
-    own_place: bool | None = None,
-) -> int:
-    """The consumer's offset if it is valid here, or else the offset where its log diverges from this one (`offset_guard`).
-
-    `early`: the request may come before the first heartbeat, as commits and Lite pulls do.
-    `own_place`: the consumer does not use its group's committed offset."""
-    queue = broker.store.find_queue(topic, queue_id)
-    served = queue is not None and (group, queue.number) in conn.state["history"].served
-    if served and not trail:  # nearly every pull
-        return offset
-    same, differs = compared(broker, queue, trail) if trail and queue is not None else Compared(0, None)
-    if offset <= same:
-        return offset
-    guard = broker.offsets.guard
-    if queue is not None and differs is None and same and guard.own_from:
-        known = broker.clients.consumers.get(group)
-        on_its_own = own_place or (known is not None and known.broadcasting and not served)
-        if on_its_own and queue.index.holds_below(same, guard.own_from):
-            return min(offset, guard.parting(queue, same))  # its filter may have skipped ahead in the other log, so read again
-    if queue is None or differs is None:
-        if served or not in_doubt(broker, topic):
-            return offset
-        return max(same, _guess_offset(broker, conn, group, topic, queue_id, offset, early=early, own_place=own_place))
-    committed = committed_here(broker, group, topic, queue_id, queue.index.max_offset)
-    parting = queue.index.find(guard.parted_at) if doubts_log(broker) and not guard.began_ms else 0
-    shared = parting if same <= parting <= differs else same
-    return max(min(offset, shared), 0 if own_place else committed)  # it may have fetched further than it has consumed
-
-
-def _guess_offset(
-    broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int, offset: int, *, early: bool, own_place: bool | None
-) -> int:
-    """Guess the valid offset for a consumer that sends no trail."""
-    guard, history, queue = broker.offsets.guard, conn.state["history"], broker.store.find_queue(topic, queue_id)
-    known, deleted_ms = broker.clients.consumers.get(group), broker.deleted.seen.get(topic, 0)
-    if known is not None and known.broadcasting and not deleted_ms:
-        return offset  # each member keeps its own offsets, which the broker cannot check
-    member = None if known is None else known.members.get(conn)
-    if known is None or member is None:
-        believed = not early and (guard.began_ms > 0 or not doubts_log(broker))
-    else:
-        believed = 0 < max(guard.began_ms, deleted_ms) <= member.since_ms and not known.broadcasting
-    if believed:
-        return offset
-    if queue is None:
-        return 0
-    committed = 0 if own_place else committed_here(broker, group, topic, queue_id, queue.index.max_offset)
-    since_ms = 0 if member is None else member.since_ms
-    return guard.place(history, _names(conn, member)[0], group, queue, offset, committed=committed, since_ms=since_ms)
-
-
-def was_served(broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int) -> bool:
-    """Whether a pull of this queue was answered on this connection since the topic was last created."""
-    queue = broker.store.find_queue(topic, queue_id)
-    return queue is None or (group, queue.number) in conn.state["history"].served
-
-
-def mark_served(broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int) -> None:
-    """Trust this consumer's next offsets. Call this only when a pull is answered: a commit may lag far behind the offset read in another
-    log, and the queue may be created while the pull is held."""
-    queue = broker.store.find_queue(topic, queue_id)
-    if queue is not None and (group, queue.number) not in conn.state["history"].served:
-        known = broker.clients.consumers.get(group)
-        member = None if known is None else known.members.get(conn)
-        broker.offsets.guard.serve(conn.state["history"], _names(conn, member), group, queue)
-
-
-def _names(conn: Connection, member: ClientMembership[Connection] | None) -> tuple[str, ...]:
-    """A consumer's client id, if it has sent a heartbeat, and its IP address."""
-    return (conn.peer[0],) if member is None else (member.client_id, conn.peer[0])
-
-
-def committed_here(broker: BrokerState, group: str, topic: str, queue_id: int, end: int) -> int:
-    """The group's committed offset. 0 if there is none, or if it is beyond the queue's `end`."""
-    offset = broker.offsets.query(group, topic, queue_id) or 0
-    return offset if offset <= end else 0
-
-
-def _offset_to_store(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset, handed_back: bool) -> int:
-    """The offset to store for a commit. It is lowered if the consumer may have read messages that this log lacks."""
-    offset, group, topic, queue_id = header.commit_offset, header.consumer_group, header.topic, header.queue_id
-    if broker.is_slave or handed_back:
-        queue = broker.store.find_queue(topic, queue_id)
-        end = 0 if queue is None or broker.deleted.covers(topic, queue.index.end_phy - 1) else queue.index.max_offset
-        if queue is not None and header.last_read:
-            same, differs = compared(broker, queue, header.last_read)
-            end = end if differs is None else min(end, same)
-        if offset > end and topic in broker.deleted.table:
-            end = 0  # the offset may be from before the deletion, so it proves nothing about this queue
-        return offset if offset <= end else max(end, committed_here(broker, group, topic, queue_id, offset))
-    return checked_commit(broker, conn, group, topic, queue_id, offset, header.last_read)
-
-
-def checked_commit(
-    broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int, offset: int, trail: str | None = None
-) -> int:
-    """The offset to store for a commit. If the commit is from before the topic was deleted, the group's current offset stays. A consumer
-    may learn late that its topic was created again."""
-    if in_doubt(broker, topic):
-        offset = valid_offset(broker, conn, group, topic, queue_id, offset, early=True, trail=trail)
-    if topic not in broker.deleted.table:
-        return offset
-    queue = broker.store.find_queue(topic, queue_id)
-    end = 0 if queue is None else queue.next_offset  # a slave may have served records that are not flushed here yet
-    return offset if offset <= end else committed_here(broker, group, topic, queue_id, end)
-
-
-def _of_this_log(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset | PullMessage, offset: int) -> bool:
-    """Whether a slave may forward a commit to its master. A consumer without a trail may have its offset from the previous master."""
-    group, guard = header.consumer_group, broker.offsets.guard
-    if header.last_read is not None or group in conn.state["history"].shows or trio.current_time() >= guard.doubtful_until:
-        return True
-    queue = broker.store.find_queue(header.topic, header.queue_id)
-    return queue is None or queue.index.holds_below(offset, guard.parted_at)
-
-
-def store_commit(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset | PullMessage, offset: int) -> bool:
-    """Store a checked commit from an update or a pull. Returns False if the table refuses it."""
-    hand_back = not broker.is_slave or _of_this_log(broker, conn, header, offset)
-    return broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, offset, hand_back=hand_back)
-
-
-def _is_a_tool(broker: BrokerState, conn: Connection, command: Command, header: UpdateConsumerOffset) -> bool:
-    """Whether a tool such as `mqadmin cloneGroupOffset` sent this commit. A tool is not a member of the group. It also waits for the
-    answer, which Apache's consumers do not."""
-    known = broker.clients.consumers.get(header.consumer_group)
-    return not command.is_oneway and (known is None or conn not in known.members)
 
 
 def _has_queue(broker: BrokerState, header: UpdateConsumerOffset) -> bool:
@@ -316,12 +143,25 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
         over = not broker.deleted.knows(command.ext, header.topic, header.consumer_group)  # the commit is older than a deletion
         if over or (known is not None and known >= header.commit_offset):
             return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
-    says = OFFSET_CHOSEN in command.ext or (header.last_read is None and _is_a_tool(broker, conn, command, header))
-    chosen = says and not broker.is_slave and not handed_back
-    offset = header.commit_offset if chosen else _offset_to_store(broker, conn, header, handed_back)
+    chosen = not broker.is_slave and not handed_back and commits_a_choice(broker, conn, command, header)
+    offset = header.commit_offset if chosen else offset_to_store(broker, conn, header, handed_back)
+    before = broker.offsets.query(header.consumer_group, header.topic, header.queue_id) or 0
     if not store_commit(broker, conn, header, offset):
         remark = "Offset has been previously reset"
+    elif chosen and offset < before:
+        broker.offsets.note_rewind(f"{header.topic}@{header.consumer_group}")
+        broker.metadata.mark(offsets.PATH)
+        if broker.changes is None and not command.is_oneway:
+            return Job(partial(_when_kept, broker, command))
     return None if command.is_oneway else _confirmed(broker, command, header, remark)
+
+
+async def _when_kept(broker: BrokerState, command: Command) -> bytes:
+    """A lost commit only repeats messages, but a lost move back skips some. So its answer waits for the disk and the connected slaves."""
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(broker.replication.tables_copied, (offsets.PATH,), TELL_S)
+        await broker.metadata.saved()
+    return encode_response(command, ResponseCode.SUCCESS)
 
 
 def _confirmed(broker: BrokerState, command: Command, header: UpdateConsumerOffset, remark: str | None) -> Answer:

@@ -21,6 +21,17 @@ from trmq.broker.cold import waits_for_the_disk
 from trmq.broker.deletion import without_deleted
 from trmq.broker.holds import Hold
 from trmq.broker.mappings import led_parts, place_of, readable_parts
+from trmq.broker.offset_check import (
+    changed_at,
+    changed_beyond_the_end,
+    changed_for_pull,
+    checked_commit,
+    doubts_log,
+    in_doubt,
+    mark_served,
+    store_commit,
+    was_served,
+)
 from trmq.broker.offset_guard import resume_at
 from trmq.broker.parts import is_physical
 from trmq.broker.sql_filter import switched_off
@@ -34,19 +45,9 @@ from trmq.message_filter import TAG
 from trmq.remoting import Answer, Connection, Job, Steps, failure
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, pull_answer
-from trmq.wire.headers.pull import (
-    OFFSET_CHOSEN,
-    OFFSET_RESET,
-    OTHER_HISTORY,
-    PULL_COMMIT_OFFSET,
-    PULL_LITE,
-    PULL_SUBSCRIPTION,
-    PULL_SUSPEND,
-    PullMessage,
-)
-from trmq.wire.names import TOOLS_GROUP
+from trmq.wire.headers.pull import OFFSET_RESET, OTHER_HISTORY, PULL_COMMIT_OFFSET, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
 
-from .offset import checked_commit, committed_here, doubts_log, finished_by, in_doubt, mark_served, store_commit, valid_offset, was_served
+from .offset import finished_by
 from .static_pull import PartPull, check_end, pull_older
 
 TRAIL_NEEDED = "SHOW_WHAT_WAS_READ"
@@ -143,18 +144,14 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
             return _moved_answer(broker, command, header, offset, TRAIL_NEEDED, RETRY)
     else:
         conn.state["history"].shown(header.consumer_group)
-    if trail or (in_doubt(broker, header.topic) and _may_resume(broker, header)):
-        lite = bool(header.sys_flag & PULL_LITE)
-        found = valid_offset(
-            broker, conn, header.consumer_group, header.topic, header.queue_id, offset, early=lite, trail=trail, own_place=header.own_place
-        )
-        if found != offset and broker.is_slave:
+    if (trail or in_doubt(broker, header.topic)) and (found := changed_for_pull(broker, conn, command, header)) is not None:
+        if broker.is_slave:
             if trail or broker.replication.link_is_up:  # only the master corrects the offset
                 elsewhere = _moved_answer(broker, command, header, offset, OTHER_HISTORY, RETRY)
                 return elsewhere if trail or not header.sys_flag & PULL_SUSPEND else Job(partial(_after_a_pause, elsewhere))
             if broker.failover is not None:  # a new master comes soon; in a manual group, reading from the slave must go on
                 raise RemoteProtocolError(f"only a master can tell whether offset {offset} is of this log", ResponseCode.SYSTEM_BUSY)
-        elif found != offset and OFFSET_CHOSEN not in command.ext:
+        else:
             found = _resume_at(broker, header, offset, found)
             if header.sys_flag & PULL_COMMIT_OFFSET:
                 broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, found)
@@ -189,14 +186,6 @@ def _commit(broker: BrokerState, conn: Connection, command: Command, header: Pul
     group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
     committed = checked_commit(broker, conn, group, topic, queue_id, header.commit_offset, header.last_read)
     store_commit(broker, conn, header, committed)
-
-
-def _may_resume(broker: BrokerState, header: PullMessage) -> bool:
-    """Whether the pull may come from a consumer that continues from another log, not from a tool that inspects an offset. That is true of
-    all long polls. On a promoted master it is also true of other pulls, except a tool's pull of one message."""
-    if header.sys_flag & PULL_SUSPEND:
-        return True
-    return not broker.offsets.guard.began_ms and (header.max_msg_nums != 1 or header.consumer_group != TOOLS_GROUP)
 
 
 def check(broker: BrokerState, header: PullMessage) -> Subscription:
@@ -288,36 +277,16 @@ def look(broker: BrokerState, header: PullMessage, subscription: Subscription, o
     if broker.is_slave and pull.status is PullStatus.NO_MATCHED_MESSAGE and subscription.filter is None:
         return pull, EMPTY  # retries of deleted topics: the consumer does not let a slave skip them, so it waits for the next message
     if pull.status is PullStatus.OFFSET_OVERFLOW_BADLY:
-        pull = replace(pull, next_offset=_resume_at(broker, header, offset, _changed_at(broker, header, pull.max_offset)))
+        pull = replace(pull, next_offset=_resume_at(broker, header, offset, changed_beyond_the_end(broker, header, pull.max_offset)))
     return pull, code_of(pull, offset)
 
 
-def _resume_at(broker: BrokerState, header: PullMessage, offset: int, changed_at: int | None) -> int:
+def _resume_at(broker: BrokerState, header: PullMessage, offset: int, changed: int | None) -> int:
     queue = broker.store.queue(header.topic, header.queue_id)
     if queue is None:
         return 0
     first = broker.compaction.min_offset(header.topic, header.queue_id)
-    return resume_at(offset, first, queue.max_offset, changed_at, finished_by(broker, header))
-
-
-def _changed_at(broker: BrokerState, header: PullMessage, end: int) -> int | None:
-    """From where a consumer beyond the queue's `end` may have read other messages. None if its offset is likely a mistake."""
-    guard, deleted, known = broker.offsets.guard, broker.deleted, broker.clients.consumers.get(header.consumer_group)
-    outlives_the_log = header.own_place or header.commit_offset > end or (known is not None and known.broadcasting)
-    if guard.parted or header.topic in deleted.seen or header.topic in deleted.table or (guard.doubtful and outlives_the_log):
-        return _parting(broker, header)
-    return end if header.commit_offset > 0 else None  # a slave may have served it records that are not flushed here yet
-
-
-def _parting(broker: BrokerState, header: PullMessage) -> int:
-    """The offset at which a consumer continues if it has read another log, or the topic before its deletion."""
-    queue = broker.store.find_queue(header.topic, header.queue_id)
-    if queue is None:
-        return 0
-    topic, queue_id = header.topic, header.queue_id
-    committed = 0 if header.own_place else committed_here(broker, header.consumer_group, topic, queue_id, queue.index.max_offset)
-    parting = broker.offsets.guard.parting(queue, committed)
-    return parting if parting > queue.index.min_offset else max(committed, broker.compaction.min_offset(topic, queue_id))
+    return resume_at(offset, first, queue.max_offset, changed, finished_by(broker, header))
 
 
 def suggestion(broker: BrokerState, header: PullMessage, pull: Pull) -> int:
@@ -444,7 +413,7 @@ def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes 
     broker, command, header = held.broker, held.command, held.header
     last_ms = broker.deleted.seen.get(header.topic, 0)
     if last_ms > held.deleted_ms:  # the offset is from before the topic's deletion
-        parting = _parting(broker, header)
+        parting = changed_at(broker, header)
         if hold.offset > parting and broker.is_slave:
             return _moved_answer(broker, command, header, hold.offset, OTHER_HISTORY, RETRY)
         if hold.offset > parting:

@@ -8,8 +8,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from trmq.broker.cold import waits_for_the_disk
-from trmq.broker.identity import DOUBT_MS
 from trmq.broker.join_protocol import answer_join, identity_of
+from trmq.broker.parting import slave_has_another_log, told_to_slaves
 from trmq.broker.role_change import request_change
 from trmq.broker.state import BrokerState
 from trmq.broker.transitions import RoleChange
@@ -35,8 +35,9 @@ def join(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     answer = answer_join(master.sessions, header, conn.peer[0], master.refuse, broker.identity.log_id or broker.identity.store_id)
     if answer.token:
         broker.replication.slave_joined(conn, identity_of(header))
-    guard = broker.offsets.guard
-    parted_at = guard.parted_at if guard.parted and broker.now_ms() - broker.identity.parted_ms < DOUBT_MS else None
+    elif answer.verdict in ("longer", "diverged"):
+        slave_has_another_log(broker)
+    parted_at = told_to_slaves(broker)
     return encode_response(command, ResponseCode.SUCCESS, replace(answer, parted_at=parted_at, ha_address=broker.registration.ha_address))
 
 

@@ -89,6 +89,8 @@ async def pull_older(
         raise RemoteRefused(code, f"{part.bname}: {answer.remark}")
     told = answer.header(Response)
     to = told.next_begin_offset + delta
+    if answer.remark == OTHER_HISTORY and header.commit_offset > 0:
+        to = min(to, header.commit_offset)  # its unfinished messages may be in an earlier part
     if code in NOTHING and offset >= told.max_offset and answer.remark not in (OFFSET_RESET, OTHER_HISTORY):
         if len(parts) > 1:
             code, to = ResponseCode.PULL_RETRY_IMMEDIATELY, parts[1].logic_offset

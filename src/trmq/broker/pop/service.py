@@ -99,6 +99,7 @@ class Pops:
 
     def __attrs_post_init__(self) -> None:
         self.journal = Journal(self.store, self.topic, self.now_ms)
+        self.offsets.on_back = self._moved_back
 
     # --- for requests
 
@@ -188,6 +189,11 @@ class Pops:
             self.journal.visible.advance(max_offset)
         elif queue_id < APACHE_QUEUES_MAX:
             self.revive_arrival.notify_all()
+
+    def _moved_back(self, group: str, topic: str, queue_id: int, offset: int) -> None:
+        """The journal must say so at once. A start would take the lower offset for one that was saved before the last acks."""
+        if self._serving and (place := Place(group, topic, queue_id)) in self.table:
+            self.note([Span(place, offset, offset, anew=True)])
 
     def _add(self, progress: Progress) -> Progress:
         self.table[progress.place] = progress

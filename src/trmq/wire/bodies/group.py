@@ -68,6 +68,8 @@ class OffsetsAndResets(ConsumerOffsetWrapper):
 
     resets: dict[str, dict[int, int]] = field(default_factory=dict)
     began: dict[str, int] = field(default_factory=dict)
+    rewound: dict[str, int] = field(default_factory=dict)
+    """When (ms) each group was last reset or moved back in each topic."""
     log_end: int | None = None
     """Only in a slave's file: the end offset of its log when the file was written."""
     owed: dict[str, dict[int, int]] = field(default_factory=dict)
