@@ -1,12 +1,16 @@
-"""The background work of a master ends with its mandate."""
+"""The work of a master ends with its mandate."""
 
 from __future__ import annotations
+
+from contextlib import suppress
 
 import pytest
 import trio
 
 from broker.timed import later
-from failover.group import group
+from failover.group import MODES, OK, group
+from trmq.errors import TrmqError
+from trmq.wire.codes import RequestCode
 
 
 @pytest.mark.slow
@@ -24,3 +28,38 @@ async def test_messages_that_fall_due_in_a_transfer_leave_no_diverged_tail(autoj
         await made.settled()
         assert sorted(await made.read(new)) == [b"delayed", b"timer"]
         assert not [name for name in made[old].host.disk.names("trmq") if name.startswith("tail-")]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("copied", [0, 1])
+async def test_a_master_that_dies_in_a_deletion_agrees_with_its_group(autojump_clock, monkeypatch, mode, copied, seed):
+    """`copied`: how many records of the deletion reach the slaves."""
+    async with group(mode, seed=seed) as made:
+        old = await made.master()
+        assert await made.send(old, b"1", b"2") == [OK, OK]
+        await (client := await made.client(old)).heartbeat()
+        await client.commit("g", "T", 0, 1)
+        await trio.sleep(12)
+        assert made[old].offsets.query("g", "T", 0) == 1
+        append, records = made[old].changes._append, []
+
+        def cutting(texts):
+            records.extend(texts[:1])
+            if len(records) > copied:
+                made.cut(old)
+            return append(texts)
+
+        monkeypatch.setattr(made[old].changes, "_append", cutting)
+        with trio.move_on_after(0.5), suppress(TrmqError):
+            await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
+        made.crash(old, "power", kept="all")
+        new = await made.master(but=old)
+        made.world.net.heal()
+        await made.start(old)
+        await made.settled()
+        assert await made.send(new, b"3") == [OK]
+        await trio.sleep(10)
+        for name in made.names:
+            assert await made.read(name) == ([b"3"] if copied else [b"1", b"2", b"3"])
+            assert made[name].offsets.query("g", "T", 0) == (None if copied else 1)

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import trio
 
-from trmq.errors import DiskFull, RemoteProtocolError
+from trmq.errors import ConfigError, DiskFull, RemoteProtocolError
 from trmq.wire.codes import ResponseCode
 
 from . import offsets
 from .deletion import PATH
+from .failover.change_writer import ChangeWriter
 from .offset_keys import of_topic
 from .state import BrokerState
 from .turns import finished
@@ -25,11 +26,38 @@ async def delete_topics(broker: BrokerState, names: Iterable[str], *, unused: bo
     Raises `RemoteProtocolError`, and deletes nothing, if the offset file cannot be written."""
     if broker.changes is not None and not unused:
         await broker.changes.check()
-    async with broker.deleted.turn:
-        await _delete_all(broker, list(names), unused)
+        await _delete_committed(broker, broker.changes, list(names))
+    else:
+        async with broker.deleted.turn:
+            await _delete_all(broker, list(names), unused)
     with trio.CancelScope(shield=True):
         await broker.metadata.saved()
         await broker.replication.slaves_know()
+
+
+async def _delete_committed(broker: BrokerState, changes: ChangeWriter, names: list[str]) -> None:
+    """The offsets need not leave the disk first: after a crash, the record removes them again.
+
+    The task belongs to the round. So it outlives the client's connection, and holds up no change of the role."""
+    done, errors = trio.Event(), list[Exception]()
+
+    async def delete() -> None:
+        try:
+            async with broker.deleted.turn:
+                await broker.host.disk.ready()
+                broker.deleted.expire(broker.store.min_phy)
+                for name in names:
+                    async with changes.deleting(name) if "/" not in name else nullcontext():
+                        await _delete(broker, name, unused=False)
+                        broker.metadata.mark(offsets.PATH)
+        except (RemoteProtocolError, DiskFull, ConfigError, OSError) as error:
+            errors.append(error)
+        done.set()
+
+    broker.nursery.start_soon(delete)
+    await done.wait()
+    if errors:
+        raise errors[0]
 
 
 async def _delete_all(broker: BrokerState, names: list[str], unused: bool) -> None:

@@ -14,8 +14,8 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Collection, Iterable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Collection, Iterable
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -55,8 +55,15 @@ WHOLE = (None,)
 """The parts of an entry that has none."""
 
 
+def _undecided(topic: str) -> RemoteProtocolError:
+    return RemoteProtocolError(f"{topic} may still exist, because {DEPOSED}; repeat the request", ResponseCode.SYSTEM_ERROR)
+
+
 class ChangeWriter:
-    """One per round of an elected master. It watches the tables while `run` runs."""
+    """One per round of an elected master. It watches the tables while `run` runs.
+
+    This class is long because all records of changes must keep one order.
+    """
 
     def __init__(
         self,
@@ -83,6 +90,8 @@ class ChangeWriter:
         self._turn = trio.Lock()
         self._committed = Watermark()
         """A queue offset. The store dispatches a record when it is committed."""
+        self.unapplied_from: int | None = None
+        """The log offset of a deletion that this master has written, but not carried out."""
         self._restated = -1, -1
         """The part of the log in which all entries were written again."""
 
@@ -180,6 +189,39 @@ class ChangeWriter:
         """Raises `RemoteProtocolError` unless the group commits a record now. Call it before a change that cannot be undone."""
         if (problem := await self._commit_all(probe=True)) is not None:
             raise RemoteProtocolError(f"nothing was changed, because {problem}; repeat the request", ResponseCode.SYSTEM_ERROR)
+
+    @asynccontextmanager
+    async def deleting(self, topic: str) -> AsyncIterator[None]:
+        """Commit the deletion of a topic. The block must then carry it out, which no truncation could undo. The log pauses meanwhile, so
+        that all brokers delete the same messages. Raises `RemoteProtocolError`."""
+        store, resumed = self._store, trio.Event()
+        try:
+            try:
+                self.unapplied_from = await self._append_deletion(topic)
+                store.paused = resumed.wait
+                with trio.move_on_after(self._timeout_s):
+                    await self._commits.commit()
+            except UNWRITABLE as error:
+                self.unapplied_from = None
+                raise RemoteProtocolError(f"{topic} was not deleted: {error}; repeat the request", ResponseCode.SYSTEM_ERROR) from None
+            if not await self._is_committed(self._timeout_s) and self._rule.over:
+                raise _undecided(topic)
+            yield  # also after a timeout: this master goes on, and will commit the record
+            self.unapplied_from = None
+        finally:
+            if store.paused == resumed.wait:
+                store.paused = None
+            resumed.set()
+
+    async def _append_deletion(self, topic: str) -> int:
+        while not self._rule.over:
+            try:
+                self._append([msgspec.json.encode(Deletion(topic, end := self._store.log.next_phy))])
+            except Held as held:
+                await held.over()
+            else:
+                return end
+        raise _undecided(topic)
 
     async def _commit_all(self, *, probe: bool = False) -> str | None:
         """Returns why the changes are not committed, or None."""

@@ -77,7 +77,8 @@ class ElectedMaster(MasterRole):
             self._writer.locks.committed.advance(max_offset)
         else:
             self._writer.arrived(queue_id, max_offset)
-            self._reader.move_to(self._broker.store.confirm)
+            end, unapplied = self._broker.store.confirm, self._writer.unapplied_from
+            self._reader.move_to(end if unapplied is None else min(end, unapplied))
 
     async def _count_own_copy(self, *, task_status: trio.TaskStatus[None]) -> None:
         """The master's own copy may be the last one that a record needs."""
