@@ -173,3 +173,20 @@ async def test_a_position_that_found_no_room_skips_no_change_after_a_kill(autoju
         for name in made.names:
             made.crash(name)
         assert change_reader.ChangeReader(await made.start(slave)).position == end
+
+
+@pytest.mark.parametrize("share", [0.88, 1.0])
+async def test_a_master_that_has_deleted_with_its_group_does_not_delete_alone(autojump_clock, mode, share, seed):
+    async with group(mode, seed=seed, mapped_file_size_commit_log=SEGMENT) as made:
+        old, _ = await with_backlog(made, 60)
+        for name in made.names:
+            fill(made, name, 0.88)
+        await trio.sleep(25)
+        start = made[old].store.min_phy
+        assert start > 0
+        for name in made.others(old):
+            made[name].host.disk.capacity = None
+        fill(made, old, share)
+        await made.master(but=old, within=25)
+        await trio.sleep(30)
+        assert [made[name].store.min_phy <= start for name in made.names] == [True] * 3

@@ -3,7 +3,7 @@
 its disk                               the master
 hangs in a write or a flush            resigns
 refuses writes                         offers its role: the elector hands it to a broker with room, if there is one
-is so full that unexpired files go     offers its role before it deletes one, because its slaves would delete that file too
+is so full that unexpired files go     offers its role if a slave has more room, because all would delete these files
 """
 
 from __future__ import annotations
@@ -16,12 +16,16 @@ from math import inf
 
 import trio
 
+from trmq.broker.join_protocol import ASK_S
 from trmq.broker.log_start import ELECTION_BYTES
 from trmq.broker.state import BrokerState
 from trmq.durable_file import replace_file
-from trmq.errors import DiskFull
+from trmq.errors import DiskFull, TrmqError
 from trmq.log.retention import Pressure
 from trmq.replica.commit import CommitRule
+from trmq.wire.bodies import decode_body
+from trmq.wire.bodies.route import KVTable
+from trmq.wire.codes import RequestCode
 
 from .mandate import Failover
 
@@ -31,8 +35,12 @@ LOOK_S = 1.0
 """The time between an event and the look at its outcome. So no task wakes for each write."""
 STALLED_S = 5.0
 """A write or a flush that takes longer hangs."""
-OFFER_S = 10.0
-"""How long a master waits for a successor before it deletes unexpired files."""
+JOIN_S = 10.0
+"""A new master deletes no unexpired file for this time, because its slaves may not have joined yet."""
+OFFER_S = 60.0
+"""How long a master that refuses sends waits for an emptier slave to take over. While it takes sends, it waits without a limit."""
+EMPTIER = 0.02
+"""A slave must have this much more of its disk free. Equal disks pass the ratio with each new file, which must not move the role."""
 UNFIT_S = 30.0
 """How long a broker avoids the master's role after a write that hung or was refused."""
 RESERVE_PATH, RESERVE_BYTES = "trmq/reserve", 256 << 10
@@ -45,32 +53,50 @@ class DiskWatch:
         self._broker, self._failover = broker, failover
         self._service, self._store = broker.store_service, broker.store
         self._unfit_until = -inf
-        self._forced_at, self._forced_while_refusing = -inf, False
-        """When this broker last found no successor before a deletion."""
+        self._began: tuple[CommitRule | None, float] = None, 0.0
+        self._offered_at: float | None = None
+        """Since when a deletion waits for an emptier slave."""
         failover.unfit, self._service.cleaner.may_force = self._is_unfit, self._may_force
-        self._service.cleaner.before_round = self._keep_reserve
+        self._service.cleaner.before_round = self._before_round
 
     def _is_unfit(self) -> bool:
         if trio.current_time() < self._unfit_until:
             return True
-        return self._service.cleaner.level is Pressure.FORCE and (self._broker.is_slave or not self._all_are_full)
-
-    @property
-    def _all_are_full(self) -> bool:
-        """Equal disks pass the ratio with each new file. That must not move the role each time."""
-        is_worse = self._store.refuse_writes is not None and not self._forced_while_refusing
-        return trio.current_time() < self._forced_at + max(UNFIT_S, self._store.config.reserve_ms / 1000) and not is_worse
+        return self._service.cleaner.level is Pressure.FORCE and (self._broker.is_slave or self._offered_at is not None)
 
     async def _may_force(self) -> bool:
         if (rule := self._failover.serving.rule) is None:
             return True  # `LogStart` asks the master
-        if not self._all_are_full:
-            self._failover.wake.set()
-            await trio.sleep(OFFER_S)
-        if rule.over:
+        if self._began[0] is not rule or rule.over or self._broker.rounds.closes_store:
             return False
-        self._forced_at, self._forced_while_refusing = trio.current_time(), self._store.refuse_writes is not None
-        return True
+        if await self._has_emptier_slave():
+            self._offered_at = self._offered_at or trio.current_time()
+            self._failover.wake.set()
+            return not rule.over and not self._store.writable and trio.current_time() >= self._offered_at + OFFER_S
+        self._offered_at = None
+        return not rule.over and trio.current_time() >= self._began[1] + JOIN_S
+
+    async def _has_emptier_slave(self) -> bool:
+        """A connected slave that does not answer may be one."""
+        config, master = self._store.config, self._broker.replication.master
+        if master is None:
+            return False
+        limit = min(config.disk_force_ratio, config.disk_warn_ratio, self._store.disk.usage(config.commit_log_path) - EMPTIER)
+        for slave in sorted(master.sessions.admitted(), key=lambda slave: slave.broker_id):
+            if master.sessions.connected(slave.broker_id) != slave or slave.broker_id in master.sessions.learners():
+                continue
+            try:
+                answer = await self._broker.remoting.request(slave.address, RequestCode.GET_BROKER_RUNTIME_INFO, timeout=ASK_S)
+                if float(decode_body(answer.body, KVTable).table["commitLogDiskRatio"]) < limit:
+                    return True
+            except (TrmqError, OSError, KeyError, ValueError):
+                return True
+        return False
+
+    async def _before_round(self) -> None:
+        if self._service.cleaner.level is not Pressure.FORCE:
+            self._offered_at = None
+        await self._keep_reserve()
 
     async def _keep_reserve(self) -> None:
         """An election writes a few bytes. A broker with a compaction topic cannot delete a file for them, so it sets some room aside."""
@@ -85,6 +111,7 @@ class DiskWatch:
 
     def start(self, nursery: trio.Nursery, rule: CommitRule) -> None:
         """Watch one round as the master."""
+        self._began, self._offered_at = (rule, trio.current_time()), None
         nursery.start_soon(self._watch_refusals)
         nursery.start_soon(self._resign_after, self._until_a_write_hangs, "write", rule)
         nursery.start_soon(self._resign_after, self._until_a_flush_hangs, "flush", rule)
