@@ -120,6 +120,22 @@ async def test_a_wiped_broker_does_not_join_the_set_by_the_connection_of_its_for
         assert made[slave].is_slave
 
 
+@pytest.mark.parametrize("flush", ["SYNC_FLUSH", "ASYNC_FLUSH"])
+async def test_an_old_copy_does_not_take_the_id_of_a_member_that_the_controller_does_not_hear(autojump_clock, flush, seed):
+    async with group("controller", 2, seed, flush_disk_type=flush) as made:
+        master, slave = await whole(made)
+        made.world.host("broker-copy").disk = made[slave].host.disk.clone().crash("kill")
+        assert await made.send(master, b"1") == [OK]
+        await trio.sleep(2)
+        made.cut(slave, "n0")
+        await trio.sleep(3)
+        assert "a longer log" in (await made.start("copy")).failover.problem
+        made.crash("copy")
+        made.world.net.heal()
+        made.crash(master)
+        await until(lambda: masters(made) == [slave], 15)
+
+
 async def test_a_store_that_was_only_out_of_reach_does_not_inherit_the_place_of_its_successor(autojump_clock, seed):
     async with group("controller", 2, seed) as made:
         master, slave = await whole(made)

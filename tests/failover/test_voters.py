@@ -212,7 +212,7 @@ async def test_a_store_that_was_only_out_of_reach_returns_like_a_wiped_one(autoj
         assert await made.read(await made.master()) == [b"1"]
 
 
-async def test_edited_settings_do_not_let_two_lagging_voters_elect(autojump_clock, seed, caplog):
+async def test_edited_settings_do_not_let_two_lagging_voters_elect(autojump_clock, seed):
     async with group("vote", 5, seed) as made:
         master = await made.master()
         lagging = "".join(made.others(master)[:2])
@@ -226,7 +226,76 @@ async def test_edited_settings_do_not_let_two_lagging_voters_elect(autojump_cloc
             await made.start(name, dleger_peers=listed(made, lagging + master))
             await trio.sleep(3)
         assert await made.read(await made.master()) == [b"1"]
-        assert "only `trmq ha voters` changes the ids" in caplog.text
+        await until(lambda: made[master].failover.voters == listed(made, lagging + master), 5)
+
+
+async def restart_with(made: Group, names: str, **config: str) -> None:
+    for name in list(made.lab.brokers):
+        made.crash(name)
+    for name in names:
+        await made.start(name, dleger_peers=listed(made, names), **config)
+    await trio.sleep(6)
+
+
+async def test_an_edit_of_all_lists_changes_the_voters(autojump_clock, seed):
+    async with group("vote", 3, seed) as made:
+        assert await made.send(await made.master(), b"1") == [OK]
+        for names in "01234", "012", "013", "034":
+            await restart_with(made, names)
+            assert {made[name].failover.voters for name in names} == {listed(made, names)}
+        made.crash("0")
+        assert await made.read(await made.master()) == [b"1"]
+
+
+async def test_a_voter_refuses_the_next_list_until_the_last_one_counts(autojump_clock, seed):
+    async with group("vote", 3, seed) as made:
+        await made.settled()
+        await restart_with(made, "013", broker_ip2="10.9.9.9")  # no slave reaches a master
+        made.crash("0")
+        await refused(made, "0", listed(made, "034"))
+
+
+async def test_settings_that_have_followed_only_the_first_of_two_changes_do_not_undo_the_second(autojump_clock, seed):
+    async with group("vote", 3, seed) as made:
+        await add(made, "0123")
+        await add(made, "01234")
+        await trio.sleep(1)
+        await restart_with(made, "0123")
+        assert made[await made.master()].failover.voters == listed(made, "01234")
+
+
+async def test_no_epoch_is_used_again_after_voters_were_removed(autojump_clock, seed):
+    """Only the removed master has a record of its epoch, because no slave reaches it."""
+    async with group("vote", 3, seed, broker_ip2="10.9.9.9") as made:
+        await until(lambda: any(broker.store.max_phy for broker in made.lab.brokers.values()), 3)
+        old = next(name for name in made.names if made[name].store.max_phy)
+        epoch = made[old].failover.epochs.last_number
+        for name in made.names:
+            made.crash(name)
+        made.peers, made.config = ";".join(made.peers.split(";")[int(name)] for name in made.others(old)), {}
+        for name in made.others(old):
+            await made.start(name)
+        assert made[await made.master()].failover.epochs.last_number > epoch
+
+
+async def test_removed_voters_that_return_do_not_elect_with_a_lagging_one(autojump_clock):
+    async with group("vote", 5) as made:
+        await made.settled()
+        for name in made.names:
+            made.crash(name)
+        long, made.peers = made.peers, ";".join(made.peers.split(";")[:3])
+        for name in "012":
+            await made.start(name)
+        await made.settled()
+        made.crash("2")
+        assert await made.send(await made.master(), b"1") == [OK]
+        for name in "01":
+            made.crash(name)
+        made.peers = long
+        for name in "23401":
+            await made.start(name)
+            await trio.sleep(1.5)
+        assert await made.read(await made.master()) == [b"1"]
 
 
 async def test_a_store_that_was_forced_to_serve_alone_returns_only_empty(autojump_clock, seed):

@@ -104,6 +104,9 @@ class Rules:
                 return _still_runs(old.address)
             remedy = "if this store is a copy, remove its file brokerIdentity; if the broker has moved, stop the old one"
             return refusal(Code.CONTROLLER_BROKER_ID_INVALID, f"the broker at {old.address} has the id {id} of {name}: {remedy}")
+        if old.address != address and elector.is_old_copy(id, request.trmq_max_offset, bool(request.trmq_rebooted)):
+            remedy = "if this store is a copy, remove its file brokerIdentity; else it joins when a master has dropped that id from its set"
+            return refusal(Code.SYSTEM_BUSY, f"the broker at {old.address} had the id {id} of {name}, and a longer log: {remedy}")
         has_master, new = elector.has_master, replace(old, address=address, store=request.trmq_store or old.store)
         is_other_store = old.store not in ("", new.store)
         if group.master == id:

@@ -88,6 +88,13 @@ class Elector:
         slave, master = self._heard([id]).get(id), self.liveness.last(self.group, self.group.master or 0)
         return slave is not None and (slave.max_offset > 0 or (master is not None and not master.max_offset))
 
+    def is_old_copy(self, id: int, end: int | None, rebooted: bool) -> bool:
+        """Whether a log at a new address lacks records that this member of the set has shown. A power cut explains that, unless a live
+        master still counts on the member."""
+        last = self.liveness.last(self.group, id)
+        lacks = id in self.group.in_sync and last is not None and end is not None and end < last.confirm_offset
+        return lacks and (not rebooted or self.has_master)
+
     def _is_complete(self, id: int, heard: Heard) -> bool:
         """Whether it has every committed record, whatever its last heartbeat says."""
         return id in self.group.in_sync and heard.all_ack and not heard.rebooted

@@ -34,6 +34,7 @@ class Heard:
     has_room: bool | None = None
     min_offset: int | None = None
     rebooted: bool = False
+    confirm_offset: int = 0
     known_epoch: int = 0
     all_ack: bool = False
     linked_at: float = NEVER
@@ -66,7 +67,7 @@ class Liveness:
         heard = Heard(member, link, timeout, now + timeout, beat.epoch or 0, beat.max_offset or 0, priority)
         heard.keeps_set, heard.has_room, heard.min_offset = bool(beat.trmq_keeps_set), beat.trmq_has_room, beat.trmq_min_offset
         heard.rebooted, heard.all_ack = bool(beat.trmq_rebooted), bool(beat.trmq_all_ack)
-        heard.known_epoch = beat.trmq_known_epoch or 0
+        heard.known_epoch, heard.confirm_offset = beat.trmq_known_epoch or 0, beat.confirm_offset or 0
         before = self.last(group, beat.broker_id or 0)
         heard.linked_at = before.linked_at if before is not None and before.link is link else now
         self._heard.setdefault(group.name, {})[beat.broker_id or 0] = heard

@@ -48,11 +48,13 @@ class Reconfiguration:
         """Another store has this voter's id at another address. This one must stop."""
         self._saved_by: dict[str, tuple[int, int]] = {}  # follower -> the stamp of its roster
         self._called: dict[str, float] = {}
+        self._listed, self._edited = view.listed, view.edited
+        self._views: dict[str, View] = {}
         self._next_call = -math.inf
 
     @property
     def view(self) -> View:
-        return View(self.roster, dict(self._seats), self._founded or not self._election.blank)
+        return View(self.roster, dict(self._seats), self._founded or not self._election.blank, self._listed, self._edited)
 
     # --- the others' views
 
@@ -73,7 +75,7 @@ class Reconfiguration:
         if self.displaced_by or (isinstance(message, VoteRequest) and theirs.roster.stamp < self.roster.stamp):
             return Verdict.OUTDATED
         if sender in self._seats:
-            self._called[sender] = now
+            self._called[sender], self._views[sender] = now, theirs
             if isinstance(message, HeartbeatAnswer) and message.term == election.term:
                 self._saved_by[sender] = theirs.roster.stamp
         return Verdict.HEARD
@@ -106,7 +108,7 @@ class Reconfiguration:
             self._seats[election.me] = Seat(max(told.life + 1, self._wall_ms()), 0, own.address)
 
     def _use(self, roster: Roster, now: float) -> None:
-        self.roster = roster
+        self.roster, self._edited = roster, self._edited and roster.members != self._listed
         self._election.end_campaign()  # its votes were for the former roster
         self._election.set_members(roster.members, now)
 
@@ -138,6 +140,16 @@ class Reconfiguration:
         return []
 
     # --- the leader
+
+    def asked_for(self, now: float) -> tuple[str, ...] | None:
+        """The next roster on the way to an edited list, if all its voters run with it. Removals come first: those voters are stopped."""
+        members, listed = set(self.roster.members), set(self._listed)
+        if members == listed or not (others := listed - {self._election.me}) <= self.callers(now):
+            return None
+        views = [self.view, *(self._views[member] for member in others)]
+        if any(view.listed != self._listed for view in views) or not any(view.edited for view in views):
+            return None
+        return tuple(sorted(members ^ {min(members - listed or listed - members)}))
 
     def advance(self, members: tuple[str, ...], now: float, *, holds_committed: bool) -> bool:
         """Take the next step towards these members, if it is safe. Returns whether they are the voters for good.

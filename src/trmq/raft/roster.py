@@ -48,22 +48,32 @@ class View(msgspec.Struct, frozen=True):
     roster: Roster
     seats: dict[str, Seat]
     founded: bool = False
+    listed: tuple[str, ...] = ()
+    """The ids in this voter's settings."""
+    edited: bool = False
+    """An operator has written them there to change the voters, and the roster has not reached them yet."""
 
     @classmethod
     def of(cls, group: Group) -> View:
         members = tuple(sorted(group.addresses))
-        return cls(Roster(members, members), {member: Seat(0, 0, address) for member, address in group.addresses.items()})
+        return cls(Roster(members, members), {member: Seat(0, 0, address) for member, address in group.addresses.items()}, listed=members)
 
     def group(self, configured: Group) -> Group:
         return Group(
             configured.name, configured.me, {member: self.seats[member].address for member in self.roster.members}, configured.keys
         )
 
-    def at_start(self, group: Group, before: dict[str, Address]) -> View:
-        """With this voter's own address from the settings, and each address there that was edited since they were `before`."""
+    def at_start(self, group: Group, before: dict[str, Address], passed: list[list[str]]) -> View:
+        """With this voter's own address from the settings, and each address there that was edited since they were `before`.
+
+        Settings that only follow one of the rosters that have `passed` since then ask for no change.
+        """
+        listed = sorted(group.addresses)
+        edited = self.edited if listed == sorted(before) else listed not in (*passed, list(self.roster.members))
         seats, own = dict(self.seats), self.seats[group.me]
         for member, address in group.addresses.items():
             if address != before.get(member):
                 seats[member] = seats.get(member, Seat(0, 0, address))._replace(address=address)
         address = group.addresses[group.me]
-        return View(self.roster, seats | {group.me: Seat(own.life, own.moves + (address != own.address), address)}, True)
+        seats[group.me] = Seat(own.life, own.moves + (address != own.address), address)
+        return View(self.roster, seats, True, tuple(listed), edited)

@@ -12,6 +12,8 @@ from .group import Group, Owned
 from .messages import Vote
 from .roster import View
 
+PASSED_MAX = 16
+
 
 class _Content(Owned):
     vote: Vote
@@ -19,6 +21,8 @@ class _Content(Owned):
     """For older versions, which have no `view`. An empty list marks a vote that does not count."""
     view: View | None = None
     configured: dict[str, Address] = msgspec.field(default_factory=dict)
+    passed: list[list[str]] = msgspec.field(default_factory=list)
+    """The last rosters since the roster and the settings had the same ids."""
 
 
 class VoteFile:
@@ -31,6 +35,7 @@ class VoteFile:
         self.view = View.of(group)
         """The view to start with. Its voters count, whatever ids the settings have."""
         self.saved_view: View | None = None
+        self._passed: list[list[str]] = []
         self._has_floor = True  # a missing vote protects like a floor
 
     def load(self) -> Vote | None:
@@ -40,7 +45,8 @@ class VoteFile:
         if found is None or found.members == []:
             return None
         self._check_members(found)
-        self.view = (found.view or self.view).at_start(self._group, found.configured)
+        self.view = (found.view or self.view).at_start(self._group, found.configured, found.passed)
+        self._passed = found.passed
         self.saved_view = found.view if found.configured == self._group.addresses else None
         self._has_floor = found.vote.floor is not None
         return found.vote
@@ -68,7 +74,8 @@ class VoteFile:
     async def save(self, vote: Vote, view: View | None = None) -> None:
         """Raises `DiskFull` or `DiskFailed`. The member must then send nothing more."""
         group, members = self._group, list((view or self.view).roster.members)
-        await replace_file(
-            self._disk, self._path, msgspec.json.encode(_Content(group.name, group.me, vote, members, view, group.addresses))
-        )
+        earlier = [ids for ids in self._passed if ids != members]
+        self._passed = [] if members == sorted(group.addresses) else [*earlier, members][-PASSED_MAX:]
+        content = _Content(group.name, group.me, vote, members, view, group.addresses, self._passed)
+        await replace_file(self._disk, self._path, msgspec.json.encode(content))
         self._has_floor, self.saved_view = vote.floor is not None, view

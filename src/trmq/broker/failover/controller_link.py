@@ -198,9 +198,9 @@ class ControllerTalk(ABC):
 
     async def _register(self) -> None:
         if not self._registered:
-            fields = RegisterToController(
-                *self._group, self._failover.own_id, self._broker.public_address, self._broker.now_ms(), self._store_id()
-            )
+            broker, failover = self._broker, self._failover
+            store, end, rebooted = self._store_id(), None if failover.lost_tail.former else failover.position()[1], failover.rebooted
+            fields = RegisterToController(*self._group, failover.own_id, broker.public_address, broker.now_ms(), store, end, rebooted)
             taken, lost = ResponseCode.CONTROLLER_BROKER_ID_INVALID, ResponseCode.CONTROLLER_BROKER_NEED_TO_BE_REGISTERED
             answer = await self._controller.ask(RequestCode.CONTROLLER_REGISTER_BROKER, fields, also=(taken, lost))
             if answer.code == taken:

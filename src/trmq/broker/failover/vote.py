@@ -106,6 +106,7 @@ class GroupVote:
                     await self._failover.wake.wait()
                 self._stop_if_displaced()
                 self._voter.tick(trio.current_time())
+                self._follow_settings()
                 term, view, (vote, messages) = election.term, voters.view, election.ready()
                 messages += voters.calls(trio.current_time())
                 if not election.blank and (unsaved := vote or (self._vote if view != self._file.saved_view else None)):
@@ -125,7 +126,7 @@ class GroupVote:
         if me not in view.roster.members:
             logger.warning("the voters are %s, so %s only copies the log: add it with `trmq ha voters`, or stop it", listed, me)
         elif peers.group != self._group:
-            logger.warning("the voters are %s: write that into dLegerPeers; only `trmq ha voters` changes the ids", listed)
+            logger.warning("the voters are %s: write that into dLegerPeers, or change them with `trmq ha voters`", listed)
 
     def _stop_if_displaced(self) -> None:
         if (seat := self._voters.displaced_by) is not None:
@@ -207,6 +208,16 @@ class GroupVote:
                         return
                     await self._sent.wait()
         raise ConfigError(late)
+
+    def _follow_settings(self) -> None:
+        rule, voters = self._failover.mandate.rule, self._voters
+        if rule is None or self._changing.locked() or (members := voters.asked_for(trio.current_time())) is None:
+            return
+        view = voters.view
+        wanted = Group(self._group.name, self._group.me, {member: view.seats[member].address for member in members})
+        acks, new = rule.replicas.identified, set(members) - set(view.roster.members)
+        if all(acks.get(broker_id_of(member), -1) >= rule.start for member in new) and not self._objection(wanted):
+            self._advance(members, rule)
 
     def _advance(self, members: tuple[str, ...], rule: CommitRule) -> bool:
         if self._voters.view != self._file.saved_view or self._election.leader != self._group.me:

@@ -50,7 +50,8 @@ class ElectMasterResponse(Header):
 
 class RegisterToController(Header):
     """1003: a broker that has an id gives its address. Send it only at the broker's start, and repeat it only until it succeeds: to trmq's
-    controller, a master that registers has restarted, and its epoch ends. `trmqStore` is the random id of its store."""
+    controller, a master that registers has restarted, and its epoch ends. `trmqStore` is the random id of its store.
+    `trmqMaxOffset` is the end of its log, and `trmqRebooted` says that a power cut may have shortened it."""
 
     cluster_name: str
     broker_name: str
@@ -58,6 +59,8 @@ class RegisterToController(Header):
     broker_address: str
     invoke_time: Int64 | None = None
     trmq_store: str | None = None
+    trmq_max_offset: Int64 | None = None
+    trmq_rebooted: bool | None = None
 
 
 class RegisterToControllerResponse(Header):
