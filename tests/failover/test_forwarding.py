@@ -8,6 +8,7 @@ import trio
 from failover.group import MODES, OK, group, until
 from trmq.broker.cluster_lookup import registered_master
 from trmq.broker.failover.hand_over import drain
+from trmq.broker.failover.slave import ElectedJoining
 from trmq.errors import ConnectionLost
 from trmq.remoting import connection
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -80,12 +81,38 @@ async def test_forwarding_follows_a_second_hand_over_and_ends_after_its_time(aut
         assert (await client.send("T", b"late")).code == (OK if back else ResponseCode.SERVICE_NOT_AVAILABLE)
 
 
-async def test_the_sends_that_waited_for_a_failing_transfer_are_stored(autojump_clock):
+@pytest.mark.parametrize("succeeds", [False, True])
+async def test_sends_that_wait_for_no_answer_keep_their_order(autojump_clock, succeeds, seed):
+    async with group("vote", seed=seed) as made, trio.open_nursery() as nursery:
+        client, offsets = await producer_at(made, old := await made.master()), []
+
+        async def send():
+            offsets.append(mine := [])
+            mine.append((await client.send("T", b"x")).ext.get("queueOffset"))
+
+        nursery.start_soon(*((transfer, made, old) if succeeds else (made.begin_a_failing_transfer, old)))
+        for _ in range(150):
+            for _ in range(3):
+                nursery.start_soon(send)
+            await trio.sleep(0.01)
+        await until(lambda: all(offsets), 5)
+        assert offsets == [[str(offset)] for offset in range(1, 451)]
+
+
+async def test_a_former_master_forwards_although_it_cannot_follow(autojump_clock, monkeypatch):
     async with group("vote") as made:
-        client = await producer_at(made, master := await made.master())
-        await made.begin_a_failing_transfer(master)
+        client, find = await producer_at(made, old := await made.master()), ElectedJoining.find
+        monkeypatch.setattr(ElectedJoining, "find", lambda self: trio.sleep_forever() if self._broker is made[old] else find(self))
+        await transfer(made, old)
         assert (await client.send("T", b"x")).code == OK
-        assert await made.read(master) == [b"first", b"x"]
+
+
+async def test_a_producer_that_has_only_announced_itself_keeps_its_connection(autojump_clock):
+    async with group("vote") as made:
+        client = await made.client(old := await made.master())
+        assert (await client.ask(RequestCode.HEART_BEAT, None, b'{"clientID":"c","producerDataSet":[{"groupName":"p"}]}')).code == OK
+        await transfer(made, old)
+        assert (await client.send("T", b"x")).code == OK
 
 
 @pytest.mark.parametrize("mode", MODES)

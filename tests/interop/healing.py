@@ -4,13 +4,14 @@
 
 kill, pause   SIGKILL or SIGSTOP for one broker, mostly the master
 kill-all      SIGKILL for two or all brokers
+servers       SIGKILL for the name server, the controller and one broker
 cut           a broker loses everybody, or only the other brokers and the controller
 rolling       each broker gets SIGTERM and starts again; every send must get SEND_OK
 wipe          a broker is killed, and starts with an empty disk
 full          another program fills one disk, to 88 or 100 %
 retention     all disks fill while a slave is down, so the others delete what it needs next, and the files of pending timers
 
-Retention may delete unread messages, so the producers pause before it until the consumers have caught up. Each third round replaces a
+Retention may delete unread messages, so the producers pause before it until the consumers have caught up. Each tenth round replaces a
 consumer. Brokers have the settings of `SETTINGS` and `cluster.SMALL`, and a tmpfs each. A failed run keeps its stores and logs.
 """
 
@@ -41,7 +42,7 @@ from .healing_judge import GROUPS, Judge
 from .healing_load import Load
 from .pair import now_ms, wait_for
 
-FAULTS = ("kill", "pause", "cut", "rolling", "wipe", "full", "kill-all", "retention", "kill", "cut")
+FAULTS = ("kill", "pause", "cut", "rolling", "wipe", "full", "kill-all", "retention", "kill", "servers")
 FILE_BYTES, DISK_BYTES, CLEAN_S = 1 << 20, 1 << 30, 1
 SETTINGS = {
     "mappedFileSizeCommitLog": FILE_BYTES,
@@ -103,9 +104,10 @@ class Rounds:
         victim = self.dice.choice(slaves if fault == "retention" else [master] * 4 + slaves)
         print(f"{began} round {number}: {fault}, {'master' if victim is master else 'slave'} {victim.folder.name}", flush=True)
         getattr(self, fault.replace("-", "_"))(victim)
-        if not number % 3:
-            self.load.tell("restart")
         self.until_healed()
+        if not number % 10:
+            self.until_consumed(0)  # first, because the restart could free a queue that is stuck
+            self.load.tell("restart")
         assert self.judge.violations == [], self.judge.violations
 
     def until_healed(self) -> None:
@@ -120,10 +122,11 @@ class Rounds:
             wait_for(lambda name=name, before=before: counts[name] > before + 5, f"more are {name}", HEAL_S)  # type: ignore[misc]
 
     def until_consumed(self, timers_within_ms: float) -> None:
-        due_by = now_ms() + timers_within_ms
+        """The consumers have all that is acknowledged now."""
+        owed = set(self.judge.missing(now_ms() + timers_within_ms))
         with suppress(AssertionError):
-            wait_for(lambda: not self.judge.missing(due_by), "the consumers have everything", HEAL_S)
-        assert not (missing := self.judge.missing(due_by)), f"{len(missing)} were missed: {missing[:20]}"
+            wait_for(lambda: not owed & self.judge.owed, "the consumers have everything", HEAL_S)
+        assert not (missing := sorted(owed & self.judge.owed)), f"{len(missing)} were missed: {missing[:20]}"
 
     def _last(self) -> None:
         """A long fault lasts until the rest of the group takes sends. A short one ends during the election."""
@@ -144,6 +147,12 @@ class Rounds:
         for broker in victims:
             broker.wait_until(broker.answers, "the broker", HEAL_S, pause=0.1)
 
+    def servers(self, victim: Broker) -> None:
+        for server in (*self.group.name_servers, *getattr(self.group, "controllers", ()), victim):
+            server.kill()
+        self.group.start_name_servers()
+        victim.start_and_wait()
+
     def pause(self, victim: Broker) -> None:
         victim.pause()
         self._last()
@@ -159,6 +168,7 @@ class Rounds:
         self.net.heal()
 
     def rolling(self, victim: Broker) -> None:
+        self._until_more("sent async", "sent timer", "sent delayed")  # no send from the last fault is under way
         before = len(self.judge.failures)
         for broker in self.dice.sample(self.group.brokers, 3):
             assert broker.stop(HEAL_S) == 0

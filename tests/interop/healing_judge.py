@@ -39,7 +39,7 @@ class Judge:
         elif event == "shared":
             self.violations.append(f"two members worked on the queue of {key} at once")
         else:
-            self.counts[f"{event} {kind}"] += 1
+            self.counts[f"{detail if event == 'sent' and detail != 'SEND_OK' else event} {kind}"] += 1
 
     def _on_handled(self, ms: int, key: str, group: str) -> None:
         kind, _, number = key.partition("-")

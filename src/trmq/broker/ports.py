@@ -21,9 +21,9 @@ from trmq.wire.command import Command, encode_response
 
 from .access.gate import Gate, admin_codes
 from .declined import not_supported
-from .failover.forwarding import FORWARDED, Forwarder
+from .failover.forwarding import FORWARDED, Forwarder, producers
 from .offset_guard import ConnectionHistory
-from .pending_acks import Stored
+from .pending_acks import RunAnswer, SendAnswer, Stored
 from .refusals import refuse_leaving
 from .requests import REQUESTS
 from .send_runs import SendRuns
@@ -44,7 +44,7 @@ class MainPort:
     def handle(self, conn: Connection, command: Command) -> Answer:
         broker = self.broker
         if self._forwarder is not None:
-            if command.code in FORWARDED and self._forwarder.takes(command):
+            if command.code in FORWARDED and self._forwarder.takes(conn, command):
                 broker.rounds.senders[conn] = None
                 self._forwarder.forward(conn, command)
                 return None
@@ -66,7 +66,8 @@ class MainPort:
     def finish(self, conn: Connection, deferred: list[Deferred]) -> Iterable[bytes]:
         """Commit the records of a read batch. Returns the answers that are ready now."""
         batch: list[Stored] = deferred  # type: ignore[assignment]  # every Deferred of a broker is a Stored
-        self.broker.rounds.senders[conn] = None
+        if isinstance(batch[0], (RunAnswer, SendAnswer)):
+            self.broker.rounds.senders[conn] = None
         return self.broker.commits.add(conn, batch, self.broker.replication.policy.quorum())
 
     def opened(self, conn: Connection) -> None:
@@ -78,6 +79,7 @@ class MainPort:
     def closed(self, conn: Connection) -> None:
         self.broker.replication.joined.pop(conn, None)
         self.broker.rounds.senders.pop(conn, None)
+        self.broker.rounds.forwarded.pop(conn, None)
         self.broker.departures.ended(conn)
 
 
@@ -131,7 +133,7 @@ class Ports:
         connection, and that must end before the log is truncated or gets a new history."""
         broker, connections = self._broker, dict(self._broker.departures.histories)
         broker.rounds.between = True
-        kept = {conn for conn in broker.rounds.senders if also_consuming or not connections[conn].size}
+        kept = {conn for conn in producers(broker) & connections.keys() if also_consuming or not connections[conn].size}
         others = [conn for conn in connections if conn.language and conn not in kept]
         await close_by_turns(others, "this broker has handed over", logging.DEBUG)
         for conn in connections:

@@ -50,7 +50,7 @@ class SendRuns:
         store, policy = broker.store, broker.replication.policy
         if broker.handlers[send.SEND_BATCH_MESSAGE] is not send.send_message_v2 or not broker.writable or store.keys_behind:
             return None
-        if broker.rounds.between or (policy.gated and sends.waits and policy.refusal()):
+        if broker.rounds.between or conn in broker.rounds.forwarded or (policy.gated and sends.waits and policy.refusal()):
             return None
         try:
             store_ms = store.group_ms()

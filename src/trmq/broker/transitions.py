@@ -43,7 +43,9 @@ class Transitions:
         self.drops_log = False
         """The store is opened again without its log."""
         self.senders: dict[Connection, None] = {}
-        """The open connections that have brought a record. They outlive a hand-over."""
+        """The open connections that have sent a message. They outlive a hand-over."""
+        self.forwarded: dict[Connection, int] = {}
+        """How many sends of each wait for another master's answer."""
         self.between = False
         """The ports are open for them, but no role serves."""
         self.handed_over_at = -inf

@@ -66,6 +66,14 @@ public class Healing {
         });
         producer.start();
         sender("plain", 40, (message, number) -> producer.send(message));
+        sender("async", 200, (message, number) -> {
+            CompletableFuture<SendResult> result = new CompletableFuture<>();
+            producer.send(message, new SendCallback() {
+                public void onSuccess(SendResult sent) { result.complete(sent); }
+                public void onException(Throwable error) { result.completeExceptionally(error); }
+            });
+            return result.get(60, TimeUnit.SECONDS);
+        });
         sender("ordered", 40, (message, number) -> producer.send(message, (queues, m, x) -> queues.get(number % KEYS % queues.size()), null));
         sender("timer", 200, (message, number) -> {
             message.setDeliverTimeMs(System.currentTimeMillis() + 1000L * (2 + number % 40));
@@ -117,7 +125,7 @@ public class Healing {
         if (group.equals("orderly")) consumer.registerMessageListener((MessageListenerOrderly) (messages, context) -> {
             MessageExt message = messages.get(0);
             if (!busyQueues.add(message.getQueueId())) say("shared", message.getKeys());
-            sleep(20);
+            sleep(message.getQueueOffset() % 41 == 40 ? 2000 : 20);
             say("handled", message.getKeys(), group);
             busyQueues.remove(message.getQueueId());
             return ConsumeOrderlyStatus.SUCCESS;

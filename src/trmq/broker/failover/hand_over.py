@@ -14,24 +14,23 @@ from contextlib import suppress
 import trio
 
 from trmq.broker import delay, offsets
-from trmq.broker.cluster_lookup import registered_master
+from trmq.broker.cluster_lookup import is_master, registered_master
 from trmq.broker.replication import TELL_S
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, TrmqError
+from trmq.remoting import RemotingClient
 from trmq.replica.commit import CommitRule
 from trmq.wire.hand_over import OWN_LANGUAGE
 
-from .forwarding import AGAIN_S, WAIT_S, working_master
+from .forwarding import AGAIN_S, WAIT_S, producers
 
 logger = logging.getLogger("trmq.replica")
 
 COPY_S, ELECTION_S = 0.5, 1.0
-"""How long the log pauses for a slow slave, and for the election. Together they leave a waiting send half of its time."""
+"""How long the log pauses for a slow slave, and for the election. Together they are less than the time of a waiting send."""
 OWN_CLIENTS_S = 1.0
 """trmq's clients have the new route after this time."""
-LOOK_S = 0.1
-INNER_PRODUCER = "CLIENT_INNER_PRODUCER"
-"""Each Java client announces this group, also a consumer or a tool."""
+LOOK_S = 0.25
 
 
 async def transfer(broker: BrokerState, broker_id: int) -> None:
@@ -50,12 +49,14 @@ async def transfer(broker: BrokerState, broker_id: int) -> None:
         with trio.move_on_after(COPY_S):
             await master.log_copied()
         await broker.acks.answered(broker.store.log.next_phy)
-        with trio.move_on_after(WAIT_S, shield=True):  # its success may end the round before the controller's answer is read
+        with trio.move_on_after(WAIT_S, shield=True) as asking:  # its success may end the round before the controller's answer is read
             await failover.transfer(broker_id)
     except BaseException:
         rule.set_draining(rule.over)
         raise
-    if not rule.over:
+    failover.wake.set()
+    replaced = broker.config.enable_controller_mode and not asking.cancelled_caught
+    if not rule.over and not replaced:
         broker.nursery.start_soon(_resume, rule)
 
 
@@ -88,10 +89,18 @@ async def drain(broker: BrokerState) -> None:
             return
     if (left_s := broker.rounds.handed_over_at + drain_s - trio.current_time()) > OWN_CLIENTS_S:
         logger.info("producers may have an old route, so this broker forwards their sends for up to %.0f s (handOverDrainMs)", left_s)
+    async with trio.open_nursery() as nursery:  # a repair of the store would end the broker's own client
+        await _linger(broker, RemotingClient(broker.host, nursery, credentials=broker.config.inner_credentials), drain_s)
+        nursery.cancel_scope.cancel()
+
+
+async def _linger(broker: BrokerState, client: RemotingClient, drain_s: float) -> None:
+    assert broker.failover is not None
     useful_at = trio.current_time()
     while trio.current_time() < min(broker.rounds.handed_over_at + drain_s, useful_at + WAIT_S):
         await trio.sleep(LOOK_S)
-        if working_master(broker) not in (None, broker.public_address) and _drain_s(broker) >= drain_s:
+        master = broker.failover.mandate.master if broker.is_slave else ""
+        if master and _drain_s(broker) >= drain_s and await is_master(client, broker.config, master):
             useful_at = trio.current_time()
 
 
@@ -104,7 +113,7 @@ async def _try_each_slave(broker: BrokerState, rule: CommitRule, tried: trio.Eve
                     with suppress(TrmqError):
                         await transfer(broker, slave.broker_id)
                         await trio.sleep(ELECTION_S + LOOK_S)
-            if rule.over:
+            if rule.over or rule.draining:
                 await trio.sleep_forever()
     finally:
         tried.set()
@@ -112,9 +121,6 @@ async def _try_each_slave(broker: BrokerState, rule: CommitRule, tried: trio.Eve
 
 def _drain_s(broker: BrokerState) -> float:
     """The time that the connected producers need to find a new master."""
-    languages = {conn.language for conn in broker.rounds.senders}
-    languages |= {
-        next(iter(members)).language for group, members in broker.clients.producers.items() if members and group != INNER_PRODUCER
-    }
+    languages = {conn.language for conn in producers(broker)}
     limit_s = broker.config.hand_over_drain_ms / 1000
     return limit_s if languages - {OWN_LANGUAGE} else min(limit_s, OWN_CLIENTS_S if languages else 0)
