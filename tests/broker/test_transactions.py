@@ -420,5 +420,32 @@ async def test_a_check_that_no_producer_gets_does_not_count(autojump_clock: Mock
             await trio.sleep(31)
             assert (await end(client, client.told[0])).code == 0
             assert half.AWAY_MS not in stored(lab)[0].properties
-        await trio.sleep(300)
+        await trio.sleep(1900)  # a restart forgets at most half of the wait
         assert bodies(lab, CHECK_MAX_TOPIC) == ([] if returns else [b"K"])
+
+
+@pytest.mark.slow
+async def test_a_transaction_without_producers_does_not_fill_the_disk(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        await begin(await lab.client())
+        await trio.sleep(2000)
+        assert len(stored(lab, HALF_TOPIC)) < 12
+        client = await producer(lab)
+        await trio.sleep(31)
+        assert (await end(client, client.told[0])).code == 0
+        assert bodies(lab) == [b"K"]
+
+
+@pytest.mark.slow
+async def test_a_transaction_without_producers_keeps_ahead_of_a_forced_deletion(autojump_clock: MockClock) -> None:
+    async with running(mapped_file_size_commit_log=1 << 16) as lab:
+        sent = await begin(await lab.client())
+        await trio.sleep(700)
+        client = await lab.client()
+        for _ in range(3):
+            await client.send("Other", bytes(40_000))
+        await trio.sleep(31)
+        assert (sent.code, await lab.broker.store_service.clean_expired(lab.broker.now_ms(), at_once=True)) == (0, 2)
+        client = await producer(lab)
+        await trio.sleep(31)
+        assert (await end(client, client.told[0])).code == 0

@@ -60,6 +60,8 @@ logger = logging.getLogger("trmq.broker")
 
 OPEN_MAX = 200_000
 """Open transactions. At the limit, new half messages are refused."""
+LATER_MAX = 10_000
+"""About this many ended transactions may follow one that waits for its producers."""
 SAVE_S, RETRY_S = 1.0, 1.0
 HOLD_S = 2.0
 """How long requests wait for the recovery, or for the replicas of their half message. Later ones are refused, and a check repeats them."""
@@ -355,8 +357,7 @@ class Transactions:
         config, now, checks = self._config(), trio.current_time(), half.checks_of(message)
         interval_s, own_s = config.transaction_check_interval / 1000, half.own_wait_s(message)
         first_s = config.transaction_time_out / 1000 if own_s is None else min(own_s, config.file_reserved_time * 3600)
-        away_ms, interval_ms = half.away_ms(message), config.transaction_check_interval
-        due = since + (interval_s if checks or away_ms else first_s)
+        due = since + (interval_s if checks or half.away_ms(message) else first_s)
         if now < (next_look := min(due, since + interval_s)):
             ledger.look_again(next_look, message.queue_offset, since)
         elif now < due:
@@ -364,16 +365,27 @@ class Transactions:
         elif checks >= config.transaction_check_max:
             self._discard(ledger, message, checks)
         elif not (producers := self._producers(message)):
-            if away_ms >= max(config.file_reserved_time * 3_600_000, config.transaction_check_max * interval_ms):
-                self._discard(ledger, message, checks)
-            else:
-                self._move(ledger, message, checks, {CHECK_TIMES: str(checks), half.AWAY_MS: str(away_ms + interval_ms)})
+            self._wait_for_producers(ledger, message, since)
         elif free := [conn for conn in producers if conn.counted <= UNSENT_BYTES_MAX]:
             self._move(ledger, message, checks + 1, {CHECK_TIMES: str(checks + 1)})
             return free[(message.born_ms + checks) % len(free)]  # in turn, because one may never answer
         else:
             ledger.look_again(now + RETRY_S, message.queue_offset, since)
         return None
+
+    def _wait_for_producers(self, ledger: Ledger, message: StoredMessage, since: float) -> None:
+        """This may take days, and a copy at each look would fill the disk. So a message is copied only when its wait has doubled, when
+        retention comes near, or when the next master would have to read many later transactions."""
+        config, now, store, checks = self._config(), trio.current_time(), self._store, half.checks_of(message)
+        noted_ms, interval_ms = half.away_ms(message), config.transaction_check_interval
+        away_ms = noted_ms + round((now - since) * 1000) - interval_ms if noted_ms else 0
+        is_old = 2 * message.phy_offset < store.min_phy + store.max_phy
+        if away_ms >= max(config.file_reserved_time * 3_600_000, config.transaction_check_max * interval_ms):
+            self._discard(ledger, message, checks)
+        elif away_ms >= 2 * noted_ms or is_old or ledger.end - message.queue_offset > LATER_MAX + 4 * len(ledger):
+            self._move(ledger, message, checks, {CHECK_TIMES: str(checks), half.AWAY_MS: str(away_ms + interval_ms)})
+        else:
+            ledger.look_again(now + interval_ms / 1000, message.queue_offset, since)
 
     def _producers(self, message: StoredMessage) -> list[Connection]:
         """Those who may be asked. Any user can join the group, and a check shows the message."""
