@@ -205,3 +205,20 @@ async def test_a_file_stays_until_its_queue_units_are_on_the_disk(autojump_clock
         world.host("broker").crash("kill")
     async with running(world, mapped_file_size_commit_log=1 << 16) as lab:
         assert (await (await lab.client()).send("Idle")).ext["queueOffset"] == "1"
+
+
+@pytest.mark.slow
+async def test_a_disk_that_fills_before_the_last_queue_units_are_saved_gets_free_again(autojump_clock: MockClock) -> None:
+    async with running(world := World(7), mapped_file_size_commit_log=1 << 19) as lab:
+        client = await lab.client()
+        for _ in range(1000):
+            await client.send("T")
+        await trio.sleep(70)
+        for topic in "Idle", "T":
+            assert (await client.send(topic, bytes(270_000))).code == 0
+        lab.disk.capacity = lab.disk.used
+        await trio.sleep(30)
+        assert lab.broker.store.min_phy > 0
+        world.host("broker").crash("power")
+    async with running(world, mapped_file_size_commit_log=1 << 19) as lab:
+        assert (await (await lab.client()).send("Idle")).ext["queueOffset"] == "1"

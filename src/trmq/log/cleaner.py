@@ -23,12 +23,14 @@ import trio
 
 from trmq.errors import ConfigError, DiskFull, StoreMismatch
 from trmq.host import Host
+from trmq.log.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.clock import SlowestClock
 from trmq.log.cold_reads import loaded
 from trmq.log.config_file import load_json_text, persist
 from trmq.log.durability import Durability
 from trmq.log.index_files import UNUSABLE
 from trmq.log.retention import DiskVerdict, Pressure, deletable, pressure
+from trmq.log.segment import segment_name
 
 SEGMENTS_PER_SLICE = 32
 QUEUES_PER_SLICE = 32
@@ -178,7 +180,7 @@ class Cleaner:
         """Remove the first segment, unless its queue units find no room, a new slave needs it, or the log was truncated meanwhile."""
         durability, log, disk = self._durability, self._store.log, self._host.disk
         try:
-            await durability.save_queues(log.segments[0].end)
+            await self._save_oldest_units()
         except DiskFull:  # without the segment, only the queue files know the next queue offsets
             return False
         if not forced and self.needed_by_new_slaves is not None and self.needed_by_new_slaves() < log.segments[0].end:
@@ -190,6 +192,18 @@ class Cleaner:
         await disk.freed()
         await disk.sync_directory(log.folder)  # one by one, so that a power cut leaves no gap
         return True
+
+    async def _save_oldest_units(self) -> None:
+        """On a full disk the segment's checksums make room for them. A record below the durable mark needs none. Raises `DiskFull`."""
+        durability, oldest, disk = self._durability, self._store.log.segments[0], self._host.disk
+        try:
+            await durability.save_queues(oldest.end)
+        except DiskFull:
+            if self.level is not Pressure.FORCE or durability.truncating or durability.durable_flushed <= oldest.end:
+                raise
+            disk.remove(f"{CHECKSUM_FOLDER}/{segment_name(oldest.base)}")
+            await disk.freed()
+            await durability.save_queues(oldest.end)
 
     async def before_close(self) -> None:
         """Save the clock. Before a clean stop, also read the queues whose ends are unknown: that is needed once after a crash."""
