@@ -108,6 +108,11 @@ class CorruptRecord(LogError):
 class Unreadable(CorruptRecord):
     """The disk cannot read some bytes of a file (a bad sector). A running broker gets `ReadFailed` instead."""
 
+    def __init__(self, *args: object, span: tuple[int, int] = (0, 1)) -> None:
+        super().__init__(*args)
+        self.span = span
+        """The offset and the size of the failed read."""
+
 
 class OffsetOutOfRange(LogError):
     """The offset is not in the retained part of the log or queue."""

@@ -89,3 +89,31 @@ async def test_a_slow_write_and_a_passing_refusal_keep_the_master(autojump_clock
         disk.hold = None
         await trio.sleep(10)
         assert made[old].failover.mandate.epoch == epoch
+
+
+async def test_a_broker_avoids_the_role_while_its_bad_sector_lasts(autojump_clock, monkeypatch, mode, seed):
+    said, body = last_words(monkeypatch), bytes(90_000)
+    async with group(mode, seed=seed, preferred_leader_id="n0") as made:
+        await trio.sleep(15)
+        old = await made.master()
+        assert await made.send(old, body) == [OK]
+        for _ in range(3):
+            await (await made.client(old)).send("Other", body)
+        await trio.sleep(70)  # no start reads this record
+        (disk := made[old].host.disk).spoil(LOG, 50_000)
+        with suppress(ConnectionLost):
+            await made.read(old)
+        new = await made.master(but=old)
+        await until(lambda: bool(said), 10)
+        for _ in range(2):
+            made.crash(old)
+            await made.start(old)
+            await trio.sleep(40)
+            assert await made.master() == new
+            assert made[old].failover.lacks_room
+        made.crash(old)
+        disk.heal()
+        await made.start(old)
+        await trio.sleep(40)
+        assert not made[old].failover.lacks_room
+        assert await made.master() == (old if mode == "vote" else new)

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import TypeVar
 
 import trio
 
-from trmq.errors import CorruptRecord, DiskFailed, ReadFailed, TooManyFiles, Unreadable
+from trmq.durable_file import Replacement, read_file
+from trmq.errors import CorruptRecord, DiskFailed, ReadFailed, TooManyFiles, TrmqError, Unreadable
 from trmq.host import Disk
 from trmq.log import Store, StoreService
 from trmq.log.cold_reads import loaded
@@ -26,6 +27,8 @@ from .queue_cursor import QueueUnit
 logger = logging.getLogger("trmq.broker")
 T = TypeVar("T")
 
+NOTE_PATH = "trmq/unreadable"
+"""The offset, size and path of the last failed read. It stays while that read fails at each start."""
 DERIVED = ("consumequeue", "index")
 """A start builds these folders again from the log."""
 RESYNC = "if another broker of the group has become the master, run `trmq store resync --master-too` on this store"
@@ -46,14 +49,45 @@ def stopping_at_a_failed_read(service: StoreService, stop: Callable[[DiskFailed]
     def failed(path: str, error: Unreadable) -> None:
         service.durability.failure = DiskFailed
         stop(failure := ReadFailed(f"{error}, so the broker stops: {remedy(path)}"))
+        with suppress(TrmqError, OSError), closing(Replacement(disk, NOTE_PATH)) as note:
+            note.write(b"%d %d %b" % (*error.span, path.encode(errors="replace")))
+            note.finish_unsynced()
         raise failure from error
 
     disk = service.store.disk
+    _repeat_failed_read(disk)
     disk.on_unreadable = failed
     try:
         yield
     finally:
         disk.on_unreadable = None
+
+
+def _noted(disk: Disk) -> tuple[int, int, str] | None:
+    with suppress(ValueError, Unreadable):  # a power cut may have torn it
+        offset, size, path = (read_file(disk, NOTE_PATH) or b"").split(b" ", 2)
+        return int(offset), int(size), path.decode()
+    return None
+
+
+def _repeat_failed_read(disk: Disk) -> None:
+    noted = _noted(disk)
+    try:
+        if noted is not None and disk.exists(noted[2]):
+            with closing(disk.open_read(noted[2])) as file:
+                file.read_at(*noted[:2])
+    except Unreadable as error:
+        logger.warning("%s, as before this start: %s", error, remedy(noted[2] if noted else ""))
+        return
+    except (TrmqError, OSError) as error:  # the note alone must not prevent a start
+        logger.debug("the failed read cannot be repeated: %s", error)
+    if disk.exists(NOTE_PATH):
+        disk.remove(NOTE_PATH)
+
+
+def unreadable_file(disk: Disk) -> str | None:
+    """The file that has stopped this broker, if this start could not read it either."""
+    return None if (noted := _noted(disk)) is None else noted[2]
 
 
 async def must_read(disk: Disk, read: Callable[[], T]) -> T:

@@ -80,7 +80,7 @@ class RealFile:
 
     def _unreadable(self, offset: int, size: int, error: OSError) -> Unreadable:
         sentence = f"the disk cannot read {size} bytes at {offset} of {self.path}: {error.strerror}"
-        return reported(self._disk, self.path, Unreadable(sentence))
+        return reported(self._disk, self.path, Unreadable(sentence, span=(offset, size)))
 
     def next_data(self, offset: int) -> int:
         """The next offset that may hold data. A file system that does not track holes returns `offset`."""

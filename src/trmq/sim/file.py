@@ -43,7 +43,8 @@ class SimFile:
             node.cold = False
         if node.unreadable and any(start < offset + size and offset < end for start, end in node.unreadable):
             disk.struck["io-error"] += 1
-            raise disk._reported(self.path, Unreadable(f"the disk cannot read {size} bytes at {offset} of {self.path}"))
+            sentence = f"the disk cannot read {size} bytes at {offset} of {self.path}"
+            raise disk._reported(self.path, Unreadable(sentence, span=(offset, size)))
         return node.cache.read(offset, size)
 
     def next_data(self, offset: int) -> int:

@@ -3,6 +3,7 @@
 its disk                               the master
 hangs in a write or a flush            resigns
 refuses writes                         offers its role: the elector hands it to a broker with room, if there is one
+still fails the read that stopped it   offers its role, and takes no transfer until that file is gone
 is so full that unexpired files go     offers its role if a slave has more room, because all would delete these files
 """
 
@@ -18,6 +19,7 @@ import trio
 
 from trmq.broker.join_protocol import ASK_S
 from trmq.broker.log_start import ELECTION_BYTES
+from trmq.broker.reading_rule import unreadable_file
 from trmq.broker.state import BrokerState
 from trmq.durable_file import replace_file
 from trmq.errors import DiskFull, TrmqError
@@ -53,6 +55,7 @@ class DiskWatch:
         self._broker, self._failover = broker, failover
         self._service, self._store = broker.store_service, broker.store
         self._unfit_until = -inf
+        self._unreadable = unreadable_file(self._store.disk)
         self._began: tuple[CommitRule | None, float] = None, 0.0
         self._offered_at: float | None = None
         """Since when a deletion waits for an emptier slave."""
@@ -60,7 +63,7 @@ class DiskWatch:
         self._service.cleaner.before_round = self._before_round
 
     def _is_unfit(self) -> bool:
-        if trio.current_time() < self._unfit_until:
+        if self._unreadable is not None or trio.current_time() < self._unfit_until:
             return True
         return self._service.cleaner.level is Pressure.FORCE and (self._broker.is_slave or self._offered_at is not None)
 
@@ -96,6 +99,8 @@ class DiskWatch:
     async def _before_round(self) -> None:
         if self._service.cleaner.level is not Pressure.FORCE:
             self._offered_at = None
+        if self._unreadable is not None and not self._store.disk.exists(self._unreadable):
+            self._unreadable = None
         await self._keep_reserve()
 
     async def _keep_reserve(self) -> None:
