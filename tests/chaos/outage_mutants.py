@@ -10,7 +10,7 @@ import pytest
 from broker.test_cutting import tables_speak_of_what_is_cut_off
 from broker.test_disk_trouble import segments_are_renamed_in
 from broker.test_former_incarnations import deletions_reach_behind_the_log
-from chaos.failover_mutants import nobody_compares_what_was_read, other_histories_are_served
+from chaos.failover_mutants import nobody_compares_what_was_read, other_histories_are_served, slaves_vouch_for_everybody
 from log.seeded_bugs import a_copy_may_reach_as_far_as_an_empty_log, store_time_never_goes_back, time_of_a_refused_record_stays
 from trmq.broker import offsets
 from trmq.broker.metadata import Metadata
@@ -18,6 +18,12 @@ from trmq.client.assignment import Assignment
 from trmq_lab.outages.search import BEHIND, KEY_NOT_FOUND
 
 Patch = pytest.MonkeyPatch
+
+
+def slaves_take_any_commit(patch: pytest.MonkeyPatch) -> None:
+    """Neither the trail nor the offset at which the logs part is checked."""
+    nobody_compares_what_was_read(patch)
+    slaves_vouch_for_everybody(patch)
 
 
 def offsets_of_a_former_life_stay_on_the_disk(patch: Patch) -> None:
@@ -50,6 +56,6 @@ KNOWN = (
     PinnedBug(store_time_never_goes_back, 48, KEY_NOT_FOUND),
     PinnedBug(a_copy_may_reach_as_far_as_an_empty_log, 2, BEHIND),
     PinnedBug(deletions_reach_behind_the_log, 3482, "P-ALO-3"),
-    PinnedBug(nobody_compares_what_was_read, 392, "P-ALO-3"),
+    PinnedBug(slaves_take_any_commit, 392, "P-ALO-3"),
     PinnedBug(tables_speak_of_what_is_cut_off, 258, "P-LOSS-1"),
 )
