@@ -123,7 +123,8 @@ class Joining:
         if told.verdict != "follow":
             await self._differs(told.max_offset, told.min_offset)
         self.parted_at, self.master_end = told.parted_at, told.max_offset
-        self.log_id = "" if self._broker.config.elects else told.log_id  # the epochs say more
+        config = self._broker.config  # epochs say more; and a log that began with the last file lacks records that nobody has deleted
+        self.log_id = "" if config.elects or config.sync_from_last_file else told.log_id
         return MasterAddress(parse_address(ha), self.master, token=told.token)
 
     async def _ask_to_join(self) -> Command:
