@@ -47,14 +47,14 @@ def _ended(world: World, group: BaseExceptionGroup[BaseException], saying: str) 
     world.host("broker").disk.heal()
 
 
-def last_words(patch: pytest.MonkeyPatch) -> dict[str, str]:
+def last_words(patch: pytest.MonkeyPatch, kind: type[Exception] = LogError) -> dict[str, str]:
     """For groups: host name -> the error of the store with which its broker has stopped. Such an error no longer fails the test."""
     said, run = dict[str, str](), Broker.run
 
     async def noting(broker: Broker, **options: Any) -> None:
         try:
             await run(broker, **options)
-        except LogError as error:
+        except kind as error:
             said[broker.host.name] = str(error)
 
     patch.setattr(Broker, "run", noting)

@@ -14,7 +14,6 @@ from trmq.broker.failover.broker_id import PATH as ID_PATH
 from trmq.broker.service import Broker
 from trmq.durable_file import replace_file
 from trmq.errors import ConfigError
-from trmq.raft.election import COMPARE_S
 from trmq.sim.world import SimHost
 from trmq_lab.elections import servers as lab
 from trmq_lab.elections.play import Run
@@ -114,12 +113,15 @@ async def test_a_broker_does_not_serve_an_epoch_that_its_copy_has_won(autojump_c
     async def take_the_id_and_win() -> None:
         await trio.sleep(3)
         made.world.host("broker-copy").disk = host.disk.clone().crash("kill")
-        made.cut(slave, "n0")
+        made.cut(slave)
+        await made.send(master, b"1")
         await trio.sleep(3)
         await made.start("copy")
-        made.world.net.heal()
-        await trio.sleep(5)
+        await made.master(within=30)
+        await trio.sleep(2)
         made.crash(master)
+        await until(lambda: not made["copy"].is_slave, 5)
+        made.world.net.heal()
 
     async with group("controller", 2, seed) as made, trio.open_nursery() as nursery:
         (slave,) = made.others(master := await whole(made))
@@ -127,7 +129,7 @@ async def test_a_broker_does_not_serve_an_epoch_that_its_copy_has_won(autojump_c
         made.crash(slave)
         host = made.world.host(f"broker-{slave}")
         nursery.start_soon(take_the_id_and_win)
-        with pytest.raises(ConfigError, match="elected under this broker's id"), trio.fail_after(30 + COMPARE_S):
+        with pytest.raises(ConfigError, match="copy of the other"), trio.fail_after(60):
             await Broker(host, config).run()
 
 

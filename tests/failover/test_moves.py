@@ -6,7 +6,8 @@ import pytest
 import trio
 
 from controller.rig import start_controller
-from failover.group import OK, Group, group
+from failover.group import MODES, OK, Group, group
+from failover.test_returning import FILLER, SMALL
 
 
 async def stop_all(made: Group, master: str) -> None:
@@ -108,14 +109,32 @@ async def leave_one_behind(made: Group) -> tuple[str, str]:
 
 
 @pytest.mark.parametrize("mode", ["vote", "controller"])
-@pytest.mark.parametrize("second", ["master", "slave"])
+@pytest.mark.parametrize("second", ["nobody", "empty"])
 async def test_a_new_controller_does_not_elect_the_shorter_log_that_starts_first(autojump_clock, mode, second, seed):
     async with group(mode, seed=seed) as made:
         master, short = await leave_one_behind(made)
         await made.start(short)
-        await trio.sleep(10)
-        await made.start(master if second == "master" else next(name for name in made.others(short) if name != master))
+        if second == "empty":
+            await made.start("empty")
+        await trio.sleep(60)
+        assert "trmq ha elect" in made[short].failover.problem
+        await made.start(master)
         assert await made.read(await made.master(within=30)) == [b"1", b"2"]
+
+
+@pytest.mark.parametrize("mode", MODES)
+async def test_slaves_that_began_with_the_last_file_copy_the_whole_log_before_they_can_win(autojump_clock, mode, seed):
+    async with group(mode, seed=seed, start=False, **SMALL) as made:
+        await made.lab.start_broker("0", broker_name="a", **SMALL)
+        assert await made.send("0", b"old", *FILLER) == [OK] * 13
+        for name in "12":
+            await made.lab.start_broker(name, broker_name="a", broker_role="SLAVE", broker_id=int(name), sync_from_last_file=True, **SMALL)
+        await trio.sleep(5)
+        assert made["1"].store.min_phy
+        assert await move(made, "0", mode) == "0"
+        await trio.sleep(10)
+        made.crash("0")
+        assert (await made.read(await made.master()))[:1] == [b"old"]
 
 
 @pytest.mark.parametrize("mode", ["vote", "controller"])
@@ -123,7 +142,7 @@ async def test_a_log_that_comes_too_late_for_a_new_controller_is_not_truncated(a
     async with group(mode, seed=seed) as made, made.lab.connect() as mq:
         master, short = await leave_one_behind(made)
         await made.start(short)
-        await trio.sleep(35)
+        await mq.admin.elections.elect(made.lab.address(short))
         await made.start(master)
         made.crash(master)
         await made.start(master)

@@ -99,14 +99,8 @@ class Rules:
         if problem := _bad_names(group, request.cluster_name, address, request.trmq_store or UNKNOWN_STORE):
             return problem
         elector, old = self.elector(group, now), group.members[id]
-        if old.address != address and not elector.dead(id):
-            if not elector.alive(id):
-                return _still_runs(old.address)
-            remedy = "if this store is a copy, remove its file brokerIdentity; if the broker has moved, stop the old one"
-            return refusal(Code.CONTROLLER_BROKER_ID_INVALID, f"the broker at {old.address} has the id {id} of {name}: {remedy}")
-        if old.address != address and elector.is_old_copy(id, request.trmq_max_offset, bool(request.trmq_rebooted)):
-            remedy = "if this store is a copy, remove its file brokerIdentity; else it joins when a master has dropped that id from its set"
-            return refusal(Code.SYSTEM_BUSY, f"the broker at {old.address} had the id {id} of {name}, and a longer log: {remedy}")
+        if old.address != address and (problem := _bad_move(elector, request)):
+            return problem
         has_master, new = elector.has_master, replace(old, address=address, store=request.trmq_store or old.store)
         is_other_store = old.store not in ("", new.store)
         if group.master == id:
@@ -191,9 +185,9 @@ class Rules:
             return refusal(Code.CONTROLLER_BROKER_METADATA_NOT_EXIST, f"the controller knows no broker group {request.broker_name}")
         elector = self.elector(group, now)
         alive = ";".join(str(id) for id in group.in_sync if elector.alive(id) and elector.keeps_set(id))
-        return Decision(
-            headers.GetReplicaInfoResponse(group.master, group.master_address, group.master_epoch, alive or None), set_of(group)
-        )
+        addresses = ";".join(f"{id}-{member.address}" for id, member in group.members.items() if member.store)
+        header = headers.GetReplicaInfoResponse(group.master, group.master_address, group.master_epoch, alive or None, addresses or None)
+        return Decision(header, set_of(group))
 
     def sync_state_data(self, names: list[str], now: float) -> Decision:
         table = {}
@@ -221,6 +215,23 @@ def _with_other_store(group: BrokerGroup, id: int, member: Member) -> BrokerGrou
     """The set vouched for the former store. Its new epoch also fences a proposal that is under way."""
     members, in_sync = group.members | {id: replace(member, replaced=True)}, tuple(one for one in group.in_sync if one != id)
     return replace(group, members=members, in_sync=in_sync, set_epoch=group.set_epoch + 1)
+
+
+def _bad_move(elector: Elector, request: headers.RegisterToController) -> Decision | None:
+    """A store at a new address may be a copy. A trmq broker gets the id only if it reports itself as rebooted from now on."""
+    id, group = request.broker_id, elector.group
+    address, if_copy = group.members[id].address, "if this store is a copy, remove its file brokerIdentity"
+    taken = f"the broker at {address} has the id {id} of {group.name}"
+    if elector.alive(id):
+        return refusal(Code.CONTROLLER_BROKER_ID_INVALID, f"{taken}: {if_copy}; if the broker has moved, stop the old one")
+    if not elector.dead(id):
+        return _still_runs(address)
+    if request.trmq_max_offset is None:
+        return None
+    if id in group.in_sync and elector.is_old_copy(id, request.trmq_max_offset, bool(request.trmq_rebooted)):
+        remedy = f"{if_copy}; else it joins when a master has dropped that id from its set"
+        return refusal(Code.SYSTEM_BUSY, f"{taken}, and may have a longer log: {remedy}")
+    return None if request.trmq_rebooted else refusal(Code.CONTROLLER_INVALID_REPLICAS, f"{taken}: register again with trmqRebooted")
 
 
 def _still_runs(address: str) -> Decision:

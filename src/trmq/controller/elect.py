@@ -88,12 +88,11 @@ class Elector:
         slave, master = self._heard([id]).get(id), self.liveness.last(self.group, self.group.master or 0)
         return slave is not None and (slave.max_offset > 0 or (master is not None and not master.max_offset))
 
-    def is_old_copy(self, id: int, end: int | None, rebooted: bool) -> bool:
-        """Whether a log at a new address lacks records that this member of the set has shown. A power cut explains that, unless a live
-        master still counts on the member."""
+    def is_old_copy(self, id: int, end: int, rebooted: bool) -> bool:
+        """Whether a log at a new address must not replace this member of the set. A live master may still get the member's
+        acknowledgements. Without one, only a power cut explains a log that is shorter than the member has shown."""
         last = self.liveness.last(self.group, id)
-        lacks = id in self.group.in_sync and last is not None and end is not None and end < last.confirm_offset
-        return lacks and (not rebooted or self.has_master)
+        return self.has_master or (last is not None and end < last.confirm_offset and not rebooted)
 
     def _is_complete(self, id: int, heard: Heard) -> bool:
         """Whether it has every committed record, whatever its last heartbeat says."""
@@ -111,12 +110,15 @@ class Elector:
         return min(heard, key=lambda id: (-heard[id].epoch, -heard[id].max_offset, start[id], heard[id].priority, id), default=None)
 
     def founder(self, asker: int) -> int | None:
-        """The first master: the broker that asks, unless a trmq broker reports a better log. Then the asker's own report is needed."""
+        """The first master: the broker that asks, unless a trmq broker reports a better log.
+
+        That one wins only if the asker has reported records too. A log that beats an empty one may still lack the last master's records.
+        """
         logs = {id: (one.epoch, one.max_offset) for id, one in self._heard(self.group.members).items() if one.keeps_set or id == asker}
         best = max(logs, key=logs.__getitem__, default=None)
         if best is None or logs[best] <= logs.get(asker, (0, 0)):
             return asker
-        return best if asker in logs else None
+        return best if logs.get(asker, (0, 0))[1] else None
 
     def successor(self) -> int | None:
         if self.awaited or self.now < self.compares_until(self.group.in_sync):

@@ -35,6 +35,8 @@ class VoteFile:
         self.view = View.of(group)
         """The view to start with. Its voters count, whatever ids the settings have."""
         self.saved_view: View | None = None
+        self.moved = False
+        """Whether this member saved its vote at another address."""
         self._passed: list[list[str]] = []
         self._has_floor = True  # a missing vote protects like a floor
 
@@ -46,7 +48,8 @@ class VoteFile:
             return None
         self._check_members(found)
         self.view = (found.view or self.view).at_start(self._group, found.configured, found.passed)
-        self._passed = found.passed
+        self._passed, me = found.passed, self._group.me
+        self.moved = found.view is not None and found.view.seats[me] != self.view.seats[me]
         self.saved_view = found.view if found.configured == self._group.addresses else None
         self._has_floor = found.vote.floor is not None
         return found.vote

@@ -90,8 +90,8 @@ class ControllerTalk(ABC):
         self._serve_s, self._serve_by = SERVE_S, math.inf
         self._id_taken_since = math.inf
         self._decline_s, self._began = DECLINE_S, 0
-        self._founds_at = -math.inf
-        """The time from which this broker asks for the group's first election. A former slave lets its master come first."""
+        self._was_slave = False
+        """A former slave does not ask for the group's first election. A new controller cannot know whether it has kept up."""
 
     @abstractmethod
     def _store_id(self) -> str: ...
@@ -152,9 +152,9 @@ class ControllerTalk(ABC):
             await self._controller.hang_up()
         told, members = await self._replica_info()
         epoch, is_mine = told.master_epoch or 0, told.master_broker_id == failover.own_id
-        if is_mine and self._registered and told.master_address not in (None, self._broker.public_address):
+        if self._registered and (holder := told.address_of(failover.own_id)) not in (None, self._broker.public_address):
             raise ConfigError(
-                f"the broker at {told.master_address} was elected under this broker's id {failover.own_id}, so one of the two stores is a "
+                f"the broker at {holder} has taken this broker's id {failover.own_id}, so one of the two stores is a "
                 f"copy of the other: keep the one with the newer messages, and remove {PATH} from the other"
             )
         if is_mine and not self._registered:
@@ -171,17 +171,18 @@ class ControllerTalk(ABC):
                 self._complain(f"the controller is in epoch {epoch}, but this broker knows a later one")
         elif is_mine:
             await self._lead(epoch, members, told.alive_ids, asked_at)
-        else:
+        elif epoch or not self._was_slave:
             self._follow(Mandate(epoch, told.master_address or ""))
-        if not epoch and self._clock() < self._founds_at:
-            failover.problem = f"this store was a slave's, so the first election waits up to {COMPARE_S:g} s for the last master"
+        if not epoch and self._was_slave:
+            remedy = "start the last master; if it is lost, choose the broker with the longest log with `trmq ha elect ADDRESS`"
+            self._complain(f"the controller has never elected for this group, and this store was a slave's: {remedy}")
         elif not told.master_address:
             await self._stand()
 
     def _follow(self, mandate: Mandate) -> None:
         vacant = self._failover.lost_tail.refusal or "the controller has no broker of the SyncStateSet to elect"
         if self._failover.rebooted:
-            vacant += f"; after this broker's reboot, trmq's controller waits up to {COMPARE_S:g} s for the other members"
+            vacant += f"; after this broker's reboot or move, trmq's controller waits up to {COMPARE_S:g} s for the other members"
         self._failover.problem = "" if mandate.master else vacant
         if mandate != self._failover.mandate:
             self._failover.assign(mandate)
@@ -202,7 +203,12 @@ class ControllerTalk(ABC):
             store, end, rebooted = self._store_id(), None if failover.lost_tail.former else failover.position()[1], failover.rebooted
             fields = RegisterToController(*self._group, failover.own_id, broker.public_address, broker.now_ms(), store, end, rebooted)
             taken, lost = ResponseCode.CONTROLLER_BROKER_ID_INVALID, ResponseCode.CONTROLLER_BROKER_NEED_TO_BE_REGISTERED
-            answer = await self._controller.ask(RequestCode.CONTROLLER_REGISTER_BROKER, fields, also=(taken, lost))
+            moved = () if rebooted else (ResponseCode.CONTROLLER_INVALID_REPLICAS,)
+            answer = await self._controller.ask(RequestCode.CONTROLLER_REGISTER_BROKER, fields, also=(taken, lost, *moved))
+            if answer.code in moved:
+                failover.note_move()
+                await self._register()
+                return
             if answer.code == taken:
                 self._id_is_taken(reason := answer.remark or "another broker has this id")
                 raise RemoteProtocolError(reason)
@@ -306,8 +312,7 @@ class ControllerLink(ControllerTalk):
                 self._complain(f"this new broker waits for an id from the controller: {error}")
                 await trio.sleep(self._config.broker_heartbeat_interval / 1000)
         await remove_file(disk, CLAIM_PATH)  # a kill may have left it, and it would bring this id back to an emptied store
-        if broker.identity.role == "SLAVE" and broker.store.max_phy:
-            self._founds_at = trio.current_time() + COMPARE_S
+        self._was_slave = broker.identity.role == "SLAVE" and broker.store.max_phy > 0
         return found
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:

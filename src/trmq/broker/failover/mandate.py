@@ -87,7 +87,7 @@ class Failover:
         """This master is about to hand over to a broker with older records. Its own consumers would skip those."""
         self._reboot_noted = store.disk.exists(REBOOTED_PATH)
         self._store, self._end_round, self._rebooted = store, end_round, rebooted or self._reboot_noted
-        self._intact_at = 0 if intact and lost_tail.former is None else None
+        self._intact_at = 0 if intact and lost_tail.former is None and not self._reboot_noted else None
         """The first commit that this broker heard of after a possible loss."""
         self.note_reboot()
 
@@ -164,8 +164,13 @@ class Failover:
 
     @property
     def rebooted(self) -> bool:
-        """Whether this broker has neither caught up nor won an election since it lost its page cache."""
+        """Whether this broker has neither caught up nor won an election since it lost its page cache, or has moved."""
         return self._rebooted and not self.intact
+
+    def note_move(self) -> None:
+        """A store at a new address may be an old copy. So it counts like one that has lost its page cache."""
+        self._rebooted, self._intact_at = True, None
+        self.note_reboot()
 
     def note_reboot(self) -> None:
         """Keep `rebooted` for the start after a kill. The file needs no sync, because the next reboot shows itself."""

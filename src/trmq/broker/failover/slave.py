@@ -78,7 +78,16 @@ class ElectedJoining(Joining):
         told = answer.header(JoinResponse)
         if self._common not in (None, self._broker.store.max_phy):
             await self._differs(told.max_offset, told.min_offset)
+        if self._common is None and not self._broker.config.async_learner:
+            await self._check_start(told.min_offset)
         return master
+
+    async def _check_start(self, low: int) -> None:
+        """A log that is new to these elections may have begun with its master's last file. If it won, consumers would skip the rest."""
+        log = self._broker.store.log
+        if low < log.min_phy < log.max_phy and not self._has_expired(await self.rules.records.store_ms(log.min_phy)):
+            reason = f"this log begins at {log.min_phy}, but a broker that can be elected needs its master's from {low} on"
+            self._truncate(self.rules.with_room(NewCopyNeeded(log.min_phy, reason)))
 
     async def _elected_apache_master(self) -> MasterAddress:
         apache, log = ApacheMaster(self.client, self.master), self._broker.store.log

@@ -66,6 +66,8 @@ class GroupVote:
         self._ids = broker_ids(group)
         self._file = VoteFile(host.disk, PATH, group)
         saved, now, timeouts = self._file.load(), trio.current_time(), Timeouts.of_ms(config.voter_election_timeout_ms)
+        if self._file.moved:
+            failover.note_move()
         members, preferred = self._file.view.roster.members, config.preferred_leader_id or None
         if preferred and preferred not in (*members, *self._ids):
             raise ConfigError(f"preferredLeaderId names {preferred[:40]!r}, which is not in dLegerPeers: use one of {', '.join(members)}")

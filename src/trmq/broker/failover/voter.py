@@ -128,7 +128,7 @@ class Voter:
         elif election.me not in election.members and not election.leader:
             failover.problem = f"{election.me} is no voter, and finds no master among {', '.join(election.members)}"
         elif election.rebooted and not election.leader:
-            failover.problem = f"this voter may have lost records in a reboot, so an election waits up to {COMPARE_S:g} s for all voters"
+            failover.problem = f"this voter may lack records after a reboot or a move, so an election waits up to {COMPARE_S:g} s for all"
         else:
             failover.problem = "" if election.leader else "no majority of dLegerPeers has elected a master"
 

@@ -83,13 +83,21 @@ class GetReplicaInfo(Header):
 class GetReplicaInfoResponse(Header):
     """Answer to 1004. A group without a master has only the epoch. The body is a `SyncStateSet`.
 
-    `trmqAlive` lists the live trmq brokers of that set, as in `1;3`.
+    `trmqAlive` lists the live trmq brokers of that set, as in `1;3`. `trmqAddresses` says where each trmq broker of the
+    group is, as in `1-host:port;3-host:port`.
     """
 
     master_broker_id: Int64 | None = None
     master_address: str | None = None
     master_epoch: Int32 | None = None
     trmq_alive: str | None = None
+    trmq_addresses: str | None = None
+
+    def address_of(self, id: int) -> str | None:
+        if id == self.master_broker_id:
+            return self.master_address
+        found = re.search(rf"(?:^|;){id}-([^;]+)", self.trmq_addresses or "")
+        return found[1] if found else None
 
     @property
     def alive_ids(self) -> frozenset[int]:
