@@ -317,6 +317,18 @@ async def test_the_window_recognises_a_repeated_half_message(autojump_clock: Moc
     assert answers == answers[:1] * 4
 
 
+@pytest.mark.parametrize(("after_s", "delivered"), [(0, [b"K"]), (7, [])])
+async def test_the_check_of_a_first_try_does_not_roll_back_the_second(autojump_clock, after_s, delivered) -> None:
+    async with running(duplicate_window_keys=100) as lab:
+        await begin(client := await producer(lab))
+        await trio.sleep(7)
+        second = await begin(client)
+        await trio.sleep(after_s)
+        await end(client, client.told[0], ROLLBACK, from_transaction_check=True)
+        await end(client, second)
+        assert bodies(lab) == delivered
+
+
 @pytest.mark.parametrize("ending", ["rollback", "rollback and restart", "discard"])
 async def test_a_half_message_that_was_dropped_can_be_sent_again(autojump_clock: MockClock, ending: str) -> None:
     """The producer tries its work a second time, with the same message. The window must not answer with the dead transaction."""

@@ -84,6 +84,8 @@ def repeated(broker: BrokerState, duplicates: Duplicates, command: Command, draf
     if first is None or not _same(first, _as_stored(broker, draft, first)) or _is_dropped(broker, first):
         duplicates.window.remove(hashed)
         return None
+    if first.topic == HALF_TOPIC:
+        broker.transactions.sent_again(first)
     duplicates.answered += 1
     return _answer(broker, command, first, _id(first), draft.properties[UNIQ_KEY], waits=draft.properties.get(WAIT) != "false")
 

@@ -56,7 +56,10 @@ def end_transaction(broker: BrokerState, conn: Connection, command: Command) -> 
     message = read_nowait(store.disk, lambda: half.read(store, store.queue(HALF_TOPIC, 0), offset))
     if message is not None:
         broker.guard.check_topic(conn, command, message.properties.get(REAL_TOPIC, HALF_TOPIC), "Pub")
-    state = broker.transactions.end(ledger, _checked(message, header), wanted)
+    message = _checked(message, header)
+    if wanted == State.ROLLED_BACK and header.from_transaction_check and broker.transactions.is_at_work(message):
+        return _success(command)  # as for UNKNOWN: the next check asks again
+    state = broker.transactions.end(ledger, message, wanted)
     if state != wanted and state in ENDED_AS and (state, wanted) != (State.DISCARDED, State.ROLLED_BACK):
         raise RemoteProtocolError(f"the transaction has ended: it was {ENDED_AS[state]}", ResponseCode.TRANSACTION_FAILED)
     return _stored(broker, command)

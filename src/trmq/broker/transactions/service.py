@@ -7,7 +7,7 @@ a broker becomes the master; the number of checks is in the log.
 from __future__ import annotations
 
 import logging
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
@@ -98,6 +98,7 @@ class Transactions:
         self.position = Position(self._store, self._offsets)
         self.counts: Counter[State] = Counter()
         self._checks = 0
+        self._repeated: OrderedDict[int, float] = OrderedDict()  # by identity
         self._recent: dict[int, half.Recent] = {}  # by queue offset % RECENT_MAX
         self._real_topics = RealTopics(self._topics, self._deleted, self._put)
         self._scope = trio.CancelScope()
@@ -176,6 +177,17 @@ class Transactions:
         if (state := ledger.state(message.queue_offset)) == State.ENDED:
             return half.identity(message) in ledger.copies or shows_commit(self._store, message)
         return state in (State.OPEN, State.COMMITTED)
+
+    def sent_again(self, message: StoredMessage) -> None:
+        """A producer has repeated this half message, perhaps for a second try of its work."""
+        self._repeated[identity := half.identity(message)] = trio.current_time()
+        self._repeated.move_to_end(identity)
+        if len(self._repeated) > OPEN_MAX or next(iter(self._repeated.values())) < trio.current_time() - self._first_s:
+            self._repeated.popitem(last=False)
+
+    def is_at_work(self, message: StoredMessage) -> bool:
+        """Whether a second try still has its time before a check. A checker's rollback then speaks of the first try."""
+        return trio.current_time() < self._repeated.get(half.identity(message), -inf) + self._first_s
 
     # --- ending them; each method appends its records and changes the ledger in one step
 
