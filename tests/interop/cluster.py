@@ -36,7 +36,6 @@ SMALL: dict[str, Any] = {
     "diskSpaceWarningLevelRatio": 100,
     "diskMaxUsedSpaceRatio": 100,
     "cleanFileForciblyEnable": "false",
-    "handOverDrainMs": 3000,  # the producers of the tests poll their routes each second
     "messageDelayLevel": "1s 2s 3s 4s 5s 6s 7s 8s 9s 10s 11s 12s 13s 14s 15s 16s 17s 18s",
 }
 """Small files and short delay levels, so that segments roll and retries come soon. Java retries start at level 3. However full the

@@ -285,6 +285,8 @@ def play(group: Group, faults: Sequence[str], network: Network | None = None, po
 
     A round ends with a poll of the Java client. With a long `poll_ms`, the faults are spread evenly over the time until the next poll.
     """
+    for broker in group.brokers:
+        broker.settings["handOverDrainMs"] = 2 * POLL_MS
     with ExitStack() as stack:
         stack.callback(group.stop)
         group.start()
