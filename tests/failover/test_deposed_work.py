@@ -63,3 +63,26 @@ async def test_a_master_that_dies_in_a_deletion_agrees_with_its_group(autojump_c
         for name in made.names:
             assert await made.read(name) == ([b"3"] if copied else [b"1", b"2", b"3"])
             assert made[name].offsets.query("g", "T", 0) == (None if copied else 1)
+
+
+@pytest.mark.slow
+async def test_a_master_that_is_cut_off_in_a_deletion_keeps_the_topic(autojump_clock, monkeypatch, seed):
+    """Under a controller, nothing tells it that it was replaced."""
+    async with group("controller", seed=seed) as made:
+        old = await made.master()
+        assert await made.send(old, b"1", b"2") == [OK, OK]
+        await trio.sleep(2)
+        append = made[old].changes._append_deletion
+
+        async def cutting(topic):
+            made.cut(old)
+            return await append(topic)
+
+        monkeypatch.setattr(made[old].changes, "_append_deletion", cutting)
+        with suppress(TrmqError):
+            assert (await (await made.client(old)).ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code != OK
+        await made.master(but=old)
+        made.world.net.heal()
+        await made.settled()
+        await trio.sleep(10)
+        assert await made.read(old) == [b"1", b"2"]

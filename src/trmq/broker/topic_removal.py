@@ -52,6 +52,9 @@ async def _delete_committed(broker: BrokerState, changes: ChangeWriter, names: l
                         broker.metadata.mark(offsets.PATH)
         except (RemoteProtocolError, DiskFull, ConfigError, OSError) as error:
             errors.append(error)
+            failover = broker.failover
+            if changes.unapplied_from is not None and failover is not None and failover.serving.rule is not None:
+                failover.resign(failover.serving.rule)  # the next master's log decides whether the topic exists
         done.set()
 
     broker.nursery.start_soon(delete)

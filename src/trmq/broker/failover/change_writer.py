@@ -193,7 +193,7 @@ class ChangeWriter:
     @asynccontextmanager
     async def deleting(self, topic: str) -> AsyncIterator[None]:
         """Commit the deletion of a topic. The block must then carry it out, which no truncation could undo. The log pauses meanwhile, so
-        that all brokers delete the same messages. Raises `RemoteProtocolError`."""
+        that all brokers delete the same messages. Raises `RemoteProtocolError`: with `unapplied_from`, the master must then resign."""
         store, resumed = self._store, trio.Event()
         try:
             try:
@@ -204,9 +204,9 @@ class ChangeWriter:
             except UNWRITABLE as error:
                 self.unapplied_from = None
                 raise RemoteProtocolError(f"{topic} was not deleted: {error}; repeat the request", ResponseCode.SYSTEM_ERROR) from None
-            if not await self._is_committed(self._timeout_s) and self._rule.over:
+            if not await self._is_committed(self._timeout_s):
                 raise _undecided(topic)
-            yield  # also after a timeout: this master goes on, and will commit the record
+            yield
             self.unapplied_from = None
         finally:
             if store.paused == resumed.wait:
