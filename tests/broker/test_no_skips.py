@@ -12,8 +12,12 @@ from broker import test_compaction as compacted
 from broker.harness import numbers
 from broker.pair import Pair, pair, put
 from client import lab as cluster
-from client.static_rig import created, send
+from client.consuming import fill
+from client.static_rig import QUEUE, QUEUES, created, send
+from client.test_starting_offsets import add_a_broker_while_the_group_is_away
 from client.test_static_topic_faults import lose_and_write_again
+from trmq.broker.pop.journal import Replay
+from trmq.errors import SendFailed
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import UpdateConsumerOffset
 
@@ -155,3 +159,130 @@ async def test_a_java_consumer_of_a_lost_history_goes_back_in_a_part_that_its_qu
         assert (answer.code, numbers(answer)[1]) == (MOVED, 1)
         for offset in 1, 3:
             assert (await java.pull("S", offset, sys_flag=4 | 2 | 1, commit_offset=1)).code == ResponseCode.SUCCESS
+
+
+async def move_back(client, offset=1):
+    return (await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, offset))).code
+
+
+@pytest.mark.parametrize("how", ["seek", "reset", "clone"])
+async def test_a_move_back_is_on_both_disks_when_it_returns(autojump_clock, how):
+    async with pair() as two:
+        client = await consumed(two, 9, 9)
+        if how == "seek":
+            assert await move_back(client) == 0
+        elif how == "reset":
+            fields = {"topic": "T", "group": "g", "queueId": "0", "offset": "1", "timestamp": "0", "isForce": "true"}
+            assert (await client.ask(RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, fields)).code == 0
+        else:
+            two.lab.brokers["a"].offsets.commit("h", "T", 0, 1)
+            assert (await client.ask(RequestCode.CLONE_GROUP_OFFSET, {"srcGroup": "h", "destGroup": "g", "offline": "true"})).code == 0
+        for name in "a", "a1":
+            two.lab.crash(name)
+        assert (await two.lab.start_broker("a1", broker_name="a", broker_role="SLAVE", broker_id=1)).offsets.query("g", "T", 0) == 1
+        assert (await two.master()).offsets.query("g", "T", 0) == 1
+
+
+@pytest.mark.parametrize("fault", ["full disk", "no slave"])
+async def test_a_seek_back_fails_each_time_until_it_is_safe(autojump_clock, fault):
+    async with pair() as two:
+        client = await consumed(two, 9, 9)
+        if fault == "full disk":
+            two.lab.brokers["a"].host.disk.fail("write", errno.ENOSPC, path="config/consumerOffset*", times=8)
+        else:
+            two.lab.world.net.cut("broker-a", "broker-a1")
+        code = ResponseCode.SYSTEM_ERROR if fault == "full disk" else ResponseCode.SLAVE_NOT_AVAILABLE
+        assert [await move_back(client) for _ in range(2)] == [code, code]
+        two.lab.world.net.heal()
+        await trio.sleep(60)
+        assert await move_back(client) == 0
+
+
+@pytest.mark.parametrize("who", ["tool", "consumer"])
+async def test_the_pop_journal_does_not_undo_a_move_back_that_came_while_it_was_read(autojump_clock, monkeypatch, who):
+    """The tool meets a saved offset that is older than the journal, so its move does not look like one back."""
+    read = Replay.read
+
+    async def slowly(*args):
+        await trio.sleep(1.5)
+        return await read(*args)
+
+    async with pair(slaves=0, broker_role="ASYNC_MASTER") as one:
+        await popping.fill(client := await one.client(), 3)
+        found = await popping.pop(client)
+        await trio.sleep(0.5)
+        for popped in found:
+            await popping.ack(client, popped)
+        await trio.sleep(0.5 if who == "tool" else 6)
+        one.lab.crash("a")
+        monkeypatch.setattr(Replay, "read", slowly)
+        await one.master(broker_role="ASYNC_MASTER")
+        client = await one.client()
+        await (move_back(client) if who == "tool" else client.pull(offset=1, sys_flag=4 | 1, commit_offset=1))
+        assert len(await popping.pop(client)) == 2
+
+
+async def test_a_wiped_master_waits_for_its_registered_slave_before_it_believes_an_offset(autojump_clock):
+    async with pair(broker_role="ASYNC_MASTER") as two:
+        await consumed(two, 5, 0)
+        two.lab.world.net.cut("broker-a", "broker-a1")
+        two.lab.world.host("broker-a").crash("disk")
+        await two.master(broker_role="ASYNC_MASTER")
+        client = await two.client()
+        for _ in range(8):
+            await put(client)
+        assert [(await client.pull(offset=offset)).code for offset in (5, 9)] == [ResponseCode.SYSTEM_BUSY] * 2
+        two.lab.world.net.heal()
+        await trio.sleep(60)
+        answer = await client.pull(offset=5)
+        assert (answer.code, numbers(answer)[1]) == (MOVED, 0)
+
+
+async def test_a_promoted_slave_takes_nothing_for_a_static_queue_that_moved_while_it_was_away(autojump_clock):
+    async with cluster.pair("b") as lab, lab.connect() as mq, mq.producer() as producer:
+        operator = await created(lab)
+        await send(producer)
+        await trio.sleep(5)
+        for name in "ab":
+            lab.world.net.cut(f"broker-{name}", "broker-a1")
+        await operator.move("b")
+        lab.crash("a")
+        await mq.admin.change_role(lab.address("a1"), "ASYNC_MASTER")
+        await trio.sleep(40)
+        with pytest.raises(SendFailed, match="whether S was remapped"):
+            await producer.send("S", b"m", queue=QUEUES[1])
+        lab.world.net.heal()
+        await trio.sleep(30)
+        lab.crash("b")
+        await trio.sleep(200)
+        await producer.send("S", b"m", queue=QUEUES[1])
+        with pytest.raises(SendFailed):
+            await producer.send("S", b"m", queue=QUEUE)
+        assert lab.brokers["a1"].store.queue("S", 1).max_offset == 2
+
+
+@pytest.mark.parametrize("young", [False, True])
+async def test_a_later_member_gets_the_backlog_that_its_group_passed_over_at_a_new_broker(autojump_clock, monkeypatch, young):
+    """It gets it once. A young queue was read from its start, and does not go back."""
+    async with cluster.running() as lab, lab.connect() as mq, mq.producer() as producer:
+
+        async def offsets_of_a_member():
+            async with lab.connect("service") as service, service.consumer("T", group="g") as consumer:
+                await producer.send("T", "new", queue=at_b)
+                got = set()
+                with trio.move_on_after(50):
+                    async for message in consumer:
+                        async with message:
+                            got.add((message.queue, message.offset))
+                return sorted(offset for queue, offset in got if queue == at_b)
+
+        await add_a_broker_while_the_group_is_away(lab, mq)
+        _, at_b = await fill(mq, 3)
+        await trio.sleep(300)
+        if not young:
+            monkeypatch.setattr("trmq.broker.handlers.offset.YOUNG_BYTES", -1)
+        lab.crash("a")
+        assert await offsets_of_a_member() == ([0, 1, 2, 3] if young else [3])
+        await lab.start_broker("a")
+        assert await offsets_of_a_member() == ([4] if young else [0, 1, 2, 3, 4])
+        assert await offsets_of_a_member() == [5]

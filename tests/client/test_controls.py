@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -243,9 +242,11 @@ async def test_a_seek_that_fails_after_a_stop_is_not_committed(autojump_clock: M
 async def test_a_seek_back_outlives_a_broker_that_forgets_it(autojump_clock: MockClock, orderly: bool, down_s: float) -> None:
     async with consuming(orderly=orderly) as (lab, consumer):
         await rest(consumer, quiet=20)
-        lab.brokers["a"].host.disk.fail("write", errno.ENOSPC, path="config/consumerOffset*", times=2)
         await consumer.seek(Q, 0)
         await take(consumer, 2)
+        lab.brokers["a"].offsets.commit("g", "T", 0, 10)  # Apache's broker would still have this offset on its disk
+        await lab.brokers["a"].metadata.write(everything=True)
+        assert lab.brokers["a"].offsets.query("g", "T", 0) == 10
         lab.crash("a")
         await trio.sleep(down_s)
         await lab.start_broker("a")

@@ -257,10 +257,10 @@ async def test_a_slow_broker_is_heard_on_since_when_a_group_is_there(autojump_cl
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("failures", [0, 1])
+@pytest.mark.parametrize(("failures", "away_s"), [(0, 30), (1, 30), (0, 300), (1, 300)])
 @pytest.mark.parametrize("orderly", [False, True])
 async def test_a_group_goes_back_when_the_broker_returns_that_knows_since_when_it_is_there(
-    orderly: bool, failures: int, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+    orderly: bool, failures: int, away_s: int, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Until then the group looks new and reads only new messages. `failures`: how often the commit that rewinds it fails."""
     store, errors = BrokerOffsets.store, [trmq.RequestTimeout("no answer")] * failures
@@ -274,7 +274,7 @@ async def test_a_group_goes_back_when_the_broker_returns_that_knows_since_when_i
     async with running() as lab, lab.connect() as mq, mq.producer() as producer:
         await add_a_broker_while_the_group_is_away(lab, mq)
         _, at_b = await fill(mq, 3)
-        await trio.sleep(300)
+        await trio.sleep(away_s)
         monkeypatch.setattr(offset, "YOUNG_BYTES", -1)
         lab.crash("a")
         async with lab.connect("service") as service, service.consumer("T", group="g", orderly=orderly) as consumer:

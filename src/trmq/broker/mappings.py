@@ -64,6 +64,19 @@ def merged(old: QueueMapping | None, new: QueueMapping, *, force: bool) -> Queue
     return replace(new, curr_id_map={}, hosted_queues=dict(sorted(hosted.items())))
 
 
+def without_moved(own: QueueMapping, other: QueueMapping) -> QueueMapping:
+    """`own` after giving up each queue of which another group knows a later part. A move back is left out: only the former master knew
+    its logical offsets."""
+    hosted = dict(own.hosted_queues)
+    for number in own.led():
+        parts = list(other.hosted_queues.get(number, ()))
+        while parts and parts[-1].bname == own.bname:
+            parts.pop()
+        if parts and parts[-1].gen > hosted[number][-1].gen:
+            hosted[number] = parts
+    return replace(own, hosted_queues=hosted)
+
+
 def _in_order(parts: list[Part]) -> bool:
     decided = parts[:-1] if parts and parts[-1].logic_offset == -1 else parts
     return (

@@ -17,6 +17,7 @@ from trmq.signals import Signal
 from . import delay, offsets
 from .cluster_lookup import is_master, newer_master, slaves_registered, vacant
 from .loading import prepare_master_tables
+from .moved_queues import watch_mappings
 from .refusals import as_replaced, while_leaving
 from .requests import handlers
 from .state import BrokerState
@@ -69,6 +70,9 @@ class MasterRole:
         for work in broker.master_work:
             nursery.start_soon(work.run)
         broker.compaction.begin(nursery)
+        if broker.failover is None and config.namesrv_addresses:
+            broker.routes.unchecked = set(broker.topics.mappings) if broker.offsets.guard.parted else set()
+            nursery.start_soon(watch_mappings, broker)
         _, broker.registration.ha_port = await nursery.start(self.master.run, (config.bind_address, config.ha_listen_port))
         nursery.start_soon(self._replication.tell_slaves)
 
@@ -126,7 +130,8 @@ class MasterRole:
 
     async def run(self) -> None:
         """Ask the name servers for the group's brokers when a slave connects or leaves, and every `LOOK_S`."""
-        config = self._broker.config
+        config, guard = self._broker.config, self._broker.offsets.guard
+        may_be_wiped = guard.empty_ms > 0 and self._broker.failover is None
         while config.namesrv_addresses:
             self._look.clear()
             if self._replication.newer:
@@ -137,6 +142,7 @@ class MasterRole:
                 self.give_way(newer)
             if found is not None:
                 self._replication.policy.registered = found
+                guard.awaits_slave = may_be_wiped = may_be_wiped and bool(found) and not self._replication.replicas.connected
                 self.master.sessions.allow(self._unidentified(found))
             with trio.move_on_after(LOOK_S):
                 await self._look.wait()

@@ -11,9 +11,11 @@ from typing import NamedTuple
 
 import trio
 
+from trmq.errors import RemoteProtocolError
 from trmq.log import Queue
 from trmq.log.index_files import UNUSABLE
 from trmq.remoting import Connection
+from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.pull import CHOSEN_AGO_MS, OFFSET_CHOSEN, PULL_LITE, PULL_SUSPEND, UNPROVEN, PullMessage, UpdateConsumerOffset
 from trmq.wire.names import TOOLS_GROUP
@@ -198,12 +200,22 @@ def changed_for_pull(broker: BrokerState, conn: Connection, command: Command, he
     if header.own_place and _was_chosen_in_a_deleted_topic(broker, command, header):
         return 0
     if not header.last_read and not _may_resume(broker, header):
+        if broker.offsets.guard.awaits_slave and not _is_chosen(broker, command):
+            _check_offset_of_new_store(broker, conn, header)
         return None
     group, topic, offset, lite = header.consumer_group, header.topic, header.queue_offset, bool(header.sys_flag & PULL_LITE)
     found = valid_offset(
         broker, conn, group, topic, header.queue_id, offset, early=lite, trail=header.last_read, own_place=header.own_place
     )
     return None if found == offset or (not broker.is_slave and _is_chosen(broker, command)) else found
+
+
+def _check_offset_of_new_store(broker: BrokerState, conn: Connection, header: PullMessage) -> None:
+    """Raises `RemoteProtocolError` for an offset that this broker has not given out. It is wrong if the store was wiped."""
+    group, topic, queue_id, offset = header.consumer_group, header.topic, header.queue_id, header.queue_offset
+    if group != TOOLS_GROUP and valid_offset(broker, conn, group, topic, queue_id, offset, early=True) != offset:
+        remark = f"this master began with an empty store, and only its slave can show whether offset {offset} is of a lost log: try again"
+        raise RemoteProtocolError(remark, ResponseCode.SYSTEM_BUSY)
 
 
 def changed_beyond_the_end(broker: BrokerState, header: PullMessage, end: int) -> int | None:

@@ -118,6 +118,10 @@ class OffsetGuard:
         """When the store was created, if that was recently. The offsets of older consumers come from another log."""
         self.doubtful_until = 0.0
         """A slave expects consumers of the previous master until this time of the monotonic clock."""
+        self.awaits_slave = False
+        """This master began with an empty store, and a registered slave has not shown yet whether the group had a log before."""
+        self.unconfirmed: dict[tuple[str, int], int] = {}
+        """(`topic@group`, queue id) -> the offset of a move back that is not safe yet. A client's next try must wait too."""
         self._clients: dict[tuple[str, str, int], None] = {}
 
     @property

@@ -133,13 +133,16 @@ class OffsetTable:
     def note_rewind(self, key: str) -> None:
         self.rewound[key] = max(self._now_ms(), self.rewound.get(key, 0) + 1)
 
-    def follow_rewinds(self, master: dict[str, int]) -> Steps[None]:
+    def follow_rewinds(self, master: dict[str, int]) -> Steps[bool]:
+        """Returns whether a group was moved since the last call."""
+        news = False
         for count, (key, ms) in enumerate(master.items(), 1):
             if ms > self.rewound.get(key, 0):
-                self.rewound[key], self.dirty = ms, True
+                self.rewound[key], self.dirty, news = ms, True, True
                 self.owed.pop(key, None)
             if not count % BEGINNINGS_A_STEP:
                 yield
+        return news
 
     def since_ms(self, group: str, topic: str) -> int | None:
         """When the group began to consume the topic. 0 if the time is unknown, None if it never did."""

@@ -14,7 +14,7 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from trmq.broker import offsets
+from trmq.broker.handlers.offset import keep_offsets
 from trmq.broker.state import BrokerState
 from trmq.broker.stats import GROUP_GET_NUMS
 from trmq.config.fields import LONG_MAX
@@ -193,7 +193,6 @@ def _reset_targets(broker: BrokerState, header: ResetConsumerClientOffset, queue
 
 def _reset(broker: BrokerState, command: Command, group: str, topic: str, moved: dict[int, int]) -> Steps:
     broker.offsets.reset_all(group, topic, moved)
-    broker.metadata.mark(offsets.PATH)
     for one, offset in moved.items():
         broker.holds.arrived(topic, one, offset)  # held pulls get the reset at once
     body = ResetOffsetBody()
@@ -201,7 +200,7 @@ def _reset(broker: BrokerState, command: Command, group: str, topic: str, moved:
         body.offset_table[MessageQueue(topic, broker.config.broker_name, one)] = offset
         if not len(body.offset_table) % QUEUES_A_STEP:
             yield
-    yield broker.metadata.confirmed
+    yield partial(keep_offsets, broker)
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(body)))
 
 
@@ -221,10 +220,12 @@ def clone_offsets(broker: BrokerState, conn: Connection, command: Command) -> St
     for topic in topics:  # the request may have named none
         broker.guard.check_topic(conn, command, topic, "Update", hidden=False)
         yield
+    yield broker.pops.offsets_known
     for topic in topics:
         if topic in broker.topics and not broker.offsets.clone(header.src_group, header.dest_group, topic):
             raise RemoteProtocolError(f"there is no room for more consumer offsets, from topic {topic} on", ResponseCode.SYSTEM_BUSY)
         yield
+    yield partial(keep_offsets, broker)
     return encode_response(command, ResponseCode.SUCCESS)
 
 

@@ -5,6 +5,7 @@ Source: ref:client#5, ref:protocol#11.3; `ConsumerManageProcessor`, `AdminBroker
 
 from __future__ import annotations
 
+import logging
 from functools import partial
 
 import trio
@@ -12,9 +13,9 @@ import trio
 from trmq.broker import offsets
 from trmq.broker.cold import waits_for_the_disk, waits_in_order
 from trmq.broker.offset_check import commits_a_choice, offset_to_store, store_commit
-from trmq.broker.replication import TELL_S
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError
+from trmq.log.cold_reads import loaded
 from trmq.message import RETRY_PREFIX
 from trmq.remoting import Answer, Connection, Job
 from trmq.wire.codes import ResponseCode
@@ -22,6 +23,7 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import Header
 from trmq.wire.headers.pull import (
     BEGAN_MS,
+    EARLIER_MS,
     PULL_COMMIT_OFFSET,
     GetEarliestMsgStoretime,
     GetEarliestMsgStoretimeResponse,
@@ -36,8 +38,12 @@ from trmq.wire.headers.pull import (
 
 from .static_offsets import earliest_time, group_offset, max_offset, min_offset, or_logical, or_logical_commit, search
 
+logger = logging.getLogger("trmq.broker")
+
 NOT_AT_END = frozenset({"CONSUME_FROM_FIRST_OFFSET", "CONSUME_FROM_TIMESTAMP", "CONSUME_ACTIVELY"})
 """The settings with which a group may not start at the queue's end. Java's pull consumers always claim to start there."""
+COPIED_S = 2.0
+"""How long a move back waits for the slaves' disks. Clients wait 3 s for its answer."""
 YOUNG_BYTES = 4 << 30
 """A queue whose first message lies less than this behind the log's end is young. Apache takes 40 % of the machine's memory; a
 fixed number behaves the same everywhere."""
@@ -52,6 +58,8 @@ def query_consumer_offset(broker: BrokerState, conn: Connection, command: Comman
     Apache always lets the client choose. A group that starts at the end then skips the messages that arrived while it was offline."""
     header = command.header(QueryConsumerOffset)
     group, topic, queue_id, began = header.consumer_group, header.topic, header.queue_id, command.ext.get(BEGAN_MS)
+    if (earlier := command.ext.get(EARLIER_MS, "")[:18]).isdecimal():
+        return Job(partial(_start_earlier, broker, conn, command, header, int(earlier)))
     if began == "":
         since_ms = broker.offsets.since_ms(group, topic)
         return encode_response(command, ResponseCode.SUCCESS, {"offset": "0"} | ({} if since_ms is None else {BEGAN_MS: str(since_ms)}))
@@ -82,8 +90,42 @@ def _start(broker: BrokerState, group: str, topic: str, queue_id: int) -> int | 
     return None if chooses and place > broker.compaction.min_offset(topic, queue_id) else place
 
 
-def _young(broker: BrokerState, topic: str, queue_id: int) -> bool:
-    """Whether the queue still has its first message, not far behind the log's end, or never had one.
+async def _start_earlier(broker: BrokerState, conn: Connection, command: Command, header: QueryConsumerOffset, earlier_ms: int) -> bytes:
+    """Another broker has known the group since `earlier_ms`, so this one may have started it too late. Reset it to the skipped messages.
+
+    The time changes in the same step as the offsets. So this happens once, whichever member asks."""
+    group, topic, table = header.consumer_group, header.topic, broker.offsets
+    known, since_ms = broker.clients.consumers.get(group), table.since_ms(group, topic)
+    if broker.is_slave or known is None or conn not in known.members or topic not in known.subscriptions:
+        raise RemoteProtocolError("only a subscriber can tell a master its group's age: send a heartbeat first", ResponseCode.SYSTEM_BUSY)
+    at_end = NOT_AT_END.isdisjoint((known.consume_type, known.consume_from_where))
+    if at_end and since_ms is not None and earlier_ms < since_ms and topic not in broker.topics.mappings:
+        skipped: dict[int, int] = {}
+        for queue_id in list(table.queues_of(group, topic)):
+            if (first := await loaded(broker.host.disk, partial(_skipped, broker, topic, queue_id, earlier_ms, since_ms))) is not None:
+                skipped[queue_id] = first
+            await trio.lowlevel.checkpoint()
+        if table.since_ms(group, topic) == since_ms:
+            if moved := {queue_id: first for queue_id, first in skipped.items() if first < (table.query(group, topic, queue_id) or 0)}:
+                logger.warning("group %s subscribed to %s earlier than this broker knew: %d queues go back", group, topic, len(moved))
+                table.reset_all(group, topic, moved)
+            table.begin(group, topic, earlier_ms)
+            for queue_id, first in moved.items():
+                broker.holds.arrived(topic, queue_id, first)
+    return _offset(command, 0)
+
+
+def _skipped(broker: BrokerState, topic: str, queue_id: int, earlier_ms: int, since_ms: int) -> int | None:
+    """The first message since `earlier_ms`, if a group that started at `since_ms` has passed it over."""
+    first, start = (broker.compaction.offset_by_time(topic, queue_id, ms) for ms in (earlier_ms, since_ms))
+    if first >= start or (queue := broker.store.queue(topic, queue_id)) is None:
+        return None
+    unit = queue.unit(start)
+    return None if _young(broker, topic, queue_id, None if unit is None else unit[0]) else first
+
+
+def _young(broker: BrokerState, topic: str, queue_id: int, end: int | None = None) -> bool:
+    """Whether the queue still has its first message, not far behind the log's `end`, or never had one.
 
     Apache returns no offset for an empty queue. The client then asks for the end, and skips a message that arrived in between."""
     queue = broker.store.queue(topic, queue_id)
@@ -93,7 +135,7 @@ def _young(broker: BrokerState, topic: str, queue_id: int) -> bool:
     if queue.min_offset > 0:
         return False
     first = queue.unit(0)
-    return first is not None and broker.store.max_phy - first[0] <= YOUNG_BYTES
+    return first is not None and (end or broker.store.max_phy) - first[0] <= YOUNG_BYTES
 
 
 def finished_by(broker: BrokerState, header: PullMessage) -> int | None:
@@ -146,22 +188,39 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
     chosen = not broker.is_slave and not handed_back and commits_a_choice(broker, conn, command, header)
     offset = header.commit_offset if chosen else offset_to_store(broker, conn, header, handed_back)
     before = broker.offsets.query(header.consumer_group, header.topic, header.queue_id) or 0
+    place, unconfirmed = (f"{header.topic}@{header.consumer_group}", header.queue_id), broker.offsets.guard.unconfirmed
+    if chosen and not command.is_oneway:
+        broker.pops.check_offsets()
     if not store_commit(broker, conn, header, offset):
         remark = "Offset has been previously reset"
-    elif chosen and offset < before:
-        broker.offsets.note_rewind(f"{header.topic}@{header.consumer_group}")
-        broker.metadata.mark(offsets.PATH)
+    elif chosen and (offset < before or unconfirmed.pop(place, None) == offset):
+        broker.offsets.note_rewind(place[0])
         if broker.changes is None and not command.is_oneway:
-            return Job(partial(_when_kept, broker, command))
+            unconfirmed[place] = offset
+            return Job(partial(_when_kept, broker, command, place, offset))
+        broker.metadata.mark(offsets.PATH)
     return None if command.is_oneway else _confirmed(broker, command, header, remark)
 
 
-async def _when_kept(broker: BrokerState, command: Command) -> bytes:
-    """A lost commit only repeats messages, but a lost move back skips some. So its answer waits for the disk and the connected slaves."""
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(broker.replication.tables_copied, (offsets.PATH,), TELL_S)
-        await broker.metadata.saved()
+async def _when_kept(broker: BrokerState, command: Command, place: tuple[str, int], offset: int) -> bytes:
+    """Success means that the move back is as safe as a message with SEND_OK. Apache's slaves confirm nothing, so they count as copies."""
+    copies, replication = await keep_offsets(broker), broker.replication
+    unasked = sum(slave.broker_id is None for slave in replication.slaves())
+    if replication.policy.sync and 1 + copies + unasked < replication.policy.size():
+        remark = "the offset is in effect, but too few slaves have it, so a promotion would undo it: commit it again when they are back"
+        raise RemoteProtocolError(remark, ResponseCode.SLAVE_NOT_AVAILABLE)
+    if broker.offsets.guard.unconfirmed.get(place) == offset:
+        del broker.offsets.guard.unconfirmed[place]
     return encode_response(command, ResponseCode.SUCCESS)
+
+
+async def keep_offsets(broker: BrokerState) -> int:
+    """A lost commit only repeats messages, but a lost move back skips some. So its answer waits for the disk and the connected slaves.
+
+    Returns how many slaves of a manual group have saved the offsets. Raises `RemoteProtocolError` if the disk does not take them."""
+    broker.metadata.mark(offsets.PATH)
+    await broker.metadata.confirmed()
+    return await broker.replication.tables_copied((offsets.PATH,), COPIED_S) if broker.changes is None else 0
 
 
 def _confirmed(broker: BrokerState, command: Command, header: UpdateConsumerOffset, remark: str | None) -> Answer:

@@ -27,6 +27,9 @@ REFUSED = DETOUR_PROPERTIES | {LITE_TOPIC, PRIORITY}
 def send_logical(broker: BrokerState, header: SendMessage, send: Callable[[SendMessage], Answer]) -> Answer:
     """`send` stores the message in the physical queue that its header names."""
     mapping, number, text = broker.topics.mappings[header.topic], header.queue_id, header.properties or ""
+    if header.topic in broker.routes.unchecked:
+        remark = f"this new master has not learned yet from the name servers and the other groups whether {header.topic} was remapped"
+        raise RemoteProtocolError(f"{remark}: try again", ResponseCode.SERVICE_NOT_AVAILABLE)
     if number < 0:
         number = broker.host.random.choice(list(mapping.led()) or [number])
     part = led_parts(mapping, number)[-1]

@@ -88,6 +88,8 @@ class Pops:
     _serving: bool = attrs.field(init=False, default=False)
     _loaded: trio.Event = attrs.field(init=False, factory=trio.Event)
     _loading_until: float = attrs.field(init=False, default=0.0)
+    _lowered: set[Place] | None = attrs.field(init=False, default=None)
+    """While the journal is read: the queues in which a consumer has lowered its group's offset."""
     _wakes: list[tuple[float, Place]] = attrs.field(init=False, factory=list)
     _spent: deque[tuple[Progress, int, Lease]] = attrs.field(init=False, factory=deque)
     _snapshot_at: int = attrs.field(init=False, default=0)
@@ -112,6 +114,15 @@ class Pops:
         if trio.current_time() < self._loading_until:
             raise Held(self._wait_for_journal)
         raise RemoteProtocolError("this broker does not know now which messages are popped: try again", ResponseCode.SYSTEM_BUSY)
+
+    def check_offsets(self) -> None:
+        """Raises like `check` while a journal is read. It may raise a group's offset, and so undo a move."""
+        if self._lowered is not None and self.journal.end:
+            self.check()
+
+    async def offsets_known(self) -> None:
+        await self._wait_for_journal()
+        self.check_offsets()
 
     async def _wait_for_journal(self) -> None:
         with trio.move_on_at(self._loading_until):
@@ -192,7 +203,10 @@ class Pops:
 
     def _moved_back(self, group: str, topic: str, queue_id: int, offset: int) -> None:
         """The journal must say so at once. A start would take the lower offset for one that was saved before the last acks."""
-        if self._serving and (place := Place(group, topic, queue_id)) in self.table:
+        if (place := Place(group, topic, queue_id)) not in self.table:
+            if self._lowered is not None:
+                self._lowered.add(place)
+        elif self._serving or self._lowered is not None:
             self.note([Span(place, offset, offset, anew=True)])
 
     def _add(self, progress: Progress) -> Progress:
@@ -224,7 +238,7 @@ class Pops:
         try:
             with self._scope:
                 await self._load()
-                self._serving = True
+                self._serving, self._lowered = True, None
                 self._loaded.set()
                 async with trio.open_nursery() as nursery:
                     for task in (self._expire, self._write_dead_letters, self._take_snapshots, *self.more_tasks):
@@ -234,19 +248,22 @@ class Pops:
             self.table, self.leased, self._wakes, self._spent = {}, 0, [], deque()
 
     def stop(self) -> None:
-        self._serving, self._loading_until = False, 0.0
+        self._serving, self._loading_until, self._lowered = False, 0.0, None
         self._scope.cancel()
 
     async def stopped(self) -> None:
         self.stop()
 
     async def _load(self) -> None:
+        lowered = self._lowered = set()
         await self.journal.open()
         self._snapshot_at = self.journal.end + SNAPSHOT_RECORDS
         found = await Replay(self.store, self.offsets, self.deleted, self.now_ms).read(self.topic, self.journal.end)
         for place, progress in found.items():
             queue = self.store.find_queue(place.topic, place.queue_id)
-            if queue is not None and progress.next <= queue.next_offset and self.offsets.commit(*place, progress.floor):
+            if place in lowered and (offset := self.offsets.query(*place)) is not None:
+                self.note([Span(place, offset, offset, anew=True)])
+            elif queue is not None and progress.next <= queue.next_offset and self.offsets.commit(*place, progress.floor):
                 progress.number, progress.committed = queue.number, progress.floor
                 self._add(progress)
             await trio.lowlevel.checkpoint()
