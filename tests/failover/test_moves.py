@@ -122,19 +122,38 @@ async def test_a_new_controller_does_not_elect_the_shorter_log_that_starts_first
         assert await made.read(await made.master(within=30)) == [b"1", b"2"]
 
 
+async def begin_with_the_last_file(made: Group) -> None:
+    await made.lab.start_broker("0", broker_name="a", **SMALL)
+    assert await made.send("0", b"old", *FILLER) == [OK] * 13
+    for name in "12":
+        await made.lab.start_broker(name, broker_name="a", broker_role="SLAVE", broker_id=int(name), sync_from_last_file=True, **SMALL)
+    await trio.sleep(5)
+    assert made["1"].store.min_phy
+
+
 @pytest.mark.parametrize("mode", MODES)
-async def test_slaves_that_began_with_the_last_file_copy_the_whole_log_before_they_can_win(autojump_clock, mode, seed):
+async def test_slaves_that_began_with_the_last_file_copy_the_whole_log_before_they_can_win(autojump_clock, caplog, mode, seed):
     async with group(mode, seed=seed, start=False, **SMALL) as made:
-        await made.lab.start_broker("0", broker_name="a", **SMALL)
-        assert await made.send("0", b"old", *FILLER) == [OK] * 13
-        for name in "12":
-            await made.lab.start_broker(name, broker_name="a", broker_role="SLAVE", broker_id=int(name), sync_from_last_file=True, **SMALL)
-        await trio.sleep(5)
-        assert made["1"].store.min_phy
+        await begin_with_the_last_file(made)
         assert await move(made, "0", mode) == "0"
         await trio.sleep(10)
         made.crash("0")
         assert (await made.read(await made.master()))[:1] == [b"old"]
+        assert "the messages of its former log are kept in" in caplog.text
+
+
+@pytest.mark.parametrize(("mode", "usage"), [("vote", 0.7), ("controller", 0.47)])
+async def test_slaves_without_room_for_a_second_log_follow_with_the_one_they_have(autojump_clock, caplog, mode, usage, seed):
+    """At the lower usage the tail file would fit, but the copy would then fill the disk."""
+    async with group(mode, seed=seed, start=False, **SMALL) as made:
+        await begin_with_the_last_file(made)
+        await made.send("0", *FILLER * 8)
+        await trio.sleep(2)
+        for name in "12":
+            made[name].host.disk.capacity = int(made[name].host.disk.used / usage)
+        assert await move(made, "0", mode) == "0"
+        assert await made.send("0", b"new") == [OK]
+        assert "has no room for a second log" in caplog.text
 
 
 @pytest.mark.parametrize("mode", ["vote", "controller"])

@@ -60,6 +60,8 @@ async def truncate_log(broker: BrokerState, cut: TruncationNeeded) -> None:
     On a full or unreadable disk the broker keeps its log and tries again later. Raises `ReopenNeeded` if recovery has to finish the work.
     """
     what = "the messages that only this broker held as the master" if cut.diverged else "the truncated bytes"
+    if isinstance(cut, NewCopyNeeded) and not broker.identity.was_master:
+        what = "the messages of its former log"
     saved = partial(logger.warning, "%s: %s are kept in %s", cut, what)
     try:
         if broker.lost_tail.damaged_at is not None:

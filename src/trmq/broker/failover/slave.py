@@ -8,6 +8,7 @@ Source: ref:ha#4.4; `AutoSwitchHAClient#doTruncate`.
 
 from __future__ import annotations
 
+import logging
 from contextlib import suppress
 
 import attrs
@@ -34,6 +35,8 @@ from trmq.wire.headers.replica import JoinResponse
 
 from .change_reader import ChangeReader
 from .mandate import Failover, Mandate
+
+logger = logging.getLogger("trmq.replica")
 
 
 class ElectedJoining(Joining):
@@ -79,15 +82,20 @@ class ElectedJoining(Joining):
         if self._common not in (None, self._broker.store.max_phy):
             await self._differs(told.max_offset, told.min_offset)
         if self._common is None and not self._broker.config.async_learner:
-            await self._check_start(told.min_offset)
+            await self._check_start(told.max_offset, told.min_offset)
         return master
 
-    async def _check_start(self, low: int) -> None:
-        """A log that is new to these elections may have begun with its master's last file. If it won, consumers would skip the rest."""
-        log = self._broker.store.log
+    async def _check_start(self, high: int, low: int) -> None:
+        """A log that is new to these elections may have begun with its master's last file. If it won, consumers would skip the rest.
+
+        The former log stays in a tail file. Without room for both, the slave follows as it is, because the group needs its replicas."""
+        config, log = self._broker.store.config, self._broker.store.log
         if low < log.min_phy < log.max_phy and not self._has_expired(await self.rules.records.store_ms(log.min_phy)):
             reason = f"this log begins at {log.min_phy}, but a broker that can be elected needs its master's from {low} on"
-            self._truncate(self.rules.with_room(NewCopyNeeded(log.min_phy, reason)))
+            spaces = [self._broker.host.disk.space(folder) for folder in ("", config.commit_log_path)]
+            if all(total - free + high - low < total * min(config.disk_force_ratio, config.disk_warn_ratio) for total, free in spaces):
+                self._truncate(NewCopyNeeded(log.min_phy, reason))
+            logger.warning("%s; the disk has no room for a second log, so it follows with this one: make room, then %s", reason, RESYNC)
 
     async def _elected_apache_master(self) -> MasterAddress:
         apache, log = ApacheMaster(self.client, self.master), self._broker.store.log
