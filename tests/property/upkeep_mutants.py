@@ -173,8 +173,8 @@ def gives_without_end(patch: Patch) -> None:
 
 @mutant("P-IDX-1", scenarios=("asked_by_key",))
 def oldest_come_first(patch: Patch) -> None:
-    def candidates(original: Any, self: KeyIndex, *args: Any, strict: bool = False) -> Iterator[int]:
-        return iter(sorted(original(self, *args, strict=strict)))
+    def candidates(original: Any, self: KeyIndex, *args: Any) -> Iterator[int]:
+        return iter(sorted(original(self, *args)))
 
     wrap(patch, KeyIndex, "candidates", candidates)
 
@@ -197,9 +197,9 @@ def index_is_not_rebuilt(patch: Patch) -> None:
 def one_file_is_asked(patch: Patch) -> None:
     """A query searches only the newest index file."""
 
-    def candidates(original: Any, self: KeyIndex, *args: Any, strict: bool = False) -> Iterator[int]:
+    def candidates(original: Any, self: KeyIndex, *args: Any) -> Iterator[int]:
         files, self._files = self._files, self._files[-1:]
-        found = list(original(self, *args, strict=strict))
+        found = list(original(self, *args))
         self._files = files
         return iter(found)
 
