@@ -12,9 +12,7 @@ from broker import test_compaction as compacted
 from broker.harness import numbers
 from broker.pair import Pair, pair, put
 from client import lab as cluster
-from client.consuming import fill
 from client.static_rig import QUEUE, QUEUES, created, send
-from client.test_starting_offsets import add_a_broker_while_the_group_is_away
 from client.test_static_topic_faults import lose_and_write_again
 from trmq.broker.pop.journal import Replay
 from trmq.errors import SendFailed
@@ -185,7 +183,7 @@ async def test_a_move_back_is_on_both_disks_when_it_returns(autojump_clock, how)
 
 @pytest.mark.parametrize("fault", ["full disk", "no slave"])
 async def test_a_seek_back_fails_each_time_until_it_is_safe(autojump_clock, fault):
-    async with pair() as two:
+    async with pair(min_in_sync_replicas=2) as two:
         client = await consumed(two, 9, 9)
         if fault == "full disk":
             two.lab.brokers["a"].host.disk.fail("write", errno.ENOSPC, path="config/consumerOffset*", times=8)
@@ -261,28 +259,10 @@ async def test_a_promoted_slave_takes_nothing_for_a_static_queue_that_moved_whil
         assert lab.brokers["a1"].store.queue("S", 1).max_offset == 2
 
 
-@pytest.mark.parametrize("young", [False, True])
-async def test_a_later_member_gets_the_backlog_that_its_group_passed_over_at_a_new_broker(autojump_clock, monkeypatch, young):
-    """It gets it once. A young queue was read from its start, and does not go back."""
-    async with cluster.running() as lab, lab.connect() as mq, mq.producer() as producer:
-
-        async def offsets_of_a_member():
-            async with lab.connect("service") as service, service.consumer("T", group="g") as consumer:
-                await producer.send("T", "new", queue=at_b)
-                got = set()
-                with trio.move_on_after(50):
-                    async for message in consumer:
-                        async with message:
-                            got.add((message.queue, message.offset))
-                return sorted(offset for queue, offset in got if queue == at_b)
-
-        await add_a_broker_while_the_group_is_away(lab, mq)
-        _, at_b = await fill(mq, 3)
-        await trio.sleep(300)
-        if not young:
-            monkeypatch.setattr("trmq.broker.handlers.offset.YOUNG_BYTES", -1)
-        lab.crash("a")
-        assert await offsets_of_a_member() == ([0, 1, 2, 3] if young else [3])
-        await lab.start_broker("a")
-        assert await offsets_of_a_member() == ([4] if young else [0, 1, 2, 3, 4])
-        assert await offsets_of_a_member() == [5]
+async def test_a_seek_back_needs_no_slave_where_a_send_needs_none(autojump_clock):
+    async with pair() as two:
+        client = await consumed(two, 9, 9)
+        two.lab.crash("a1")
+        assert await move_back(client) == 0
+        two.lab.crash("a")
+        assert (await two.master()).offsets.query("g", "T", 0) == 1

@@ -15,7 +15,7 @@ import trio
 from trmq.errors import ConnectionLost, RemoteRefused, TrmqError
 from trmq.message import MessageQueue
 from trmq.wire.codes import RequestCode, ResponseCode
-from trmq.wire.headers.pull import BEGAN_MS, EARLIER_MS, OFFSET_CHOSEN
+from trmq.wire.headers.pull import BEGAN_MS, OFFSET_CHOSEN
 from trmq.wire.trail import Trail
 
 from .calls import SOON
@@ -29,8 +29,6 @@ RETURNED_S = 1.0
 """Seconds that a lost master gets to answer when a queue moves to another member."""
 ABSENT_S, ABSENT = 0.5, 5.0
 """After a failed check, the next one waits half a second plus five times the duration of the check."""
-LATE_MS = 120_000
-"""A broker that has met a group this much later than another is told so. Clocks and a consumer's own margin explain a smaller gap."""
 
 
 NO_TRAILS: Mapping[MessageQueue, Trail] = {}
@@ -125,16 +123,7 @@ class BrokerOffsets:
                 _, answers[name] = await ask_first(there, ask, head_start=SOON)
 
         await ask_each(() if route is None else sorted(route.brokers.keys() - answers.keys()), ask_group)
-        if (earliest := min((ms for ms in answers.values() if ms is not None), default=None)) is None:
-            return None
-
-        async def tell(name: str) -> None:
-            if (master := instance.master(topic, name)) is not None and not instance.health.is_lost(master):
-                await instance.ask(master, RequestCode.QUERY_CONSUMER_OFFSET, fields | {EARLIER_MS: str(earliest)})
-                answers[name] = earliest
-
-        await ask_each([name for name, ms in answers.items() if ms is not None and ms > earliest + LATE_MS], tell)
-        return earliest
+        return min((ms for ms in answers.values() if ms is not None), default=None)
 
     async def store(self, queue: MessageQueue, offset: int, trail: Trail | None = None) -> None:
         """Commit one offset. Without a trail it counts as chosen by the application, not reached by reading. Raises `RemoteRefused`,

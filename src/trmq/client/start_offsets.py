@@ -5,8 +5,7 @@ known time to each broker, because a broker may be new or may have been down. A 
 misses no message that is sent after a consumer has opened, whichever member gets the queue.
 
 **While all brokers that know the time are down**, the group looks new, and does not wait. When one of them returns, a member that started a
-queue too late goes back (`Rebalancer`). That member may have closed by then. So each member also tells the earlier time to a broker that
-knows only a much later one, and that broker resets the group.
+queue too late goes back (`Rebalancer`).
 
 **Apache's brokers do not remember this time**, and broadcasting members keep their own (`local_offsets`). With "last", a new group then
 starts one minute before its consumer opened, because another member may have just opened. A broadcasting member starts at the very end.
@@ -66,11 +65,6 @@ class StartOffsets:
         if begins and not self._options.broadcasting:
             self.begun.setdefault(queue.topic, {})[queue] = begins, self._opened_ms if since_ms is None else since_ms
         return begins
-
-    def may_be_late(self, topic: str, brokers: int) -> bool:
-        """Whether this member or an earlier one may have started a queue too late. `brokers` is the topic's number of broker groups."""
-        at_end = self._options.from_where is FromWhere.LAST and not self._options.broadcasting and not topic.startswith(RETRY_PREFIX)
-        return bool(self.begun.get(topic)) or (at_end and brokers > 1)
 
     def moved(self, queues: Iterable[MessageQueue]) -> None:
         """These queues were moved to new offsets: forget their start offsets."""

@@ -5,17 +5,13 @@ Source: ref:client#5, ref:protocol#11.3; `ConsumerManageProcessor`, `AdminBroker
 
 from __future__ import annotations
 
-import logging
 from functools import partial
-
-import trio
 
 from trmq.broker import offsets
 from trmq.broker.cold import waits_for_the_disk, waits_in_order
 from trmq.broker.offset_check import commits_a_choice, offset_to_store, store_commit
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError
-from trmq.log.cold_reads import loaded
 from trmq.message import RETRY_PREFIX
 from trmq.remoting import Answer, Connection, Job
 from trmq.wire.codes import ResponseCode
@@ -23,7 +19,6 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import Header
 from trmq.wire.headers.pull import (
     BEGAN_MS,
-    EARLIER_MS,
     PULL_COMMIT_OFFSET,
     GetEarliestMsgStoretime,
     GetEarliestMsgStoretimeResponse,
@@ -37,8 +32,6 @@ from trmq.wire.headers.pull import (
 )
 
 from .static_offsets import earliest_time, group_offset, max_offset, min_offset, or_logical, or_logical_commit, search
-
-logger = logging.getLogger("trmq.broker")
 
 NOT_AT_END = frozenset({"CONSUME_FROM_FIRST_OFFSET", "CONSUME_FROM_TIMESTAMP", "CONSUME_ACTIVELY"})
 """The settings with which a group may not start at the queue's end. Java's pull consumers always claim to start there."""
@@ -58,8 +51,6 @@ def query_consumer_offset(broker: BrokerState, conn: Connection, command: Comman
     Apache always lets the client choose. A group that starts at the end then skips the messages that arrived while it was offline."""
     header = command.header(QueryConsumerOffset)
     group, topic, queue_id, began = header.consumer_group, header.topic, header.queue_id, command.ext.get(BEGAN_MS)
-    if (earlier := command.ext.get(EARLIER_MS, "")[:18]).isdecimal():
-        return Job(partial(_start_earlier, broker, conn, command, header, int(earlier)))
     if began == "":
         since_ms = broker.offsets.since_ms(group, topic)
         return encode_response(command, ResponseCode.SUCCESS, {"offset": "0"} | ({} if since_ms is None else {BEGAN_MS: str(since_ms)}))
@@ -90,42 +81,8 @@ def _start(broker: BrokerState, group: str, topic: str, queue_id: int) -> int | 
     return None if chooses and place > broker.compaction.min_offset(topic, queue_id) else place
 
 
-async def _start_earlier(broker: BrokerState, conn: Connection, command: Command, header: QueryConsumerOffset, earlier_ms: int) -> bytes:
-    """Another broker has known the group since `earlier_ms`, so this one may have started it too late. Reset it to the skipped messages.
-
-    The time changes in the same step as the offsets. So this happens once, whichever member asks."""
-    group, topic, table = header.consumer_group, header.topic, broker.offsets
-    known, since_ms = broker.clients.consumers.get(group), table.since_ms(group, topic)
-    if broker.is_slave or known is None or conn not in known.members or topic not in known.subscriptions:
-        raise RemoteProtocolError("only a subscriber can tell a master its group's age: send a heartbeat first", ResponseCode.SYSTEM_BUSY)
-    at_end = NOT_AT_END.isdisjoint((known.consume_type, known.consume_from_where))
-    if at_end and since_ms is not None and earlier_ms < since_ms and topic not in broker.topics.mappings:
-        skipped: dict[int, int] = {}
-        for queue_id in list(table.queues_of(group, topic)):
-            if (first := await loaded(broker.host.disk, partial(_skipped, broker, topic, queue_id, earlier_ms, since_ms))) is not None:
-                skipped[queue_id] = first
-            await trio.lowlevel.checkpoint()
-        if table.since_ms(group, topic) == since_ms:
-            if moved := {queue_id: first for queue_id, first in skipped.items() if first < (table.query(group, topic, queue_id) or 0)}:
-                logger.warning("group %s subscribed to %s earlier than this broker knew: %d queues go back", group, topic, len(moved))
-                table.reset_all(group, topic, moved)
-            table.begin(group, topic, earlier_ms)
-            for queue_id, first in moved.items():
-                broker.holds.arrived(topic, queue_id, first)
-    return _offset(command, 0)
-
-
-def _skipped(broker: BrokerState, topic: str, queue_id: int, earlier_ms: int, since_ms: int) -> int | None:
-    """The first message since `earlier_ms`, if a group that started at `since_ms` has passed it over."""
-    first, start = (broker.compaction.offset_by_time(topic, queue_id, ms) for ms in (earlier_ms, since_ms))
-    if first >= start or (queue := broker.store.queue(topic, queue_id)) is None:
-        return None
-    unit = queue.unit(start)
-    return None if _young(broker, topic, queue_id, None if unit is None else unit[0]) else first
-
-
-def _young(broker: BrokerState, topic: str, queue_id: int, end: int | None = None) -> bool:
-    """Whether the queue still has its first message, not far behind the log's `end`, or never had one.
+def _young(broker: BrokerState, topic: str, queue_id: int) -> bool:
+    """Whether the queue still has its first message, not far behind the log's end, or never had one.
 
     Apache returns no offset for an empty queue. The client then asks for the end, and skips a message that arrived in between."""
     queue = broker.store.queue(topic, queue_id)
@@ -135,7 +92,7 @@ def _young(broker: BrokerState, topic: str, queue_id: int, end: int | None = Non
     if queue.min_offset > 0:
         return False
     first = queue.unit(0)
-    return first is not None and (end or broker.store.max_phy) - first[0] <= YOUNG_BYTES
+    return first is not None and broker.store.max_phy - first[0] <= YOUNG_BYTES
 
 
 def finished_by(broker: BrokerState, header: PullMessage) -> int | None:
@@ -203,10 +160,10 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
 
 
 async def _when_kept(broker: BrokerState, command: Command, place: tuple[str, int], offset: int) -> bytes:
-    """Success means that the move back is as safe as a message with SEND_OK. Apache's slaves confirm nothing, so they count as copies."""
+    """Like a send, a move back fails only below `minInSyncReplicas`. Apache's slaves confirm nothing, so they count as copies."""
     copies, replication = await keep_offsets(broker), broker.replication
     unasked = sum(slave.broker_id is None for slave in replication.slaves())
-    if replication.policy.sync and 1 + copies + unasked < replication.policy.size():
+    if replication.policy.sync and 1 + copies + unasked < broker.config.min_in_sync_replicas:
         remark = "the offset is in effect, but too few slaves have it, so a promotion would undo it: commit it again when they are back"
         raise RemoteProtocolError(remark, ResponseCode.SLAVE_NOT_AVAILABLE)
     if broker.offsets.guard.unconfirmed.get(place) == offset:

@@ -30,8 +30,6 @@ unknown, or if the broker on this connection knows it already."""
 BEGAN_MS = "beganMs"
 """A field in the offset queries of trmq's consumers: since when the group consumes the topic, according to other brokers. An empty value
 asks this broker for that time. The answer has the field if the broker knows it."""
-EARLIER_MS = "earlierMs"
-"""A field beside an empty `BEGAN_MS`: another broker has known the group since this time."""
 OFFSET_CHOSEN = "offsetChosen"
 """A field in the pulls and commits of trmq's clients: the application chose this offset, so it does not come from an older log."""
 UNPROVEN = "unproven"
