@@ -21,6 +21,8 @@ from .name_servers import NameServers
 from .parallel import ask_each
 from .route_table import POLL_NAME_SERVER, RouteTable
 
+HANDS_OVER = "hands over"
+"""A key in a connection's `state`: its broker has refused a send for that reason."""
 LAST_ANSWERS_S = 0.1
 """A master that has handed over gets this time to refuse the sends that are under way. A reset would leave their outcome unknown."""
 
@@ -57,7 +59,8 @@ class NewMasters:
             await ask_each(stale, table.refresh)
         self._following.remove((source, name, address))
         if (former := table.replaced.pop(name, None)) is not None and not table.knows(former):
-            await trio.sleep(LAST_ANSWERS_S)
+            if (conn := self._remoting.connected(former)) is not None and conn.state.pop(HANDS_OVER, False):
+                await trio.sleep(LAST_ANSWERS_S)
             if not table.knows(former):
                 self._remoting.abandon(former)
 

@@ -32,6 +32,7 @@ from trmq.wire.headers.send import SendMessageResponse
 from .failover import RETRIES, QueueChooser, SendTries
 from .instance import Instance
 from .messages import Message, SendResult, SendStatus
+from .new_masters import HANDS_OVER
 from .options import check_group_name
 from .packing import COMPRESS_OVER, compress
 from .parallel import NO_ANSWER
@@ -263,6 +264,8 @@ class Sender:
             return
         send.problem = RemoteRefused(answer.code, answer.remark, definite=is_definite(answer.code, answer.remark))
         if verdict is Verdict.TRY_ANOTHER:
+            if master_is_changing(answer.code, answer.remark) and (conn := self.instance.remoting.connected(address)) is not None:
+                conn.state[HANDS_OVER] = True
             if await self.routes.was_replaced(answer.code, target, address) or await self._waited_for_successor(send, answer):
                 send.tries.master_changed()
         elif answer.code == ResponseCode.NOT_LEADER_FOR_QUEUE:
