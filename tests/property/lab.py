@@ -21,7 +21,8 @@ import trio
 
 from broker.ack_probe import flush_acks, probe
 from property.image import Sent, decode_delivered, found_in_log, look
-from trmq.errors import CorruptRecord, DiskFailed, DiskFull, LogError, MessageIllegal, StoreMismatch
+from property.loaded_config import loaded_config
+from trmq.errors import CorruptRecord, DiskFailed, DiskFull, LogError, MessageIllegal
 from trmq.log import PullStatus, StoreConfig, StoreService, config_file, index_keys, opening
 from trmq.log.batch import Batch
 from trmq.log.results import Put as Place
@@ -30,7 +31,6 @@ from trmq.sim.determinism import run_seeded
 from trmq.sim.disk import Call, Crash, Dead, SimDisk
 from trmq.sim.platter import Kept
 from trmq_specs.history import (
-    ConfigLoaded,
     ConfigSaved,
     ConfigSaving,
     Event,
@@ -185,11 +185,7 @@ class StoreRig:
         self.service = broker = await opening.open_store(self, self.config)  # type: ignore[arg-type]  # a partial Host
         self.image = look(self.disk, broker, self.sent, marker, final=final)
         self.events.append(self.image)
-        try:
-            found = config_file.load_json_text(self.disk, CONFIG)
-        except StoreMismatch:
-            found = b"damaged"
-        self.events.append(ConfigLoaded(None if found is None else found.decode()))
+        self.events.append(loaded_config(self.disk, CONFIG))
         self._note_marks(broker)
         self._cursor: dict[tuple[str, int], int] = {}
         try:
