@@ -76,6 +76,9 @@ class LoopbackHost(RealHost):
         self._listeners: list[RealListener] = []
         self._scope = trio.CancelScope()
 
+    def open_files_max(self) -> int:
+        return super().open_files_max() + self.disk.files_max  # a file in memory takes no descriptor
+
     async def run(self, main: Callable[[LoopbackHost], Awaitable[object]]) -> None:
         """Run a program until it ends or the host crashes."""
         try:
