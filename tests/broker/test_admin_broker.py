@@ -92,7 +92,9 @@ async def test_runtime_information_has_every_key_in_the_form_tools_parse(autojum
         assert table["remainHowManyDataToFlush"].endswith("B")
         assert table["msgPutTotalTodayNow"] == "100"
         assert table["msgGetTotalTodayNow"] == "32"
-        assert [int(part.rsplit(":", 1)[1]) for part in table["putMessageDistributeTime"].split(" ")]
+        classes = dict(part.rsplit(":", 1) for part in table["putMessageDistributeTime"].split(" "))
+        assert " ".join(classes).endswith("[200~500ms] [500ms~1s] [1~2s] [2~3s] [3~4s] [4~5s] [5~10s] [10s~]")  # as the exporter wants
+        assert sum(map(int, classes.values()))
 
 
 async def test_counts_of_one_item(autojump_clock: MockClock) -> None:

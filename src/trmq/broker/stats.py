@@ -18,7 +18,6 @@ from bisect import bisect_left
 from collections import defaultdict, deque
 from collections.abc import Callable
 from datetime import datetime
-from itertools import pairwise
 from typing import NamedTuple
 
 import attrs
@@ -28,6 +27,8 @@ SAMPLE_S = 10.0
 WINDOWS_S = (10, 60, 600)
 LATENCY_STEPS_MS = (0, 10, 50, 100, 200, 500, 1000, 2000, 3000, 4000, 5000, 10_000)
 """Upper ends of the latency classes that Apache prints; one more class lies above."""
+LATENCY_LABELS = "<=0ms 0~10ms 10~50ms 50~100ms 100~200ms 200~500ms 500ms~1s 1~2s 2~3s 3~4s 4~5s 5~10s 10s~"
+"""rocketmq-exporter drops all runtime metrics of a broker that lacks one of these."""
 FINE_STEPS_MS = tuple(sorted({*LATENCY_STEPS_MS, *(round(0.05 * 1.25**n, 3) for n in range(60))}))
 """Upper ends of the counted classes: 0.05 ms to 26 s, each 25 % above the last, plus Apache's classes."""
 ITEMS_AT_ONCE = 500
@@ -199,8 +200,7 @@ class BrokerStats:
         counts = [0] * (len(LATENCY_STEPS_MS) + 1)
         for step, count in zip((*FINE_STEPS_MS, math.inf), self._fine, strict=True):
             counts[bisect_left(LATENCY_STEPS_MS, step)] += count
-        labels = ["[<=0ms]", *(f"[{low}~{high}ms]" for low, high in pairwise(LATENCY_STEPS_MS)), "[10s~]"]
-        classes = " ".join(f"{label}:{count}" for label, count in zip(labels, counts, strict=True))
+        classes = " ".join(f"[{label}]:{count}" for label, count in zip(LATENCY_LABELS.split(), counts, strict=True))
         return Latencies(self._percentile(0.99), self._percentile(0.999), self._put_max_ms, classes)
 
     def mornings(self) -> dict[str, tuple[int, int, int]]:
