@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shutil
+import subprocess
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -90,3 +92,11 @@ def test_a_bad_value_is_refused_with_its_key(line):
 def test_no_admin_command_switches_tls_off():
     with pytest.raises(KeyBarred):
         changed(NamesrvConfig(), "tls.server.mode=disabled", "admin command")
+
+
+def test_a_key_with_the_cipher_of_apaches_guide_is_not_blamed_on_its_password(ca):
+    certificate, key = ca.issue("a")
+    words = ["openssl", "pkcs8", "-topk8", "-v1", "PBE-SHA1-RC4-128", "-provider", "legacy", "-provider", "default", "-passout", "pass:a"]
+    if not shutil.which("openssl") or subprocess.run([*words, "-in", key, "-out", f"{key}.rc4"], capture_output=True).returncode:
+        pytest.skip("needs the command openssl 3 with its legacy provider")
+    assert "encrypted with RC4 or RC2" in refusal(tls_cert_path=certificate, tls_key_path=f"{key}.rc4", tls_key_password="a")

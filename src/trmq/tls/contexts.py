@@ -29,6 +29,9 @@ RETRY_S = 10.0
 """Files that could not be used are tried again after this time, even if they are the same."""
 VERSIONS = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
 _CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----(.*?)-----END", re.DOTALL)
+_ENCRYPTED_KEY = re.compile(rb"-----BEGIN ENCRYPTED PRIVATE KEY-----\s*([A-Za-z0-9+/]{32})")
+_RETIRED_CIPHER = re.compile(rb"\x2a\x86\x48\x86\xf7\x0d\x01\x0c\x01[\x01\x02\x05\x06]")
+"""The object ids of RC4 and RC2 in PKCS#12. Apache's guide to TLS encrypts its keys so."""
 
 
 class Names(NamedTuple):
@@ -112,11 +115,21 @@ class Contexts:
             reason = getattr(error, "reason", None)
             if reason in ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
                 problem = f"the key in {key} does not belong to the certificate in {certificate}: correct {names.key}"
+            elif password and _has_retired_cipher(key_text):
+                problem = (
+                    f"the key in {key} is encrypted with RC4 or RC2 (PBE-SHA1-RC4-128), which OpenSSL 3 has switched off: "
+                    f"convert it with `openssl pkcs8 -topk8 -v2 aes256 -provider legacy -provider default -in {key} -out new.key`"
+                )
             elif b"ENCRYPTED" in key_text:
                 problem = f"the password of the key in {key} is {'wrong' if password else 'missing'}: set {names.key_password}"
             else:
                 problem = f"OpenSSL refuses {certificate} with the key in {key} ({reason or 'damaged PEM'}): replace them"
             raise ConfigError(problem) from None
+
+
+def _has_retired_cipher(key_text: bytes) -> bool:
+    found = _ENCRYPTED_KEY.search(key_text)
+    return found is not None and _RETIRED_CIPHER.search(b64decode(found[1])) is not None
 
 
 def _read(name: str, path: str | os.PathLike[str]) -> bytes:
