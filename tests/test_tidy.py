@@ -35,7 +35,8 @@ ARROWS: dict[str, set[str]] = {
     "sql92": set(),
     "durable_file": {"host"},
     "nursery": set(),
-    "log_output": {"errors"},
+    "plain_text": set(),
+    "log_output": {"errors", "plain_text"},
     "real_host": {"host", "errors", "credentials", "signals"},
     "wire": VALUES,
     "log": VALUES | WAITING,
@@ -61,7 +62,7 @@ ARROWS: dict[str, set[str]] = {
 }
 ARROWS["broker"] |= {"sql92"}
 ARROWS["client"] |= {"sql92"}
-ARROWS["cli"] |= {"testing"}
+ARROWS["cli"] |= {"testing", "plain_text"}
 ARROWS["tls"] = {"host", "errors", "config"}
 ARROWS |= {room: ARROWS[room] | {"tls"} for room in ("replica", "controller", "route", "broker", "cli", "testing", "entry", "__init__")}
 ARROWS = {room: arrows | {"kernel"} for room, arrows in ARROWS.items()} | {"kernel": set()}

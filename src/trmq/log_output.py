@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import Literal
 
 from trmq.errors import ConfigError
+from trmq.plain_text import inert
 
 LINES_MAX = 1000
 LINE_CHARS_MAX, SHORT_CHARS = 32 * 1024, 1000
@@ -134,9 +135,8 @@ class TextFormatter(logging.Formatter):
         super().__init__("%(asctime)s %(levelname)-7s %(name)s: %(message)s")
 
     def formatMessage(self, record: logging.LogRecord) -> str:
-        if group := getattr(record, "group", None):
-            record = copy(record)
-            record.message = f"[{group}] {record.message}"
+        record, group = copy(record), getattr(record, "group", None)
+        record.message = inert(f"[{group}] {record.message}" if group else record.message, 4)  # a client's text begins no line
         return super().formatMessage(record)
 
 
@@ -152,7 +152,7 @@ class JsonFormatter(logging.Formatter):
             fields["group"] = group
         if record.exc_info or record.exc_text:
             fields["exception"] = self.formatException(record.exc_info) if record.exc_info else str(record.exc_text)
-        return json.dumps(fields, ensure_ascii=False)
+        return inert(json.dumps(fields, ensure_ascii=False))
 
 
 class RotatingFile:

@@ -9,6 +9,7 @@ import pytest
 
 import trmq.sync
 from trmq.cli.app import run_tool
+from trmq.cli.input_lines import Line, parse
 from trmq.client.messages import decode_pulled
 from trmq.errors import ConfigError
 
@@ -31,6 +32,8 @@ def test_dead_letters_are_listed_shown_exported_and_resent(trmq_broker: Any, cap
                 next(consumer).nack(delay_level=-1)
         ids = column("list G -o jsonl", "message_id")
         assert column("export G --topic T", "body") == ["0", "1", "2"]
+        exported = dlq("export G")[0].encode().splitlines()
+        assert [parse(mq.producer(), "U", line, 1, True, Line("")).body for line in exported] == [b"0", b"1", b"2"]
         assert column("export G --topic other", "body") == []
         assert column("export G --since latest", "body") == []
         assert "more than 2" in (dlq("list G --max 2"))[1]

@@ -208,9 +208,9 @@ def test_a_line_that_is_no_message(server: Server, stdin: bytes, words: str) -> 
 
 
 def test_what_stands_before_a_line_that_is_no_message_is_sent_and_told(server: Server) -> None:
-    done = cli(server, "produce", "before", stdin=b"1\n2\n3\n\n5\n")
+    done = cli(server, "produce", "before", stdin=b"1\n\n2\n3\n" + b"x" * (5 << 20) + b"\n6\n")
     assert (done.code, len(done.out.splitlines())) == (2, 3)
-    assert "3 messages sent to before\ntrmq: line 4: " in done.err
+    assert "3 messages sent to before\ntrmq: line 5: " in done.err
 
 
 def test_ctrl_c_ends_consume_cleanly(server: Server) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import stat
 import sys
@@ -12,11 +11,12 @@ import trio
 
 from trmq.client import Client, Consumer, FromWhere, Reader, SimpleConsumer, Sql
 from trmq.errors import ConfigError
+from trmq.plain_text import inert
 
 from .bodies import Bodies
 from .common import moment_ms
 from .options import Format, NameServer
-from .output import Output, printable, reader_left
+from .output import Output, as_json, printable, reader_left
 from .session import with_client
 
 GROUP_CHARS_MAX = 120
@@ -142,7 +142,9 @@ def put(message: Any, output: Output) -> None:
     """Print the whole message, or raise `OSError`. With PYTHONUNBUFFERED a write may be short, and `print` would drop the rest."""
     line = message.body
     if output is not Output.table:
-        line = json.dumps(message.as_dict() | {"body": printable(line)}, ensure_ascii=False).encode()
+        line = as_json(message.as_dict() | {"body": printable(line)}).encode()
+    elif sys.stdout.isatty():  # a pipe gets the body unchanged
+        line = inert(printable(line)).encode()
     left = line + b"\n"
     while left:
         taken = sys.stdout.buffer.write(left)

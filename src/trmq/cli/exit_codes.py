@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 
 from trmq.errors import ConfigError, ConnectionLost, CorruptRecord, MessageIllegal, RequestTimeout, SendFailed, StoreMismatch, TrmqError
+from trmq.plain_text import inert
 
 EXIT_FAILED = 1
 EXIT_USAGE = 2
@@ -17,7 +18,7 @@ EXIT_INTERRUPTED = 130
 
 def fail(message: str, code: int = EXIT_FAILED) -> int:
     """Print one sentence on standard error, and return the exit code."""
-    print(f"trmq: {message}", file=sys.stderr)
+    print(f"trmq: {inert(message, len('trmq: '))}", file=sys.stderr)
     return code
 
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import codecs
 import json
 import os
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from datetime import datetime
 from functools import cache
 from typing import TYPE_CHECKING, cast
@@ -21,6 +22,13 @@ if TYPE_CHECKING:
     import cattrs
 
 LINE_BYTES_MAX = 32 << 20
+MARKS = {
+    codecs.BOM_UTF8: "",
+    codecs.BOM_UTF32_LE: "utf-32-le",  # it begins like the mark of UTF-16
+    codecs.BOM_UTF32_BE: "utf-32-be",
+    codecs.BOM_UTF16_LE: "utf-16-le",
+    codecs.BOM_UTF16_BE: "utf-16-be",
+}
 
 
 @attrs.frozen
@@ -58,8 +66,10 @@ CONSUMED = {
     "store_ms",
     "store_host",
     "reconsume_times",
+    "origin_topic",
+    "reason",
 }
-"""Extra fields that `consume` prints. `produce` ignores them, so that it accepts that output."""
+"""Extra fields that `consume` and `dlq export` print. `produce` ignores them, so that it accepts that output."""
 RESERVED = {
     message.UNIQ_KEY,
     message.WAIT,
@@ -88,19 +98,46 @@ RESERVED = {
 
 
 async def lines() -> AsyncIterator[bytes]:
-    """The lines of standard input, without line endings. Raises `MessageIllegal` for a line that is too long.
+    """The lines of standard input, without line endings. Raises `MessageIllegal` for a line that is too long, and for damaged UTF-16.
 
     Ctrl-C abandons the reading thread. It uses `os.read`, so that it holds no lock of `sys.stdin`.
     """
-    rest = b""
+    cutter = LineCutter()
     while data := await trio.to_thread.run_sync(os.read, sys.stdin.fileno(), 65536, abandon_on_cancel=True):
-        *whole, rest = (rest + data).split(b"\n")
-        for line in whole:
-            yield line.rstrip(b"\r")
-        if len(rest) > LINE_BYTES_MAX:
+        for line in cutter.feed(data):
+            yield line
+    for line in cutter.feed(b""):
+        yield line
+
+
+class LineCutter:
+    """Cuts input into lines. Input that begins with a byte order mark is text, and becomes UTF-8. Other bytes stay as they are."""
+
+    def __init__(self) -> None:
+        self._rest, self._began = b"", False
+        self._decoder: codecs.IncrementalDecoder | None = None
+
+    def feed(self, data: bytes) -> Iterator[bytes]:
+        """The lines that are complete. Empty `data` ends the input."""
+        ends = not data
+        if not self._began:
+            data, self._rest = self._rest + data, b""
+            if not ends and any(len(data) < len(mark) and mark.startswith(data) for mark in MARKS):
+                self._rest = data
+                return
+            self._began, mark = True, next((mark for mark in MARKS if data.startswith(mark)), b"")
+            self._decoder = codecs.getincrementaldecoder(MARKS[mark])() if MARKS.get(mark) else None
+            data = data[len(mark) :]
+        *whole, self._rest = (self._rest + self._in_utf8(data, ends)).split(b"\n")
+        yield from (line.rstrip(b"\r") for line in (*whole, *([self._rest] if ends and self._rest else ())))
+        if len(self._rest) > LINE_BYTES_MAX:
             raise MessageIllegal(f"a line of standard input is longer than {LINE_BYTES_MAX} bytes: is it text?")
-    if rest:
-        yield rest.rstrip(b"\r")
+
+    def _in_utf8(self, data: bytes, ends: bool) -> bytes:
+        try:
+            return data if self._decoder is None else self._decoder.decode(data, ends).encode()
+        except UnicodeDecodeError as error:
+            raise MessageIllegal(f"standard input begins as {error.encoding}, but is not ({error.reason}): save it as UTF-8") from None
 
 
 def parse(producer: Producer, topic: str, line: bytes, number: int, jsonl: bool, given: Line) -> Message:

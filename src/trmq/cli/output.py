@@ -11,6 +11,8 @@ from enum import StrEnum
 from shutil import get_terminal_size
 from typing import TYPE_CHECKING, Any
 
+from trmq.plain_text import inert
+
 if TYPE_CHECKING:
     from rich.table import Table
 
@@ -26,13 +28,18 @@ class Output(StrEnum):
     jsonl = "jsonl"
 
 
+def as_json(value: object) -> str:
+    """One line, for every reader of lines."""
+    return inert(json.dumps(value, ensure_ascii=False, default=str))
+
+
 def show(rows: Sequence[Mapping[str, Any]], output: Output, *, title: str | None = None, empty: str = "nothing found") -> None:
     """Print rows that have the same keys: as a table, as one JSON array, or as one JSON object per line."""
     if output is Output.json:
-        print(json.dumps(list(rows), ensure_ascii=False, default=str))
+        print(as_json(list(rows)))
     elif output is Output.jsonl:
         for row in rows:
-            print(json.dumps(row, ensure_ascii=False, default=str))
+            print(as_json(row))
     elif not rows:
         print(empty, file=sys.stderr)
     else:
@@ -42,11 +49,11 @@ def show(rows: Sequence[Mapping[str, Any]], output: Output, *, title: str | None
 def show_one(fields: Mapping[str, Any], output: Output) -> None:
     """One object: aligned lines for people, one JSON object for programs."""
     if output is not Output.table:
-        print(json.dumps(fields, ensure_ascii=False, default=str))
+        print(as_json(fields))
         return
     width = max(len(name) for name in fields)
     for name, value in fields.items():
-        print(f"{name:<{width}}  {'' if value is None else value}".rstrip())
+        print(f"{name:<{width}}  {'' if value is None else inert(str(value), width + 2)}".rstrip())
 
 
 def _table(rows: Sequence[Mapping[str, Any]], title: str | None) -> None:
@@ -94,7 +101,7 @@ def table(rows: Sequence[Mapping[str, Any]], title: str | None = None) -> Table:
 
 
 def _cell(value: object) -> str:
-    return "" if value is None else f"{value:,.1f}" if isinstance(value, float) else str(value)
+    return "" if value is None else f"{value:,.1f}" if isinstance(value, float) else inert(str(value))
 
 
 def reader_left() -> None:

@@ -40,6 +40,7 @@ def produce(
 ) -> int:
     """Send each line of standard input as a message, and print its id, broker, queue and offset.
 
+    Empty lines are skipped. Input with a byte order mark, such as UTF-16, is sent as UTF-8.
     If a send fails, the command stops reading, waits for the sends in flight, and lists the lines that were not sent.
 
     Example: seq 10 | trmq produce orders --tag test
@@ -66,7 +67,7 @@ def produce(
     async def work(mq: Client) -> int | None:
         try:
             async with mq.producer(group=group) as producer:
-                sender = LineSender(sent, None if quiet else output)
+                sender = LineSender(sent, None if quiet else output, jsonl)
                 problem = await sender.send_all(producer, partial(parse, producer, topic, jsonl=jsonl, given=given))
         finally:
             if sent.problem is None and (sent.missing or sent.unsure):  # Ctrl-C
@@ -86,8 +87,8 @@ def produce(
 class LineSender:
     """Sends up to `IN_FLIGHT` lines at a time, in order per sharding key. Prints each result unless `output` is None."""
 
-    def __init__(self, sent: LineTracker, output: Output | None) -> None:
-        self._sent, self._output = sent, output
+    def __init__(self, sent: LineTracker, output: Output | None, jsonl: bool = False) -> None:
+        self._sent, self._output, self._jsonl = sent, output, jsonl
         self._in_flight = trio.CapacityLimiter(IN_FLIGHT)
 
     async def send_all(self, producer: Producer, to_message: Callable[[bytes, int], Message]) -> MessageIllegal | None:
@@ -98,6 +99,9 @@ class LineSender:
                 with sent.reading:
                     async for line in lines():
                         number = sent.last + 1
+                        if not (line.strip() if self._jsonl else line):  # no message has an empty body
+                            sent.last = number
+                            continue
                         message = to_message(line, number)
                         sent.read(number)
                         await self._in_flight.acquire_on_behalf_of(message)

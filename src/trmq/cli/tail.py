@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -29,7 +28,7 @@ from trmq.record import BLANK_SIZE_MIN, MAGIC_BLANK, decode_record
 from .bodies import Bodies
 from .common import folder_of, when
 from .options import Format
-from .output import Output, printable, show
+from .output import Output, as_json, printable, show
 
 
 def tail_store(file: Path, *, topic: str | None = None, output: Format = Output.table) -> int:
@@ -52,7 +51,7 @@ def tail_store(file: Path, *, topic: str | None = None, output: Format = Output.
     found = (message for message in undelivered(path) if topic in (None, message.topic) and bodies.readable(message))
     if output is Output.jsonl:
         for message in found:
-            print(json.dumps(_fields(message), ensure_ascii=False))
+            print(as_json(_fields(message)))
     elif output is Output.json:
         show([_fields(message) for message in found], output)
     else:
