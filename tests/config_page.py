@@ -15,12 +15,18 @@ A broker looks for each value in this order: a flag of `trmq serve`, the environ
 after `-c`, the default. The keys are those of Apache RocketMQ, so `trmq serve -c broker.conf` and `trmq namesrv -c namesrv.conf`
 read Apache's files unchanged:
 
-* An unknown key is refused. The error names the most similar key.
-* An Apache key that trmq does not need is ignored, and listed once at the start.
+* An unknown key is refused. The error lists all such problems, each with the most similar key.
+* An Apache key that trmq does not need is ignored, and listed once at the start. So is another server's key, and one that Apache ignores.
 * An Apache key that asks for a missing feature (`enableSlaveActingMaster=true`, `aclEnable=true`, `metricsExporterType=PROM`) is refused.
+* A file is UTF-8 or UTF-16. Its comments may also be in GBK or Latin-1.
+* As for Apache, a comment behind a value, quotes and `$VARIABLES` are a part of the value. trmq warns, or names that cause in its error.
+* `mapedFileSizeCommitLog` and `mapedFileSizeConsumeQueue` in a file count only for a store that has files of this size.
 
-`--set KEY=VALUE` sets any key. `trmq config show FILE` prints the effective values and their sources. `trmq config keys` prints the
-tables below.
+`--set KEY=VALUE` sets any key. `trmq config check FILE` judges a file as the start does. `trmq config show FILE` prints the effective
+values and their sources. `trmq config keys` prints the tables below.
+
+Apache's default store is `~/store`. trmq does not take it unasked: it warns if that folder has a log, and `--store ~/store` serves it.
+If `storePathCommitLog` lies outside the store, `trmq serve` links it there as `commitlog`. So the tools for a store find it too.
 
 `mqadmin updateBrokerConfig` changes a running broker. The broker saves the change in its store, in `trmq/updated-config.json`, and
 reads it at the next start. The change overrides flags, environment and file until you change that key in one of them.

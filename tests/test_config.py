@@ -45,7 +45,7 @@ flushDiskType : SYNC_FLUSH
 namesrvAddr=10.0.0.1:9876;\
             10.0.0.2:9876
 brokerIP1 10.0.0.7
-mapedFileSizeCommitLog=268435456
+mappedFileSizeCommitLog=268435456
 sendMessageThreadPoolNums=16
 storePathRootDir=/data/store
 storePathCommitLog=/data/store/log
@@ -117,7 +117,6 @@ def test_the_name_servers_environment_is_its_own() -> None:
         ("messageDelayLevel=1s 5x", ["s, m, h or d"]),
         ("deleteWhen=25", ["00 to 23"]),
         ("brokerName=a b", ["letters, digits"]),
-        ("storePathRootDir=/a\nstorePathCommitLog=/b", ["/b", "inside storePathRootDir", "symbolic link"]),
         ("storePathCommitLog=/a,/b", ["one path"]),
         ("brokerRole=SYNC_MASTER\nbrokerId=1", ["brokerRole=SYNC_MASTER", "broker.conf line 1", "needs brokerId=0"]),
         ("brokerRole=SLAVE", ["needs a brokerId above 0", "broker.conf line 1"]),
@@ -134,7 +133,6 @@ def test_the_name_servers_environment_is_its_own() -> None:
         ("aclEnable=true", ["authenticationEnabled", "open"]),
         ("authenticationEnabled=TRUE", ["innerClientAuthenticationCredentials"]),
         ("tls.test.mode.enable=true", ["tls.server.certPath"]),
-        ("orderMessageEnable=true", ["not a key"]),  # a name server's key in a broker's file
     ],
 )
 def test_a_mistake_is_named_with_its_remedy(text: str, named: list[str]) -> None:

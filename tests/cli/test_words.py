@@ -21,7 +21,7 @@ VERBS = {
     "ha": ["status", "promote", "demote", "transfer", "elect", "forget", "retire", "voters", "controllers", "epochs"],
     "store": ["check", "resync", "tail"],
     "demo": ["failover"],
-    "config": ["show", "keys"],
+    "config": ["check", "show", "keys"],
     "spec": ["list", "show"],
     "user": ["list", "create", "update", "delete", "allow", "deny", "revoke", "show"],
     "dlq": ["list", "show", "resend", "export"],
@@ -175,7 +175,7 @@ def test_config_keys() -> None:
 
 def test_config_show(tmp_path: Path) -> None:
     conf = tmp_path / "broker.conf"
-    conf.write_text(APACHE_BROKER + "mapedFileSizeCommitLog=1048576\nsendMessageThreadPoolNums=16\n")
+    conf.write_text(APACHE_BROKER + "mappedFileSizeCommitLog=1048576\nsendMessageThreadPoolNums=16\n")
     done = trmq("config", "show", conf, "--changed", "-o", "json", "--set", "listenPort=1234", env={"TRMQ_BROKER_NAME": "env"})
     rows = {row["key"]: (row["value"], row["origin"]) for row in json.loads(done.out)}
     assert rows["mappedFileSizeCommitLog"] == ("1048576", f"{conf} line 11")

@@ -137,7 +137,7 @@ class MasterRole:
             if self._replication.newer:
                 await self._come_back()
                 return
-            found = await slaves_registered(self._broker.remoting, config, config.namesrv_addresses)
+            found = await slaves_registered(self._broker.remoting, config, self._broker.config.namesrv_addresses)
             if not self._replication.newer and (newer := await self._newer_master()):
                 self.give_way(newer)
             if found is not None:

@@ -95,7 +95,7 @@ class Link:
 
     async def run(self) -> None:
         pause = RETRY_MIN_S
-        while not self.owner.replaced:
+        while not self.owner.replaced and self in self.owner.links:
             self._due.clear()
             changes = self._changes
             topics = list(self._pending) if self.registered and trio.current_time() < self._all_at else None
@@ -110,7 +110,8 @@ class Link:
             else:  # ignore `_due`: each closed connection sets it, and a proxy for a dead name server accepts and closes every connection
                 await trio.sleep(pause)
                 pause = min(pause * 2, RETRY_MAX_S)
-        await self.unregister()
+        if self.owner.replaced or all(link.address != self.address for link in self.owner.links):  # it may have been listed again
+            await self.unregister()
 
     async def _register(self, topics: list[str] | None) -> bool:
         """Register `topics` (None: everything). False, with `last_error` set, if the server did not take it."""
@@ -199,6 +200,7 @@ class Registration:
         self.on_replaced: Callable[[str], None] = lambda address: None
         self.client: RemotingClient
         self._registering = trio.CancelScope()
+        self._tasks: trio.Nursery | None = None
 
     @property
     def ha_address(self) -> str:
@@ -211,6 +213,17 @@ class Registration:
         self.config, self.replaced, self._registering = config, False, trio.CancelScope()
         for link in self.links:
             link.lost()
+
+    def use_name_servers(self, addresses: Iterable[str]) -> None:
+        """Register at the new ones. The link to one that is left out unregisters, and ends."""
+        former = {link.address: link for link in self.links}
+        self.links = [former.get(address) or Link(self, address) for address in dict.fromkeys(addresses)]
+        for link in former.values():
+            if link not in self.links:
+                link.ask()
+        for link in self.links:
+            if link.address not in former and self._tasks is not None:
+                self._tasks.start_soon(link.run)
 
     def heard(self, answer: Command) -> None:
         """Read a name server's answer. It tells a slave its master's address, and a master that it was replaced."""
@@ -262,9 +275,13 @@ class Registration:
         self.client = client
         self.broker_addr = broker_addr
         with self._registering:
-            async with trio.open_nursery() as nursery:
-                for link in self.links:
-                    nursery.start_soon(link.run)
+            async with trio.open_nursery() as self._tasks:
+                try:
+                    for link in self.links:
+                        self._tasks.start_soon(link.run)
+                    await trio.sleep_forever()
+                finally:
+                    self._tasks = None
 
     async def unregister(self) -> None:
         """Stop registering, and unregister from each name server within 3 s. The client of `run` must still be open."""

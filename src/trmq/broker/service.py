@@ -16,9 +16,11 @@ from trmq.log import open_store
 from trmq.log.durability import ReopenNeeded
 from trmq.message import encode_host
 from trmq.nursery import first_cause, unless
+from trmq.raft.group import parse_group
 
 from .cluster_lookup import refuse_duplicate_broker
 from .failover.roles import prepare_store
+from .failover.vote import broker_ids
 from .identity import load_identity
 from .loading import load_tables
 from .reading_rule import remedy, stopping_at_a_failed_read
@@ -50,6 +52,13 @@ class Broker(BrokerState):
             raise ConfigError(f"the broker stopped before it served as {role}")
         if self.config.broker_role != role and (refusal := self.lost_tail.refusal):
             raise ConfigError(refusal)
+
+    def check_keys(self) -> None:
+        """Raises the errors of `run` that need neither store nor port."""
+        config = self.config
+        encode_host((config.broker_ip1, config.listen_port))
+        if config.enable_dleger_commit_log:
+            broker_ids(parse_group(config.dleger_group or config.broker_name, config.dleger_peers, config.dleger_self_id))
 
     def stop(self) -> None:
         """Begin an orderly stop; `run` returns when it is done."""

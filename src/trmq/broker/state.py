@@ -294,6 +294,7 @@ class BrokerState:
         self.use_config(config)
         self.groups.auto_create = config.auto_create_subscription_group
         self.topics.reconfigure(config)
+        self.registration.use_name_servers(config.namesrv_addresses)
         self.store.config = store_config(config, self.store.config.store_host)
 
     def use_config(self, config: BrokerConfig) -> None:

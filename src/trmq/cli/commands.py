@@ -97,7 +97,11 @@ NOUNS: dict[str, dict[str, str]] = {
     },
     "spec": {"list": "List all clauses.", "show": "A clause with its source, seeded bugs and tests; or a whole page."},
     "demo": {"failover": "Kill a master under load and count the lost messages."},
-    "config": {"show": "The effective configuration, with the origin of each value.", "keys": "All supported keys, with defaults."},
+    "config": {
+        "check": "Judge a file as the server's start does.",
+        "show": "The effective configuration, with the origin of each value.",
+        "keys": "All supported keys, with defaults.",
+    },
 }
 
 

@@ -18,12 +18,12 @@ def text_of(path: Path | None, default: str) -> tuple[str, str]:
     """(content, name for messages) of a configuration file. Raises `ConfigError` when it cannot be read."""
     if path is None:
         return "", default
+    from trmq.config.properties import decode_properties  # imported late, to keep `--help` fast
+
     try:
-        return path.read_text(encoding="utf-8"), str(path)
+        return decode_properties(path.read_bytes()), str(path)
     except OSError as error:
         raise ConfigError(f"cannot read the configuration file {path}: {error.strerror}") from None
-    except UnicodeDecodeError:
-        raise ConfigError(f"the configuration file {path} is not UTF-8 text") from None
 
 
 def pairs_of(settings: list[str] | None) -> dict[str, str]:

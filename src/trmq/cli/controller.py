@@ -14,7 +14,7 @@ from trmq.real_host import RealHost, raise_file_limit
 
 from .common import folder_of, text_of
 from .garbage import settle_memory
-from .running import address_text, list_unneeded, run_until_signal
+from .running import address_text, report_keys, run_until_signal
 
 
 def controller(options: Namespace) -> int:
@@ -22,7 +22,7 @@ def controller(options: Namespace) -> int:
     server = new_controller(loaded.config, Path("~/.trmq/controller"))
 
     async def run(stop: trio.Event) -> None:
-        list_unneeded(loaded.unneeded)
+        report_keys(loaded)
         raise_file_limit()
         async with trio.open_nursery() as nursery:
             say_controller(await nursery.start(server.run))

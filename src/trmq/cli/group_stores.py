@@ -10,12 +10,24 @@ from trmq.errors import ConfigError
 
 from .common import DEFAULT_STORE, folder_of
 
-GROUPS = "groups"
+GROUPS, LINK = "groups", "commitlog"
 
 
 def store_of(config: BrokerConfig, number: int = 1) -> Path:
     folder = folder_of(Path(config.store_path_root_dir or DEFAULT_STORE))
     return folder if number == 1 else folder / GROUPS / str(number)
+
+
+def log_inside(config: BrokerConfig) -> Path | None:
+    """The commit log's folder relative to the store. None if it lies outside, and `LINK` leads to it."""
+    if not config.store_path_commit_log:
+        return Path(LINK)
+    store, log = (Path(os.path.normpath(folder)) for folder in (store_of(config), folder_of(Path(config.store_path_commit_log))))
+    return log.relative_to(store) if store in log.parents else None
+
+
+def log_of(config: BrokerConfig, number: int = 1) -> Path:
+    return store_of(config, number) / (log_inside(config) or LINK)
 
 
 def stored_groups(config: BrokerConfig) -> list[int]:
@@ -26,7 +38,7 @@ def stored_groups(config: BrokerConfig) -> list[int]:
 def refuse_to_hide_groups(config: BrokerConfig, count: int) -> None:
     """Raises `ConfigError` if a group beyond the first `count` has messages."""
     beyond = [number for number in stored_groups(config) if number > count]
-    if last := max((number for number in beyond if _names(store_of(config, number) / config.commit_log_folder)), default=0):
+    if last := max((number for number in beyond if _names(log_of(config, number))), default=0):
         raise ConfigError(
             f"{store_of(config)} has messages of {last} broker groups, and consumers would miss those that do not run: "
             f"give --groups {last}, or move {store_of(config, last)} away if its messages are no longer needed"

@@ -16,7 +16,7 @@ from trmq.route import NameServer
 from .common import folder_of, text_of
 from .controller import new_controller, say_controller
 from .garbage import settle_memory
-from .running import list_unneeded, run_until_signal, say_namesrv
+from .running import report_keys, run_until_signal, say_namesrv
 
 
 def namesrv(options: Namespace) -> int:
@@ -24,7 +24,7 @@ def namesrv(options: Namespace) -> int:
     loaded = load_namesrv(*text_of(options.config, "namesrv.conf"), environment=os.environ, flags=options.flags)
 
     async def run(stop: trio.Event) -> None:
-        list_unneeded(loaded.unneeded)
+        report_keys(loaded)
         raise_file_limit()
         host, config = RealHost(folder_of(store)), loaded.config
         server = NameServer(host, config, origins=loaded.origins)

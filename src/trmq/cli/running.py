@@ -8,10 +8,11 @@ import signal
 import sys
 from argparse import Namespace
 from collections.abc import Awaitable, Callable
-from typing import NoReturn
+from typing import Any, NoReturn
 
 import trio
 
+from trmq.config import Loaded
 from trmq.errors import ConfigError
 from trmq.log_output import background_log
 from trmq.real_host import SteadyClock
@@ -27,7 +28,7 @@ Input = Callable[[bytes], None] | None
 
 
 def run_until_signal(main: Callable[[trio.Event], Awaitable[None]], options: Namespace, on_input: Input = None) -> int:
-    """Run `main(stop)` and return the exit code. SIGINT or SIGTERM sets `stop`. A further SIGINT ends the process at once.
+    """Run `main(stop)` and return the exit code. SIGINT, SIGTERM or SIGHUP sets `stop`. A further SIGINT ends the process at once.
 
     With `--end-with stdin`, `on_input` gets what arrives there.
     """
@@ -50,8 +51,9 @@ def run_until_signal(main: Callable[[trio.Event], Awaitable[None]], options: Nam
 
 
 async def _watch_signals(stop: trio.Event, received: list[int]) -> None:
-    """A repeated SIGTERM changes nothing: tools such as `timeout` send it to the process and to its group."""
-    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
+    """A repeated SIGTERM changes nothing: tools such as `timeout` send it to the process and to its group. `nohup` keeps its effect."""
+    hang_up = [signal.SIGHUP] if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN else []
+    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, *hang_up) as signals:
         async for number in signals:
             if received and number == signal.SIGINT:
                 _exit_now("SIGINT", EXIT_INTERRUPTED)
@@ -98,6 +100,8 @@ def address_text(ip: str, port: int) -> str:
     return f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
 
 
-def list_unneeded(keys: tuple[str, ...]) -> None:
-    if keys:
-        print(f"trmq: these keys are known but not needed and have no effect: {', '.join(keys)}", file=sys.stderr, flush=True)
+def report_keys(loaded: Loaded[Any]) -> None:
+    """Print the keys that have no effect, and the likely mistakes."""
+    unneeded = [f"these keys are known but not needed and have no effect: {', '.join(loaded.unneeded)}"] if loaded.unneeded else []
+    for line in (*unneeded, *loaded.warnings):
+        print(f"trmq: {line}", file=sys.stderr, flush=True)

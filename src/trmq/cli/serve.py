@@ -5,7 +5,6 @@ It reads Apache's configuration files unchanged. It also prints Apache's "boot s
 
 from __future__ import annotations
 
-import os
 import sys
 from argparse import Namespace
 from collections.abc import Awaitable, Callable
@@ -18,16 +17,16 @@ import trio
 from trmq import kernel
 from trmq.broker.failover.hand_over import drain
 from trmq.broker.service import Broker
-from trmq.config import BrokerConfig, Loaded, load_broker
+from trmq.config import BrokerConfig, Loaded
 from trmq.real_host import RealHost, raise_file_limit
 from trmq.remoting import parse_address, server_budget
 from trmq.tls import expect_name
 
-from .common import text_of
+from .broker_settings import broker_settings, with_linked_log
 from .garbage import collect_old, expect_objects, settle_memory
 from .group_stores import refuse_to_hide_groups, store_of
 from .own_namesrv import own_name_server, start_name_server
-from .running import address_text, list_unneeded, run_until_signal
+from .running import address_text, report_keys, run_until_signal
 from .server_options import WITH_NAMESRV
 
 REGISTERED_S = 2.0
@@ -35,7 +34,7 @@ REGISTERED_S = 2.0
 
 
 def serve(options: Namespace) -> int:
-    loaded = load_broker(*text_of(options.config, "broker.conf"), environment=os.environ, flags=options.flags)
+    loaded = broker_settings(options.config, options.flags)
     namesrv_port = own_name_server(loaded, options.namesrv_port)
     if options.supervised:
         from .siblings import Siblings
@@ -43,7 +42,7 @@ def serve(options: Namespace) -> int:
         siblings = Siblings()
         return run_until_signal(partial(_serve, loaded, namesrv_port, options.supervised, siblings.serve), options, siblings.received)
     refuse_to_hide_groups(loaded.config, 1)
-    list_unneeded(loaded.unneeded)
+    report_keys(loaded)
     drains = not options.end_with  # a parent stops all its nodes, and does not wait long
     return run_until_signal(partial(_serve, loaded, namesrv_port, None, None, drains=drains), options)
 
@@ -67,8 +66,7 @@ async def _serve(
     """Run the servers, and the task `beside`. The name server stops last, so that the broker can unregister."""
     raise_file_limit()
     expect_objects()
-    folder = store_of(loaded.config)
-    config = attrs.evolve(loaded.config, store_path_root_dir=str(folder))
+    folder, config = store_of(loaded.config), with_linked_log(loaded.config)
     budget = server_budget(RealHost(folder), connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
     async with trio.open_nursery() as outer:
         if namesrv_port is not None:

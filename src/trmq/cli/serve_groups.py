@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 import signal
 import sys
 from argparse import Namespace
@@ -16,18 +15,18 @@ from functools import partial
 
 import trio
 
-from trmq.config import BrokerConfig, Loaded, load_broker
+from trmq.config import BrokerConfig, Loaded
 from trmq.errors import ConfigError
 from trmq.real_host import RealHost, raise_file_limit, usable_cores
 from trmq.remoting import server_budget
 
-from .common import text_of
+from .broker_settings import broker_settings
 from .exit_codes import EXIT_FAILED, fail
 from .garbage import settle_memory
-from .group_stores import GROUPS, refuse_to_hide_groups, store_of, stored_groups
+from .group_stores import GROUPS, log_inside, log_of, refuse_to_hide_groups, store_of, stored_groups
 from .nodes import PORT_STEP, NodePlan
 from .own_namesrv import own_name_server, start_name_server
-from .running import list_unneeded, run_until_signal
+from .running import report_keys, run_until_signal
 from .server_options import WITH_NAMESRV, WITHOUT_NAMESRV
 from .siblings import CREATED
 from .supervisor import BOOTED, NodeProcess, Supervisor, first_of
@@ -39,12 +38,12 @@ SENTENCE = "trmq: "
 
 
 def serve_groups(options: Namespace) -> int:
-    loaded = load_broker(*text_of(options.config, "broker.conf"), environment=os.environ, flags=options.flags)
+    loaded = broker_settings(options.config, options.flags)
     count = group_count(options.groups, loaded.config)
     refuse_conflicts(loaded, options, count)
     namesrv_port = own_name_server(loaded, options.namesrv_port)
     refuse_to_hide_groups(loaded.config, count)
-    list_unneeded(loaded.unneeded)
+    report_keys(loaded)
     groups = Groups(loaded.config, options, count)
     code = run_until_signal(partial(groups.run, namesrv_port), options)
     return code if groups.failure is None else fail(*groups.failure)
@@ -65,8 +64,8 @@ def refuse_conflicts(loaded: Loaded[BrokerConfig], options: Namespace, count: in
         raise ConfigError(f"--groups runs masters, but {what}: leave --groups out, and run one `trmq serve` for each broker")
     if options.config is not None and (not options.config.is_file() or options.config.is_relative_to("/dev/fd")):
         raise ConfigError(f"each broker of --groups reads {options.config} at its start, so it must be a regular file: save it as one")
-    log, others = store_of(config) / config.commit_log_folder, store_of(config) / GROUPS
-    if count > 1 and log.is_symlink() and not others.exists():
+    log, others = log_of(config), store_of(config) / GROUPS
+    if count > 1 and (log.is_symlink() or log_inside(config) is None) and not others.exists():
         raise ConfigError(f"{log} is a link, but new groups would keep their logs in {others}: create that folder, or link it to a disk")
     for key, port in ports_of(config, count).items():
         if port > 65535:
@@ -90,8 +89,7 @@ def plan_groups(config: BrokerConfig, options: Namespace, count: int, own_namesr
         name, ports = first_name if number == 1 else f"{first_name}-g{number}", ports_of(config, number)
         own: dict[str, object] = {"namesrvAddr": own_namesrv} if own_namesrv else {}
         if number > 1:
-            store = store_of(config, number)
-            own |= {"brokerName": name, **ports, "storePathRootDir": store, "storePathCommitLog": store / config.commit_log_folder}
+            own |= {"brokerName": name, **ports, "storePathRootDir": store_of(config, number), "storePathCommitLog": log_of(config, number)}
         keys = [f"--set={key}={value}" for key, value in (options.flags | own).items()]
         nodes.append(NodePlan(name, config.broker_role, ports["listenPort"], min(number, 2), (*shared, *keys), name))
     return nodes

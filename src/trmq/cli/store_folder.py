@@ -21,12 +21,16 @@ def must_be_store(folder: Path, commit_log: str) -> None:
         raise ConfigError(f"{folder} may not be read by this user: run as the broker's user")
     if (folder / commit_log).is_dir() or any((folder / part).exists() for part in PARTS):
         return
-    if is_log(folder):
+    if log_files(folder):
         raise ConfigError(f"{folder} is a commit log: give the store's folder around it, {folder.parent}")
     inside = next((each for each in sorted(folder.iterdir()) if (each / commit_log).is_dir()), None)
     hint = f"; did you mean {inside}?" if inside else f": there is no {commit_log} in it"
     raise ConfigError(f"{folder} is not a store{hint}")
 
 
-def is_log(folder: Path) -> bool:
-    return any(len(each.name) == 20 and each.name.isdecimal() for each in folder.iterdir())
+def log_files(folder: Path) -> list[Path]:
+    """The files of a commit log or a queue, in order. None if the folder is missing or may not be read."""
+    try:
+        return sorted(each for each in folder.iterdir() if len(each.name) == 20 and each.name.isdecimal())
+    except OSError:
+        return []

@@ -40,8 +40,8 @@ class BrokerConfig(ServerConfig):
     """This class is long because it has one line for each key."""
 
     # --- identity and addresses
-    broker_cluster_name: str = f.name("DefaultCluster", "cluster the broker belongs to")
-    broker_name: str = f.name("", "name of the broker group; empty: the host's name")
+    broker_cluster_name: str = f.group_name("DefaultCluster", "cluster the broker belongs to")
+    broker_name: str = f.group_name("", "name of the broker group; empty: the host's name")
     broker_id: int = f.whole(0, "0 is the master of its group; automatic failover ignores it", -1, f.LONG_MAX)
     broker_role: str = f.choice("ASYNC_MASTER", ROLES, "role of this broker in its group")
     namesrv_addr: str = f.endpoints("", "name servers to register at, host:port separated by ';'; empty: none")
@@ -62,8 +62,8 @@ class BrokerConfig(ServerConfig):
     trace_on: bool = f.flag(True, "tell producers that tracing is on")
     config_black_list: str = f.text("configBlackList;brokerConfigPath", "keys no admin command may change, separated by ';'")
     # --- store
-    store_path_root_dir: str = f.path("", "folder of the store")
-    store_path_commit_log: str = f.path("", "folder of the commit log, inside storePathRootDir; empty: its `commitlog`")
+    store_path_root_dir: str = f.path("", "folder of the store; empty: ~/.trmq/store")
+    store_path_commit_log: str = f.path("", "folder of the commit log; empty: `commitlog` in storePathRootDir")
     mapped_file_size_commit_log: int = f.whole(1 << 30, "bytes of a commit-log file", 4096)
     mapped_file_size_consume_queue: int = f.whole(300_000 * 20, "bytes of a consume-queue file", 20, multiple=20)
     max_hash_slot_num: int = f.whole(5_000_000, "hash slots of a key-index file", 1)
@@ -320,7 +320,7 @@ class BrokerConfig(ServerConfig):
 
     @property
     def commit_log_folder(self) -> str:
-        """Folder of the commit log relative to the store's root. Raises `ConfigError` if it lies outside."""
+        """Folder of the commit log relative to the store's root. Raises `ConfigError` if it lies outside: `trmq serve` links it first."""
         if not self.store_path_commit_log:
             return "commitlog"
         root = posixpath.normpath(self.store_path_root_dir or ".")

@@ -104,9 +104,15 @@ def several(default: str, form: str, expects: str, doc: str, *, key: str) -> Any
 
 
 def name(default: str, doc: str, *, length_max: int = 127) -> Any:
-    """A cluster or broker name: it becomes a topic name too, so a topic's rules hold."""
+    """The name of a topic."""
     expects = f"at most {length_max} letters, digits, '-', '_', '%' or '|'"
     return _field(default, doc, str, expects, max_len(length_max), form="[%|a-zA-Z0-9_-]*")
+
+
+def group_name(default: str, doc: str) -> Any:
+    """A cluster or broker name. It becomes a topic name and a folder too. Like a host name, it may have dots inside."""
+    expects = "at most 127 letters, digits, '-', '_', '%' or '|', with single dots between them"
+    return _field(default, doc, str, expects, max_len(127), form=r"([%|a-zA-Z0-9_-]+(\.[%|a-zA-Z0-9_-]+)*)?")
 
 
 def choice(default: str, options: tuple[str, ...], doc: str, *, key: str | None = None) -> Any:

@@ -1,11 +1,11 @@
-"""The keys of Apache RocketMQ 5.4.0 that trmq does not use. There are two kinds.
+"""The keys of Apache RocketMQ 5.5.0 that trmq does not use. There are two kinds.
 
 `PROMISES` change a broker's guarantees: safety, stored data or permissions. Ignoring them would mislead the operator, so only harmless
 values are accepted. All other keys tune parts that trmq does not have (thread pools, buffers, mmap), or belong to a feature that one of the
 `PROMISES` switches on. They are ignored, and listed once at the start.
 
 Source: the setters and fields of BrokerConfig, MessageStoreConfig, NettyServerConfig, NettyClientConfig, AuthConfig,
-NamesrvConfig and ControllerConfig of 5.4.0.
+NamesrvConfig, ControllerConfig and JraftConfig of 5.5.0.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ PROMISES: dict[str, Promise] = {
     "controllerType": Promise(("dledger",), "list the controllers in controllerDLegerPeers, and leave controllerType out"),
     "duplicationEnable": Promise(("false",), "only brokerRole controls replication; leave it false"),
     "isBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
+    "brokerConfigPaths": Promise(("",), "run one process per broker instead of a container"),
     "isInBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
     "inBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
     "aclEnable": Promise(("false",), "ACL 1.0 is gone, and the broker would be open: set authenticationEnabled and authorizationEnabled"),
@@ -123,7 +124,9 @@ _BROKER = """
     transactionMetricFlushInterval transactionOpBatchInterval transactionOpMsgMaxSize transferMsgByHeap
     updateNameServerAddrPeriod usePIDColdCtrStrategy useSeparateRetryQueue waitTimeMillsInAckQueue waitTimeMillsInAdminBrokerQueue
     waitTimeMillsInHeartbeatQueue waitTimeMillsInLitePullQueue waitTimeMillsInPullQueue waitTimeMillsInSendQueue
-    waitTimeMillsInTransactionQueue
+    waitTimeMillsInTransactionQueue maxMessageFilterNumForNotification metricsExportBatchMaxDataPoints persistConsumerOffsetIncrementally
+    popReviveSkipIfGroupAbsent transactionCheckRocksdbCoreThreads transactionCheckRocksdbMaxThreads transactionCheckRocksdbQueueCapacity
+    useMessageFilterForNotification
 """
 _STORE = """
     accessMessageInMemoryHotRatio autoMessageVersionOnTopicLen
@@ -157,6 +160,8 @@ _STORE = """
     timerWarmEnable timerWheelSnapshotFlush timerWheelSnapshotIntervalMs topicQueueLockNum totalReplicas
     transWriteOriginTransHalfEnable transientStorePoolSize travelCqFileNumWhenGetMessage useABSLock useReentrantLockWhenPutMessage
     wakeCommitWhenPutMessage wakeFlushWhenPutMessage warmMapedFileEnable writeWithoutMmap
+    checkCommitLogOffsetOnRecover iteratorWhenUseRocksdbConsumeQueue timerReputServiceCorePoolSize timerReputServiceMaxPoolSize
+    timerReputServiceQueueCapacity useSeparateStorePathForRocksdbCQ
 """
 _AUTH = """
     aclCacheExpiredSecond aclCacheMaxNum aclCacheRefreshSecond authConfigPath authenticationStrategy authorizationStrategy clusterName
@@ -165,15 +170,21 @@ _AUTH = """
 """
 _NAMESRV = """
     clientRequestThreadPoolNums clientRequestThreadPoolQueueCapacity defaultThreadPoolNums defaultThreadPoolQueueCapacity productEnvName
-    scanNotActiveBrokerInterval unRegisterBrokerQueueCapacity
+    rocketmqHome scanNotActiveBrokerInterval unRegisterBrokerQueueCapacity
 """
 _CONTROLLER = """
     controllerRequestThreadPoolQueueCapacity controllerThreadPoolNums electMasterMaxRetryCount jraftConfig mappedFileSize
     isProcessReadEvent processReadEvent scanInactiveMasterInterval
+    jRaftControllerRPCAddr jRaftElectionTimeoutMs jRaftGroupId jRaftInitConf jRaftScanWaitTimeoutMs jRaftServerId jRaftSnapshotIntervalSecs
+    metricGrpcExporterIntervalInMills metricGrpcExporterTimeOutInMills metricLoggingExporterIntervalInMills metricsGrpcExporterHeader
+    metricsGrpcExporterTarget metricsInDelta metricsLabel metricsPromExporterHost metricsPromExporterPort
 """
 _SYSTEM = "rmqAddressServerDomain rmqAddressServerSubGroup"
+_FORMER = """
+    abortFile checkTransactionMessageEnable commercialBigCount commercialEnable commercialTimerCount commercialTransCount
+    enableNameServerAddressResolve filterServerNums haSlaveFallbehindMax storeCheckpoint storePathConsumeQueue storePathIndex
+"""
+"""Keys of earlier releases, and of the templates that circulate. Apache 5.5.0 ignores them too."""
 
-BROKER_OTHERS = frozenset(
-    (*PROMISES, *_SERVER.split(), *_CLIENT.split(), *_BROKER.split(), *_STORE.split(), *_AUTH.split(), *_SYSTEM.split())
-)
+BROKER_OTHERS = frozenset((*PROMISES, *" ".join((_SERVER, _CLIENT, _BROKER, _STORE, _AUTH, _SYSTEM, _FORMER)).split()))
 NAMESRV_OTHERS = frozenset((*PROMISES, *_SERVER.split(), *_CLIENT.split(), *_NAMESRV.split(), *_CONTROLLER.split()))

@@ -1,8 +1,8 @@
 """Loads and checks a configuration, and records each value's origin. The priority is: flag, environment, file, default.
 
-No key is dropped silently. A supported key sets an attribute of the class. A harmless key of Apache 5.4.0 is ignored, and listed once at
-the start. A key that would change the broker's guarantees is refused unless its value is harmless (see `keys.py`). An unknown key is
-refused, and the error names the nearest match.
+No key is dropped silently. A supported key sets an attribute of the class. A harmless key of Apache's, or another server's key in a file,
+is ignored, and listed once at the start. A key that would change the broker's guarantees is refused unless its value is harmless (see
+`keys.py`). An unknown key is refused with the nearest match. One error has a line for each such problem.
 
 An environment variable is `TRMQ_` and the key, in any case and with any underscores (`TRMQ_BROKER_NAME`, `TRMQ_brokerName`). A name
 server's prefix is `TRMQ_NAMESRV_`. RocketMQ's `NAMESRV_ADDR` works too. A variable that resembles no key is ignored.
@@ -18,12 +18,12 @@ import attrs
 
 from trmq.errors import ConfigError
 
-from . import keys
+from . import keys, pitfalls
 from .broker import BrokerConfig
 from .controller import ControllerConfig
 from .fields import in_java, key_of, read, shown
 from .namesrv import NamesrvConfig
-from .properties import format_properties, parse_properties
+from .properties import decode_properties, format_properties, parse_properties
 from .server import ServerConfig
 from .tls import TlsConfig
 
@@ -32,7 +32,8 @@ Running = TypeVar("Running", BrokerConfig, NamesrvConfig)
 Kind: TypeAlias = type[BrokerConfig] | type[ControllerConfig]
 
 ALIASES = {"mapedFileSizeCommitLog": "mappedFileSizeCommitLog", "mapedFileSizeConsumeQueue": "mappedFileSizeConsumeQueue"}
-"""Older spellings that Apache's own documents and launchers still use."""
+"""Older spellings. Apache ignores them, so in a file they count only for a store that was written with them (`Loaded.old_sizes`)."""
+PROBLEMS_MAX = 20
 
 
 @attrs.frozen
@@ -43,6 +44,10 @@ class Loaded(Generic[C]):
     origins: Mapping[str, str]
     """key -> "default", "broker.conf line 3", "environment TRMQ_BROKER_NAME" or "flag"."""
     unneeded: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
+    """Values that count as they stand, but are probably mistakes."""
+    old_sizes: tuple[Setting, ...] = ()
+    """The file's settings of `ALIASES`."""
 
 
 class KeyBarred(ConfigError):
@@ -53,6 +58,9 @@ class Setting(NamedTuple):
     key: str
     value: str
     origin: str
+    in_file: bool = False
+    commented: bool = False
+    """It stands in an XML comment."""
 
 
 _BASES = (ServerConfig, TlsConfig)
@@ -62,6 +70,8 @@ _BROKER, _NAMESRV, _CONTROLLER = (
 )
 _CONTROLLER_OTHERS = keys.NAMESRV_OTHERS | (_NAMESRV.keys() - _CONTROLLER.keys())
 """A controller also accepts a name server's file."""
+_ANY_SERVER = frozenset({*_BROKER, *_NAMESRV, *ALIASES, *keys.BROKER_OTHERS, *keys.NAMESRV_OTHERS})
+"""One file may serve all servers."""
 
 
 def attributes(kind: Kind) -> dict[str, attrs.Attribute[Any]]:
@@ -88,8 +98,6 @@ def load_broker(
         raise ConfigError(config.role_problem + where)
     if config.access_problem is not None:
         raise ConfigError(config.access_problem)
-    if config.store_path_root_dir:
-        _ = config.commit_log_folder
     return loaded
 
 
@@ -128,25 +136,43 @@ def _from_settings(kind: type[C], settings: list[Setting]) -> Loaded[C]:
     values: dict[str, Any] = {}
     origins = dict.fromkeys(attributes(kind), "default")
     unneeded: dict[str, None] = {}
+    problems, warnings = list[str](), list[str]()
     for setting in settings:
-        key = ALIASES.get(setting.key, setting.key)
-        attribute = attributes(kind).get(key)
-        if attribute is not None:
-            values[attribute.name] = read_value(attribute, setting)
-            origins[key] = setting.origin
-        elif key in keys.PROMISES:
-            refuse_unless_default(setting)
-            unneeded[key] = None
-        elif key in _others(kind):
-            unneeded[key] = None
-        else:
-            raise ConfigError(f"{setting.origin}: {unknown(kind, setting.key)}")
-    return Loaded(kind(**values), origins, tuple(unneeded))
+        key = setting.key if setting.in_file else ALIASES.get(setting.key, setting.key)
+        try:
+            if (attribute := attributes(kind).get(key)) is not None:
+                values[attribute.name], origins[key] = read_value(attribute, setting), setting.origin
+                warnings += _warnings(attribute, setting)
+            elif key in _others(kind) or (setting.in_file and key in _ANY_SERVER):
+                if key in keys.PROMISES:
+                    refuse_unless_default(setting)
+                unneeded[key] = None
+            elif not setting.commented:
+                raise ConfigError(f"{setting.origin}: {unknown(kind, setting.key)}")
+        except ConfigError as error:
+            problems.append(str(error))
+            if len(problems) == PROBLEMS_MAX:
+                problems.append(f"the check stops after {PROBLEMS_MAX} problems")
+                break
+    if problems:
+        raise ConfigError("\n".join(problems))
+    old_sizes = tuple(setting for setting in settings if setting.in_file and setting.key in ALIASES)
+    return Loaded(kind(**values), origins, tuple(unneeded), tuple(warnings), old_sizes)
+
+
+def _warnings(attribute: attrs.Attribute[Any], setting: Setting) -> Iterator[str]:
+    counts = f"{setting.origin}: {setting.key}={shown(attribute, setting.value)!r} counts as it stands"
+    if setting.commented:
+        yield f"{counts}, because <!-- begins no comment here: use #"
+    elif setting.in_file and not attribute.metadata["secret"] and (cause := pitfalls.in_value(setting.value)):
+        yield f"{counts}; {cause}"
 
 
 def _from_file(text: str, file: str) -> Iterator[Setting]:
-    for entry in parse_properties(text):
-        yield Setting(entry.key, entry.value, f"{file} line {entry.line}")
+    commented = pitfalls.xml_comments(text)
+    for key, value, line in parse_properties(text):
+        if not pitfalls.is_comment(key, value):
+            yield Setting(key, value, f"{file} line {line}", in_file=True, commented=line in commented)
 
 
 def _from_tls_file(config: TlsConfig, origins: Mapping[str, str]) -> list[Setting]:
@@ -154,8 +180,8 @@ def _from_tls_file(config: TlsConfig, origins: Mapping[str, str]) -> list[Settin
     if not (path := config.tls_config_file):
         return []
     try:
-        with open(path, encoding="utf-8", errors="replace") as file:
-            return list(_from_file(file.read(), path))
+        with open(path, "rb") as file:
+            return list(_from_file(decode_properties(file.read()), path))
     except OSError as error:
         raise ConfigError(f"{origins['tls.config.file']}: tls.config.file names {path}, which cannot be read: {error.strerror}") from None
 
@@ -186,25 +212,31 @@ def _from_flags(kind: type[C], flags: Mapping[str, object]) -> Iterator[Setting]
 
 def read_value(attribute: attrs.Attribute[Any], setting: Setting) -> Any:
     """The checked value of a setting. Raises `ConfigError` naming origin, key, value and what is expected."""
+    if setting.in_file and "\ufffd" in setting.value:
+        raise ConfigError(f"{setting.origin}: the value of {setting.key} is not UTF-8 text: save the file as UTF-8")
     try:
         return read(attribute, setting.value.strip())
     except ValueError:
-        value = shown(attribute, setting.value)
-        raise ConfigError(f"{setting.origin}: {setting.key}={value!r} must be {attribute.metadata['expects']}") from None
+        value, cause = shown(attribute, setting.value), pitfalls.in_value(setting.value)
+        problem = f"{setting.origin}: {setting.key}={value!r} must be {attribute.metadata['expects']}"
+        raise ConfigError(f"{problem}; {cause}" if cause else problem) from None
 
 
 def refuse_unless_default(setting: Setting) -> None:
     promise = keys.PROMISES[setting.key]
     if setting.value.strip().lower() not in promise.harmless:
-        raise ConfigError(f"{setting.origin}: {setting.key}={setting.value} is not supported: {promise.why}")
+        why = pitfalls.in_value(setting.value) or promise.why
+        raise ConfigError(f"{setting.origin}: {setting.key}={setting.value} is not supported: {why}")
 
 
 def unknown(kind: Kind, key: str) -> str:
     """The error text for a key that neither trmq nor Apache knows."""
+    if (cause := pitfalls.in_key(key)) is not None:
+        return cause
     folded = _folded(kind)
     near = difflib.get_close_matches(key.lower(), folded, 1, 0.6)
     hint = f"; did you mean {folded[near[0]]}?" if near else ""
-    return f"{key} is not a key of trmq or of Apache RocketMQ 5.4{hint}"
+    return f"{key} is not a key of trmq or of Apache RocketMQ 5.5{hint}"
 
 
 PROTECTING = ("useTLS", "controllerAuthenticationEnabled", "innerClientAuthenticationCredentials")

@@ -8,6 +8,7 @@ key of RocketMQ needs them, and they cause errors that are hard to see.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
@@ -22,6 +23,11 @@ class Entry(NamedTuple):
     value: str
     line: int
     """Number of the line the entry starts on, from 1."""
+
+
+def decode_properties(data: bytes) -> str:
+    """The text of a file in UTF-8, UTF-16 or UTF-32. Other bytes become U+FFFD, so a comment may be in GBK or Latin-1."""
+    return data.decode(json.detect_encoding(data), "replace")  # it needs a BOM or ASCII at the start, as in JSON
 
 
 def _logical_lines(text: str) -> Iterator[tuple[int, str]]:

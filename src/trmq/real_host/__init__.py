@@ -8,6 +8,7 @@ from .disk import RealDisk
 from .environment import environment_credentials
 from .file import RealFile
 from .limits import raise_file_limit
+from .locks import claim_folder
 from .machine import RealHost, SteadyClock
 from .stream import RealStream
 from .threads import NO_THREAD
@@ -19,6 +20,7 @@ __all__ = [
     "RealHost",
     "RealStream",
     "SteadyClock",
+    "claim_folder",
     "environment_credentials",
     "raise_file_limit",
     "usable_cores",

@@ -92,6 +92,11 @@ def _open_locked(full: str) -> int:
     return fd
 
 
+def claim_folder(folder: os.PathLike[str]) -> bool:
+    """Lock a folder until this process ends, without a file in it. False if another process has done so."""
+    return sys.platform == "win32" or _lock_folder(os.open(folder, os.O_RDONLY | os.O_CLOEXEC))
+
+
 def _lock_folder(fd: int) -> bool:
     """Lock the store's folder. This lock remains if an operator removes the lock file. False if another process holds it."""
     try:

@@ -26,6 +26,7 @@ from .static_topic import drop_expired_parts
 
 UPDATABLE = frozenset(
     {
+        "namesrvAddr",
         "brokerPermission",
         "autoCreateTopicEnable",
         "autoCreateSubscriptionGroup",
@@ -85,6 +86,9 @@ def update_config(broker: BrokerState, conn: Connection, command: Command) -> An
         raise RemoteProtocolError(
             f"{', '.join(fixed)} cannot change while the broker runs; change it in the file and restart", ResponseCode.NO_PERMISSION
         )
+    if bool(config.namesrv_addr) != bool(broker.config.namesrv_addr):
+        remark = "a running broker can change its name servers, but not get its first or lose its last: change the file and restart"
+        raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
     if config != broker.config:
         broker.reconfigure(config)
         broker.config_version = next_version(broker.config_version, broker.now_ms())

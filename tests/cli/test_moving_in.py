@@ -1,0 +1,126 @@
+"""`trmq serve` and `trmq config check` with the files and stores that users of Apache's broker have."""
+
+from __future__ import annotations
+
+import re
+import signal
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import pytest
+
+from process.server import ANY_DISK_ENV, CLEAN_ENV, trmq
+
+pytestmark = pytest.mark.slow
+SMALL_INDEX = "maxHashSlotNum=1000\nmaxIndexNum=4000\nlistenPort=0\nbrokerName=a.prod\n"
+
+
+@pytest.fixture
+def conf(tmp_path):
+    def write(text, name="broker.conf"):
+        (tmp_path / name).write_text(SMALL_INDEX + text)
+        return tmp_path / name
+
+    return write
+
+
+@pytest.fixture
+def serving(run, tmp_path):
+    @contextmanager
+    def serve(file, *words, stop=signal.SIGTERM):
+        """Yields the name server's address, and a list that gets the standard error."""
+        process, said = run("serve", "-c", file, "--namesrv-port", 0, *words, env=CLEAN_ENV | ANY_DISK_ENV | {"HOME": str(tmp_path)}), []
+        boot = next((line for line in process.stdout if "The broker" in line), None)
+        assert boot, process.stderr.read()
+        yield re.search(r"name server is ([\d.:]+)", boot)[1], said
+        process.send_signal(stop)
+        said.append(process.communicate(timeout=60)[1])
+        assert process.returncode == 0, said
+
+    return serve
+
+
+def send(namesrv):
+    assert trmq("produce", "T", "-n", namesrv, stdin=b"one").code == 0
+
+
+def stored(namesrv):
+    return trmq("consume", "T", "--peek", "-n", namesrv).out
+
+
+def test_the_old_spelling_of_a_size_counts_only_for_a_store_that_has_this_size(conf, serving, tmp_path):
+    sizes = "mapedFileSizeCommitLog=1048576\nmapedFileSizeConsumeQueue=300000\n"
+    with serving(conf(sizes), "--store", tmp_path / "new") as (namesrv, _):
+        send(namesrv)
+    assert [file.stat().st_size for file in tmp_path.glob("new/consumequeue/T/*/*")] == [6_000_000]
+    with serving(conf(sizes.replace("maped", "mapped")), "--store", tmp_path / "old") as (namesrv, _):
+        send(namesrv)
+    with serving(conf(sizes), "--store", tmp_path / "old") as (namesrv, said):
+        assert stored(namesrv) == "one\n"
+    assert "this store needs mapedFileSizeConsumeQueue, which a new store ignores: write mappedFileSizeConsumeQueue" in said[0]
+
+
+def test_a_commit_log_outside_the_store_has_one_broker_and_is_not_left_behind(conf, serving, tmp_path):
+    keys = f"mappedFileSizeCommitLog=1048576\nstorePathRootDir={tmp_path}/store\nstorePathCommitLog={tmp_path}/"
+    with serving(file := conf(keys + "disk2")) as (namesrv, _):
+        send(namesrv)
+        assert "another broker writes its commit log in" in trmq("serve", "-c", file, "--store", tmp_path / "other").sentence
+    assert [file.name for file in (tmp_path / "disk2").iterdir()] == ["0" * 20]
+    assert trmq("store", "check", tmp_path / "store").code == 0
+    assert "disk2 has this store's log: move its files" in trmq("config", "check", conf(keys + "disk3")).sentence
+    (tmp_path / "disk2").rename(tmp_path / "disk3")
+    with serving(conf(keys + "disk3")) as (namesrv, _):
+        assert stored(namesrv) == "one\n"
+
+
+def test_a_store_in_apaches_default_folder_is_named_and_sighup_closes_a_store(conf, serving, tmp_path):
+    file = conf("mappedFileSizeCommitLog=1048576")
+    former = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
+    try:
+        with serving(file, "--store", tmp_path / "store", stop=signal.SIGHUP) as (namesrv, said):
+            send(namesrv)
+    finally:
+        signal.signal(signal.SIGHUP, former)
+    assert "~/store" not in said[0]
+    assert not (tmp_path / "store" / "abort").exists()
+    with serving(file) as (_, said):
+        pass
+    assert "~/store has the store of an Apache broker" in said[0]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "brokerRole=SLAVE\nbrokerId=1",
+        "tls.server.mode=enforcing",
+        "namesrvAddr=127.0.0.1:1\nenableDLegerCommitLog=true\ndLegerPeers=n0-127.0.0.1:2\ndLegerSelfId=n0 # this one",
+    ],
+)
+def test_config_check_refuses_what_the_start_refuses(conf, tmp_path, text):
+    file = conf(f"storePathRootDir={tmp_path}/store\n{text}")
+    checked = trmq("config", "check", file)
+    assert not (tmp_path / "store").exists()
+    started = trmq("serve", "-c", file, "--log-level", "error")
+    assert (checked.code, checked.err.splitlines()[-1]) == (2, started.err.splitlines()[-1])
+
+
+def test_config_check_accepts_a_valid_file_and_lists_what_has_no_effect(conf, tmp_path):
+    done = trmq("config", "check", file := conf("abortFile=/a"), env={"HOME": str(tmp_path)})
+    assert (done.code, done.out) == (0, f"{file} is valid\n")
+    assert done.sentence.endswith("have no effect: abortFile")
+    assert "is not in controllerDLegerPeers" in trmq("config", "check", conf("controllerDLegerSelfId=n7"), "--namesrv").sentence
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="no limit of open files")
+def test_the_broker_for_tests_works_with_256_open_files():
+    program = """
+import resource, trmq.sync, trmq.testing
+resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
+with trmq.testing.broker() as broker, trmq.sync.connect(broker.namesrv) as mq:
+    mq.producer(timeout=30).send("T", b"one")
+    with mq.consumer("T", group="g", from_where="first") as consumer:
+        print(consumer.receive(timeout=30).body)
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=100, env=CLEAN_ENV)
+    assert done.stdout == "b'one'\n", done.stderr
