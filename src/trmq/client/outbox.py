@@ -5,8 +5,8 @@ One task keeps the time, and each request has a task. They belong to the client,
 A broker refuses a whole batch for one bad message. Then each message is sent again alone, and only the bad one fails.
 
 **No failure passes unnoticed.** After an enqueued message has failed, every `flush` raises. The closing producer raises the failures that
-no handle has raised. Rejected: a `flush` that raises a failure only once. Its caller may not be the one who enqueued the message, or may
-be cancelled before it gets the error.
+no caller has got (`receipts`). Rejected: a `flush` that raises a failure only once. Its caller may not be the one who enqueued the
+message, or may be cancelled before it gets the error.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from trmq.signals import Broadcast, Signal
 
 from .batch_send import send_together
 from .messages import Message, SendResult, SendStatus
+from .receipts import Receipt, about_to_raise
 from .retry import Verdict, judge_send
 from .send_buffer import BufferLimits, Entry, Request, SendBuffer
 from .sender import CLOSED, Selector, Sender, note_unknown
@@ -106,8 +107,9 @@ class PendingSend:
         """
         try:
             return await self._entry.result()
-        except Exception:
-            self._unseen.pop(self._entry, None)
+        except Exception as error:
+            if self._entry in self._unseen:
+                about_to_raise(Receipt(error, self._unseen, {self._entry: error}))
             raise
 
 
@@ -190,10 +192,10 @@ class Outbox:
 
     def raise_unseen(self) -> None:
         """Raise the failures that the application has not seen yet, as one group."""
-        if count := len(self._unseen):
-            errors = list(dict.fromkeys(self._unseen.values()))
-            self._unseen.clear()
-            raise ExceptionGroup(f"{count} of the enqueued messages failed", errors)
+        if failures := self._unseen.copy():
+            group = ExceptionGroup(f"{len(failures)} of the enqueued messages failed", list(dict.fromkeys(failures.values())))
+            about_to_raise(Receipt(group, self._unseen, failures))
+            raise group
 
     def log_unseen(self) -> None:
         """For a producer whose block ends with another error."""

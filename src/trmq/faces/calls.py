@@ -1,6 +1,6 @@
 """The Trio side of both faces. It runs calls and holds context managers for callers that are not Trio tasks.
 
-Everything here is used in Trio's thread only.
+Everything here is used in Trio's thread only, but a caller reads its `Call` after the end.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import trio
 from outcome import Value
 
 from trmq.client import Delivery, PendingSend, Received, SendResult, Transaction
+from trmq.client.receipts import RELAYS, Receipt
 from trmq.errors import CLIENT_CLOSED, ConnectionLost
 
 logger = logging.getLogger("trmq.client")
@@ -43,7 +44,7 @@ def until_closed() -> Iterator[None]:
 class Call:
     """One call of a Trio function. It sees the context variables of its caller. `wake()` is called when it has ended."""
 
-    __slots__ = ("begin", "cancelled", "context", "done", "error", "result", "scope", "started", "wake")
+    __slots__ = ("begin", "cancelled", "context", "done", "error", "receipt", "result", "scope", "started", "wake")
 
     def __init__(self, begin: Callable[[], Awaitable[Any]], wake: Callable[[], object]) -> None:
         self.begin = begin
@@ -59,17 +60,19 @@ class Call:
         if self.scope is not None and not self.done:
             self.scope.cancel()
 
-    def end(self, error: BaseException | None = None) -> None:
-        self.error, self.done = error, True
+    def end(self, error: BaseException | None = None, receipt: Receipt | None = None) -> None:
+        self.error, self.receipt, self.done = error, receipt, True
         self.wake()
 
     def unwrap(self) -> Any:
         if self.error is None:
             return self.result
         try:
+            if self.receipt is not None and self.receipt.error is self.error:
+                self.receipt.sign()
             raise self.error
         finally:
-            self.error = None  # the traceback refers to this call
+            self.error = self.receipt = None  # the traceback refers to this call
 
     def explain(self, interruption: BaseException) -> None:
         """Tell a caller that was interrupted what became of its send."""
@@ -106,7 +109,7 @@ class Workers:
             del self._idle[task]
             return trio.lowlevel.Abort.SUCCEEDED
 
-        with trio.CancelScope() as scope:
+        with trio.CancelScope() as scope, _relaying(task):
             while True:
                 call.scope = scope
                 if call.cancelled:
@@ -114,7 +117,8 @@ class Workers:
                 try:
                     call.result = await call.begin()
                 except BaseException as error:
-                    call.end(_for_caller(error))
+                    call.end(_for_caller(error), RELAYS[task])
+                    RELAYS[task] = None
                 else:
                     call.end()
                 if scope.cancel_called or len(self._idle) >= IDLE_MAX:
@@ -122,6 +126,15 @@ class Workers:
                 del call  # an idle task keeps no message alive
                 self._idle[task] = None
                 call = await trio.lowlevel.wait_task_rescheduled(abort)
+
+
+@contextmanager
+def _relaying(task: trio.lowlevel.Task) -> Iterator[None]:
+    RELAYS[task] = None
+    try:
+        yield
+    finally:
+        del RELAYS[task]
 
 
 def _for_caller(error: BaseException) -> BaseException:
