@@ -72,7 +72,7 @@ def test_every_name_becomes_a_legal_topic_of_its_own() -> None:
     topics = [make(queue, prefix) for queue in queues for prefix in ("p", "p-a", "p.a") for make in (topic_of, names.exchange_topic_of)]
     assert len(set(topics)) == len(topics)
     assert not any(check_topic(topic) or check_group(topic) for topic in topics)
-    assert doctest.testmod(names) == (0, 1)
+    assert doctest.testmod(names) == (0, 2)
 
 
 @pytest.mark.parametrize(("ahead", "level"), [(-5, 0), (0.9, 0), (1, 1), (59, 4), (60, 5), (86_400, 18)])

@@ -1,15 +1,15 @@
 """`Channel`: kombu's queues and exchanges on RocketMQ's topics.
 
-A queue is a topic with one consumer group. Bindings are known only in the process that declares them. That is not enough for the temporary
-queues of Celery's remote control and events. So each *open* exchange (fanout, topic, or not durable) has a topic too, and a temporary queue
-that is bound to it is a *listener*: it reads that topic and picks its messages.
+A queue is a topic with one consumer group. The brokers keep its bindings (`bindings.py`). That is too slow and too lasting for the
+temporary queues of Celery's remote control and events. So each *open* exchange (fanout, topic, or not durable) has a topic too, and a
+temporary queue that is bound to it is a *listener*: it reads that topic and picks its messages.
 """
 
 from __future__ import annotations
 
 import threading
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -18,12 +18,15 @@ from kombu.transport import virtual
 import trmq.sync
 
 from . import envelope as envelopes
+from .bindings import is_forbidden
 from .envelope import Envelope
 from .feed import ExchangeFeed, Feed
-from .names import exchange_topic_of, topic_of
+from .names import Binding, exchange_topic_of, topic_of
 from .session import Session
 
 TRANSIENT = 1
+CLOSED = "direct", True
+"""The one kind of exchange that is not open."""
 GET_WAIT_S = 0.5
 """`basic_get` waits this long, because only a consumer that has pulled knows whether its queue is empty."""
 REQUEUE_PAUSE_S = 60.0
@@ -69,9 +72,14 @@ class Channel(virtual.Channel):
 
     # --- queues and bindings
 
+    def _kind(self, exchange: str) -> tuple[str, bool]:
+        """An exchange's type, and whether it is durable. Another process may have declared it."""
+        if (declared := self.state.exchanges.get(exchange)) is not None:
+            return declared["type"], bool(declared["durable"])
+        return self._session.bindings.kind(exchange) or CLOSED
+
     def _is_open(self, exchange: str) -> bool:
-        declared = self.state.exchanges.get(exchange)
-        return declared is not None and (declared["type"] != "direct" or not declared["durable"])
+        return self._kind(exchange) != CLOSED
 
     def _new_queue(self, queue: str, auto_delete: bool = False, exclusive: bool = False, **options: Any) -> None:
         if auto_delete or exclusive:
@@ -82,11 +90,22 @@ class Channel(virtual.Channel):
     def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **options: Any) -> None:
         """A listener gets the messages from this moment on, also if its consumer starts later."""
         super().queue_bind(queue, exchange, routing_key, arguments, **options)
-        session = self._session
-        if queue in session.temporary and self._is_open(exchange) and exchange not in session.listeners.get(queue, ()):
+        session, exchange = self._session, exchange or "amq.direct"
+        if queue not in session.temporary or not self._is_open(exchange):
+            session.bindings.add(Binding(exchange, *self._kind(exchange), queue, routing_key or ""))
+        elif exchange not in session.listeners.get(queue, ()):
             wanted = partial(_routes_to, self.typeof(exchange), self.get_table(exchange), exchange, queue)
             feed = ExchangeFeed(session.bell, session.cluster, exchange_topic_of(exchange, session.prefix), wanted)
             session.listeners.setdefault(queue, {})[exchange] = feed
+
+    def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **options: Any) -> None:
+        super().queue_unbind(queue, exchange, routing_key, arguments, **options)
+        if queue not in self._session.listeners or not self._is_open(exchange):
+            self._session.bindings.remove(lambda one: (one.queue, one.exchange, one.routing_key) == (queue, exchange, routing_key or ""))
+
+    def exchange_delete(self, exchange: str, if_unused: bool = False, nowait: bool = False) -> None:
+        super().exchange_delete(exchange, if_unused, nowait)
+        self._session.bindings.remove(lambda one: one.exchange == exchange)
 
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **options: Any) -> None:
         """The topic stays, because other processes may use it. Its messages are purged."""
@@ -96,6 +115,8 @@ class Channel(virtual.Channel):
         for exchange, routing_key, arguments in list(self.state.queue_bindings(queue)):
             self.queue_unbind(queue, exchange, routing_key, arguments)
         self.state.queue_bindings_delete(queue)
+        if queue not in self._session.listeners:
+            self._session.bindings.remove(lambda one: one.queue == queue)
         self._session.temporary.discard(queue)
         with self._session.lock:  # `deliver_one` must not take from a closed feed
             for feed in self._session.listeners.pop(queue, {}).values():
@@ -114,22 +135,49 @@ class Channel(virtual.Channel):
 
     def basic_publish(self, message: Envelope, exchange: str, routing_key: str, **options: Any) -> None:
         self._inplace_augment_message(message, exchange, routing_key)
-        session, queues = self._session, self._lookup(exchange, routing_key)
-        if not queues and self._needs_queue(exchange, message):
-            remedy = "declare the queues in the sender (see Routing in the README of kombu-trmq)"
-            raise trmq.ConfigError(f"this connection knows no queue for exchange {exchange!r} and routing key {routing_key!r}: {remedy}")
+        session = self._session
+        queues, others = self._routes(exchange, routing_key, message)
         if self._is_open(exchange):
             session.cluster.broadcast(exchange_topic_of(exchange, session.prefix), message)
         for queue in queues:
             if queue not in session.listeners:
                 session.cluster.send(self._topic(queue), message)
+        refusals = [error for queue in others if (error := self._send_if_allowed(queue, message)) is not None]
+        if not queues and len(refusals) == len(others) > 0 and self._needs_queue(exchange, message):
+            raise refusals[0]
+
+    def _routes(self, exchange: str, routing_key: str, message: Envelope) -> tuple[Collection[str], Collection[str]]:
+        """The queues that this connection has bound to the message, and those that only others have."""
+        if not exchange:
+            return self._lookup(exchange, routing_key), ()
+        bindings, table = self._session.bindings, self.state.exchanges.get(exchange, {}).get("table", ())
+        own, stored = self.typeof(exchange).lookup(table, exchange, routing_key, None), bindings.queues(exchange, routing_key)
+        if not own and not stored and self._needs_queue(exchange, message):
+            stored = bindings.queues(exchange, routing_key, fresh=True)
+        if own or stored:
+            return own, sorted(stored - own)
+        if not (default := self._lookup(exchange, routing_key)) and self._needs_queue(exchange, message):
+            remedy = "declare one in a worker or in the sender (see Routing in the README of kombu-trmq)"
+            raise trmq.ConfigError(f"this connection knows no queue for exchange {exchange!r} and routing key {routing_key!r}: {remedy}")
+        return default, ()
+
+    def _send_if_allowed(self, queue: str, message: Envelope) -> trmq.TrmqError | None:
+        """Another process has bound the queue. That must not break a sender whose rights cover only its own queues."""
+        try:
+            self._session.cluster.send(self._topic(queue), message)
+        except trmq.TrmqError as error:
+            if not is_forbidden(error):
+                raise
+            self._session.bindings.warn(f"queue {queue!r} misses the messages of this sender, which may not send to it", error)
+            return error
+        return None
 
     def _needs_queue(self, exchange: str, message: Envelope) -> bool:
         """False if the message may be meant only for listeners, of which a sender knows nothing. Celery's events are transient."""
         if not self._is_open(exchange):
             return True
-        declared = self.state.exchanges[exchange]
-        return bool(declared["durable"] and declared["type"] != "fanout" and message["properties"].get("delivery_mode") != TRANSIENT)
+        kind, durable = self._kind(exchange)
+        return bool(durable and kind != "fanout" and message["properties"].get("delivery_mode") != TRANSIENT)
 
     # --- receiving
 

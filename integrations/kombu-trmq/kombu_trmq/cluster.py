@@ -55,6 +55,27 @@ class Cluster:
             self._mq.admin.create_topic(topic, queues=queues or self._options.get("queues", QUEUES))
             self._known.add(topic)
 
+    def topics(self) -> list[str]:
+        """The topics of this client's namespace. A name server lists them, and checks no rights."""
+        if not (topics := self._mq.admin.topics()):  # each broker has some of its own
+            raise trmq.ConnectionLost("no broker is registered at the name server")
+        namespace = self._options.get("connect", {}).get("namespace", "")
+        return [short for own, _, short in (topic.rpartition("%") for topic in topics) if own == namespace]
+
+    def brokers(self, topic: str) -> set[str]:
+        """The broker groups that have the topic."""
+        with suppress(trmq.RouteNotFound):
+            return set(self._mq.admin.route(topic).brokers)
+        return set()
+
+    def create_empty(self, topic: str) -> None:
+        """Create a topic of which only the name matters, on all brokers."""
+        self._mq.admin.create_topic(topic, queues=1)
+
+    def delete(self, topic: str) -> None:
+        with suppress(trmq.RouteNotFound):
+            self._mq.admin.delete_topic(topic)
+
     def queues(self, topic: str) -> tuple[trmq.MessageQueue, ...]:
         return self._producer.queues(topic)
 

@@ -7,6 +7,7 @@ import threading
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
+from .bindings import REFRESH_S, Bindings
 from .cluster import Cluster
 from .feed import Bell, Feed, QueueFeed, SharedFeed
 
@@ -21,6 +22,7 @@ class Session:
         self._channels = channels
         """The transport's own list."""
         self.cluster = Cluster(namesrv, options)
+        self.bindings = Bindings(self.cluster, prefix, options.get("bindings_refresh", REFRESH_S))
         self.bell = Bell()
         self.lock = threading.RLock()
         self.temporary: set[str] = set()
