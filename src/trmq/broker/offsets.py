@@ -5,6 +5,7 @@ later commits, so messages are delivered again. A group's first offset of a queu
 would start at the queue's end.
 
 The table also has the time at which each group began to consume a topic. In a queue without an offset, the group starts at that time.
+Another broker may know an earlier time. So a start that skips messages is *provisional*, until somebody chooses an offset for that queue.
 
 After an operator's reset, commits to the queue are ignored until a consumer pulls from the new offset. Each pull gets the reset, because an
 answer may be lost. Pending resets are saved, or a running consumer would undo them after a broker restart. Only the master announces a
@@ -100,6 +101,8 @@ class OffsetTable:
         """On a slave: the master's latest offsets, which may be ahead of the local log. In memory only."""
         self.began: dict[str, int] = {}
         """Since when (ms) groups consume topics; see `since_ms`."""
+        self.provisional: dict[str, dict[int, int]] = {}
+        """The queues whose start is provisional, each with the time (ms) that gave the start."""
         self.rewound: dict[str, int] = {}
         """When (ms) groups were last reset or moved back. A slave that learns of a later time drops the commits that it owes."""
         self.log_end: int | None = None
@@ -160,6 +163,20 @@ class OffsetTable:
             if self.on_began is not None:
                 self.on_began(key)
 
+    def start_provisionally(self, group: str, topic: str, queue_id: int, offset: int, since_ms: int) -> None:
+        if self.commit(group, topic, queue_id, offset):
+            self.provisional.setdefault(key := f"{topic}@{group}", {})[queue_id] = since_ms
+            self._moved(key, (queue_id,))
+
+    def settle(self, key: str, queue_ids: Iterable[int]) -> bool:
+        """Make the start final in these queues: what the group has skipped there stays skipped. Returns whether one was provisional."""
+        queues = self.provisional.get(key, {})
+        if settled := [queue_id for queue_id in queue_ids if queues.pop(queue_id, None) is not None]:
+            if not queues:
+                del self.provisional[key]
+            self._moved(key, settled)
+        return bool(settled)
+
     def _has_room(self, count: int = 1) -> bool:
         """Reserve room for `count` more offsets. The table is recounted at intervals, because many operations remove offsets."""
         if self._room < count:
@@ -192,6 +209,7 @@ class OffsetTable:
             if idle and all(offset <= begin_of((topic, queue_id)) for queue_id, offset in queues.items()):
                 for queue_id in list(queues)[1:]:
                     del queues[queue_id]
+                    self.provisional.pop(key, None)
                     self.began.pop(key, None)  # the group continues with all remaining messages, even those older than itself
                     forgotten += 1
             if looks >= LARGE_QUEUES:
@@ -282,6 +300,7 @@ class OffsetTable:
             del told[queue_id]
         for table in (self.table, self.pulled, self.resets):
             table.setdefault(key, {}).update(moved)
+        self.settle(key, moved)
         self.note_rewind(key)
         self._moved(key, moved)
         self._soon()
@@ -307,6 +326,11 @@ class OffsetTable:
                 self.dirty = True
             if not count % BEGINNINGS_A_STEP:
                 yield
+        for some in self._parts(master.provisional):
+            self.dirty |= any(queues != self.provisional.get(key) for key, queues in some.items())
+            yield
+        self.dirty |= len(self.provisional) != len(master.provisional)
+        self.provisional = master.provisional
 
     def reset_pending(self, group: str, topic: str, queue_id: int) -> bool:
         return queue_id in self.resets.get(f"{topic}@{group}", ())
@@ -379,6 +403,7 @@ class OffsetTable:
         if queues and self.takes(target, topic, queues):
             key, former = f"{topic}@{target}", self.queues_of(target, topic)
             self.table[key] = dict(queues)
+            self.settle(key, former)
             self._moved(key, former | queues)
             self.note_rewind(key)
             for queue_id in [queue_id for queue_id, offset in queues.items() if offset < former.get(queue_id, 0)]:
@@ -399,7 +424,7 @@ class OffsetTable:
         if data is not None:
             found = decode_offsets(data)
             self.table, self.resets, self.began, self.log_end = found.offset_table, found.resets, found.began, found.log_end
-            self.rewound = found.rewound
+            self.rewound, self.provisional = found.rewound, found.provisional
             self.owed.clear()  # `slave_commits` shares it
             self.owed.update(found.owed)
             self.version = found.data_version or self.version
@@ -410,7 +435,7 @@ class OffsetTable:
         Apache ignores. `quoted_keys` gives standard JSON, which a trmq slave decodes much faster."""
         yield b'{"dataVersion":' + encode_body(self.version) + b',"offsetTable":{'
         yield from joined(entries_of(self._parts(self.table), quoted_keys))
-        for name, table in (b"resets", self.resets), (b"owed", self.owed):
+        for name, table in (b"resets", self.resets), (b"owed", self.owed), (b"provisional", self.provisional):
             if complete and table:
                 yield b'},"%b":{' % name
                 yield from joined(entries_of(self._parts(table), quoted_keys))
@@ -438,7 +463,8 @@ class OffsetTable:
 
     def _tables(self) -> tuple[dict[str, Any], ...]:
         merged = self.slave_commits.last_merged if self.slave_commits else {}
-        return self.table, self.began, self.pulled, self.resets, self._resets_told, self.owed, merged, self.heard, self.rewound
+        times = self.began, self.rewound, self.provisional
+        return self.table, self.pulled, self.resets, self._resets_told, self.owed, merged, self.heard, *times
 
     def _remove(self, choices: list[Choice]) -> None:
         for table, chosen in zip(self._tables(), choices, strict=True):

@@ -272,6 +272,9 @@ class LocalOffsets:
     async def begin(self, queue: MessageQueue, since_ms: int | None) -> int | None:
         return None  # the broker keeps no offsets for this member
 
+    async def share_since(self, topic: str, ms: int) -> None:
+        """No broker keeps a broadcasting member's start."""
+
     async def since_ms(self, topic: str) -> int | None:
         return self._began[topic] - CLOCKS_APART_MS if topic in self._began else None  # the broker's clock may differ from ours
 

@@ -14,8 +14,9 @@ import trio
 
 from trmq.errors import ConnectionLost, RemoteRefused, TrmqError
 from trmq.message import MessageQueue
+from trmq.remoting import Connection
 from trmq.wire.codes import RequestCode, ResponseCode
-from trmq.wire.headers.pull import BEGAN_MS, OFFSET_CHOSEN
+from trmq.wire.headers.pull import BEGAN_MS, EARLIER_MS, OFFSET_CHOSEN, PROVISIONAL
 from trmq.wire.trail import Trail
 
 from .calls import SOON
@@ -63,19 +64,28 @@ class Offsets(Protocol):
         """Since when (ms) the group consumes the topic, or None if that is unknown."""
         ...
 
+    async def share_since(self, topic: str, ms: int) -> None:
+        """Tell that time to the masters. Each goes back in the queues that it has started too late."""
+        ...
+
 
 class BrokerOffsets:
-    """Offsets of a group on the brokers that hold the queues: at the master, or at a slave while the master does not answer."""
+    """Offsets of a group on the brokers that hold the queues: at the master, or at a slave while the master does not answer.
 
-    def __init__(self, instance: Instance, group: str) -> None:
+    `by_hand`: the application moves the group itself, so each commit makes a provisional start final."""
+
+    def __init__(self, instance: Instance, group: str, *, by_hand: bool = False) -> None:
         self._instance = instance
         self._group = group
+        self._final = {PROVISIONAL: "false"} if by_hand else {}
         self._absent: dict[str, float] = {}
         """Broker name -> the earliest time to check its lost master again."""
         self._masters: dict[str, str] = {}
         """Broker name -> the master's last known address. A name server may forget a running broker."""
         self._since_ms: dict[str, dict[str, int | None]] = {}
         """Topic -> broker name -> since when the group consumes the topic. A broker that has answered is not asked again."""
+        self._told: dict[tuple[str, str], tuple[Connection | None, int]] = {}
+        """(Topic, broker name) -> the earliest time, as its master was told on this connection."""
 
     def _fields(self, queue: MessageQueue) -> dict[str, str]:
         return {"consumerGroup": self._group, "topic": queue.topic, "queueId": str(queue.queue_id), "bname": queue.broker_name}
@@ -90,7 +100,11 @@ class BrokerOffsets:
         return None
 
     async def begin(self, queue: MessageQueue, since_ms: int | None) -> int | None:
-        return await self._query(queue, {} if since_ms is None else {BEGAN_MS: str(since_ms)})
+        if since_ms is None:
+            return await self._query(queue, {})
+        # Apache's broker keeps no time. If trmq takes its store later, the group seems older than all messages.
+        all_keep_time = None not in self._since_ms.get(queue.topic, {}).values()
+        return await self._query(queue, {BEGAN_MS: str(since_ms)} | ({PROVISIONAL: "true"} if all_keep_time else {}))
 
     async def _query(self, queue: MessageQueue, more: dict[str, str]) -> int | None:
         code, fields = RequestCode.QUERY_CONSUMER_OFFSET, self._fields(queue) | more
@@ -109,11 +123,15 @@ class BrokerOffsets:
 
     async def since_ms(self, topic: str) -> int | None:
         instance, route = self._instance, self._instance.known_route(topic)
-        fields = {"consumerGroup": self._group, "topic": topic, "queueId": "0", BEGAN_MS: ""}
-        answers = self._since_ms.setdefault(topic, {})
+        fields, answers = self._since_fields(topic), self._since_ms.setdefault(topic, {})
 
         async def ask(address: str) -> int | None:
-            answer = await instance.ask(address, RequestCode.QUERY_CONSUMER_OFFSET, fields)
+            try:
+                answer = await instance.ask(address, RequestCode.QUERY_CONSUMER_OFFSET, fields)
+            except RemoteRefused as error:
+                if error.code != ResponseCode.QUERY_NOT_FOUND:  # from Apache's broker
+                    raise
+                return None
             return int(answer.ext[BEGAN_MS]) if BEGAN_MS in answer.ext else None
 
         async def ask_group(name: str) -> None:
@@ -125,10 +143,29 @@ class BrokerOffsets:
         await ask_each(() if route is None else sorted(route.brokers.keys() - answers.keys()), ask_group)
         return min((ms for ms in answers.values() if ms is not None), default=None)
 
+    def _since_fields(self, topic: str) -> dict[str, str]:
+        return {"consumerGroup": self._group, "topic": topic, "queueId": "0", BEGAN_MS: ""}
+
+    async def share_since(self, topic: str, ms: int) -> None:
+        if len(answers := self._since_ms.get(topic, {})) > 1:
+            await ask_each(sorted(answers), lambda name: self._tell_since(topic, name, ms))
+
+    async def _tell_since(self, topic: str, name: str, ms: int) -> None:
+        """A master is told again on a new connection, because it may have crashed."""
+        instance, master = self._instance, self._instance.master(topic, name)
+        if master is None or instance.health.is_lost(master) or self._told.get((topic, name)) == (instance.remoting.connected(master), ms):
+            return
+        try:
+            await instance.ask(master, RequestCode.QUERY_CONSUMER_OFFSET, self._since_fields(topic) | {EARLIER_MS: str(ms)})
+        except RemoteRefused as error:
+            if error.code != ResponseCode.QUERY_NOT_FOUND:
+                raise
+        self._told[topic, name] = instance.remoting.connected(master), ms
+
     async def store(self, queue: MessageQueue, offset: int, trail: Trail | None = None) -> None:
         """Commit one offset. Without a trail it counts as chosen by the application, not reached by reading. Raises `RemoteRefused`,
         `ConnectionLost`, `RequestTimeout`."""
-        why = {OFFSET_CHOSEN: "true"} if trail is None else trail.fields()
+        why = {OFFSET_CHOSEN: "true"} if trail is None else {**trail.fields(), **self._final}
         code, fields = RequestCode.UPDATE_CONSUMER_OFFSET, {**self._fields(queue), "commitOffset": str(offset), **why}
         master = await self._returned(queue) or self._unlisted(queue)
         if master is not None:

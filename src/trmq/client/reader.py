@@ -41,7 +41,7 @@ class Reader:
     def __init__(self, instance: Instance, subscription: Subscription, group: str | None) -> None:
         self._instance = instance
         self._subscription = subscription
-        self._offsets = None if group is None else BrokerOffsets(instance, group)
+        self._offsets = None if group is None else BrokerOffsets(instance, group, by_hand=True)
         self._positions = Positions(instance, subscription.topic)
         self._puller = ReaderPuller(instance, subscription, group or READER_GROUP, self._positions)
         self._turns = BrokerTurns()

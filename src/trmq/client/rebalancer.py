@@ -106,7 +106,7 @@ class Rebalancer:
         settled = not new or await self._take(topic, new)
         if settled and not self._frozen:
             self.shared.add(topic)
-        if self._assignment.start_offsets.begun.get(topic):
+        if self._assignment.start_offsets.may_be_late(topic, len(route.brokers)):
             nursery.start_soon(self._review, topic, nursery)
         self._log_queues(topic, len(route.subscribe))
         return settled and not (self._assignment.leaving.keys() & set(mine))
@@ -215,7 +215,7 @@ class Rebalancer:
         """Ask the brokers again since when the group consumes the topic. If the group is older than was known, its queues go back."""
         assignment, starts = self._assignment, self._assignment.start_offsets
         since_ms = await starts.refresh_since_ms(topic)
-        begun = starts.begun[topic]
+        begun = starts.begun.get(topic, {})
         for queue, (began, for_ms) in list(begun.items()):
             if since_ms is None or since_ms >= for_ms or queue not in assignment.caches:
                 continue

@@ -5,7 +5,8 @@ known time to each broker, because a broker may be new or may have been down. A 
 misses no message that is sent after a consumer has opened, whichever member gets the queue.
 
 **While all brokers that know the time are down**, the group looks new, and does not wait. When one of them returns, a member that started a
-queue too late goes back (`Rebalancer`).
+queue too late goes back (`Rebalancer`). That member may have closed by then. So each member also tells the earliest time to each master.
+The master remembers which starts were only its default, and resets those queues.
 
 **Apache's brokers do not remember this time**, and broadcasting members keep their own (`local_offsets`). With "last", a new group then
 starts one minute before its consumer opened, because another member may have just opened. A broadcasting member starts at the very end.
@@ -66,14 +67,21 @@ class StartOffsets:
             self.begun.setdefault(queue.topic, {})[queue] = begins, self._opened_ms if since_ms is None else since_ms
         return begins
 
+    def may_be_late(self, topic: str, brokers: int) -> bool:
+        """Whether this member or an earlier one may have started a queue too late. `brokers` is the topic's number of broker groups."""
+        at_end = self._options.from_where is FromWhere.LAST and not self._options.broadcasting and not topic.startswith(RETRY_PREFIX)
+        return bool(self.begun.get(topic)) or (at_end and brokers > 1)
+
     def moved(self, queues: Iterable[MessageQueue]) -> None:
         """These queues were moved to new offsets: forget their start offsets."""
         for queue in queues:
             self.begun.get(queue.topic, {}).pop(queue, None)
 
     async def refresh_since_ms(self, topic: str) -> int | None:
-        """Since when the group consumes the topic. Asks the brokers that have not answered this question yet."""
+        """Since when the group consumes the topic. Asks the brokers that have not answered this question yet, and tells the others."""
         since_ms = self._since_ms[topic] = await self._offsets.since_ms(topic)
+        if since_ms is not None:
+            await self._offsets.share_since(topic, since_ms)
         return since_ms
 
     async def _unless_recreated(self, queue: MessageQueue, stored: int) -> int:

@@ -110,15 +110,19 @@ class Offset(Entry, frozen=True):
     queue_id: int
     offset: int | None
     reset: bool
+    provisional_ms: int | None = None
 
     @classmethod
     def read(cls, tables: Tables, name: str, part: int) -> Offset:
-        return cls(name, part, tables.offsets.table.get(name, {}).get(part), part in tables.offsets.resets.get(name, ()))
+        offsets = tables.offsets
+        provisional_ms = offsets.provisional.get(name, {}).get(part)
+        return cls(name, part, offsets.table.get(name, {}).get(part), part in offsets.resets.get(name, ()), provisional_ms)
 
     def apply(self, tables: Tables) -> None:
         offsets = tables.offsets
         _put(offsets.table, self.name, self.queue_id, self.offset)
         _put(offsets.resets, self.name, self.queue_id, self.offset if self.reset else None)
+        _put(offsets.provisional, self.name, self.queue_id, self.provisional_ms)
         _put(offsets.owed, self.name, self.queue_id, None)
         offsets.dirty = True
 

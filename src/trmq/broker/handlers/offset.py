@@ -5,13 +5,17 @@ Source: ref:client#5, ref:protocol#11.3; `ConsumerManageProcessor`, `AdminBroker
 
 from __future__ import annotations
 
+import logging
 from functools import partial
+
+import trio
 
 from trmq.broker import offsets
 from trmq.broker.cold import waits_for_the_disk, waits_in_order
 from trmq.broker.offset_check import commits_a_choice, offset_to_store, store_commit
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError
+from trmq.log.cold_reads import loaded
 from trmq.message import RETRY_PREFIX
 from trmq.remoting import Answer, Connection, Job
 from trmq.wire.codes import ResponseCode
@@ -19,6 +23,8 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import Header
 from trmq.wire.headers.pull import (
     BEGAN_MS,
+    EARLIER_MS,
+    PROVISIONAL,
     PULL_COMMIT_OFFSET,
     GetEarliestMsgStoretime,
     GetEarliestMsgStoretimeResponse,
@@ -33,10 +39,14 @@ from trmq.wire.headers.pull import (
 
 from .static_offsets import earliest_time, group_offset, max_offset, min_offset, or_logical, or_logical_commit, search
 
+logger = logging.getLogger("trmq.broker")
+
 NOT_AT_END = frozenset({"CONSUME_FROM_FIRST_OFFSET", "CONSUME_FROM_TIMESTAMP", "CONSUME_ACTIVELY"})
 """The settings with which a group may not start at the queue's end. Java's pull consumers always claim to start there."""
 COPIED_S = 2.0
 """How long a move back waits for the slaves' disks. Clients wait 3 s for its answer."""
+LATE_MS = 120_000
+"""A start was too late if its time is this much after the group's. Clocks and a consumer's own margin explain a smaller gap."""
 YOUNG_BYTES = 4 << 30
 """A queue whose first message lies less than this behind the log's end is young. Apache takes 40 % of the machine's memory; a
 fixed number behaves the same everywhere."""
@@ -51,6 +61,8 @@ def query_consumer_offset(broker: BrokerState, conn: Connection, command: Comman
     Apache always lets the client choose. A group that starts at the end then skips the messages that arrived while it was offline."""
     header = command.header(QueryConsumerOffset)
     group, topic, queue_id, began = header.consumer_group, header.topic, header.queue_id, command.ext.get(BEGAN_MS)
+    if (earlier := command.ext.get(EARLIER_MS, "")[:18]).isdecimal():
+        return Job(partial(_start_earlier, broker, conn, command, header, int(earlier)))
     if began == "":
         since_ms = broker.offsets.since_ms(group, topic)
         return encode_response(command, ResponseCode.SUCCESS, {"offset": "0"} | ({} if since_ms is None else {BEGAN_MS: str(since_ms)}))
@@ -62,6 +74,8 @@ def query_consumer_offset(broker: BrokerState, conn: Connection, command: Comman
         if began is not None and began.isdecimal() and group in broker.clients.consumers and topic in broker.topics:
             broker.offsets.begin(group, topic, min(int(began), broker.now_ms()))
         offset = _start(broker, group, topic, queue_id)
+        if offset and PROVISIONAL in command.ext and _may_move(broker, conn, header):
+            broker.offsets.start_provisionally(group, topic, queue_id, offset, broker.offsets.since_ms(group, topic) or 0)
     if offset is None:
         return encode_response(command, ResponseCode.QUERY_NOT_FOUND, remark="Not found, maybe this group consumer boot first")
     return encode_response(command, ResponseCode.SUCCESS, OffsetResponse(offset))
@@ -79,6 +93,43 @@ def _start(broker: BrokerState, group: str, topic: str, queue_id: int) -> int | 
     place = broker.compaction.offset_by_time(topic, queue_id, since_ms)
     chooses = {known.consume_type, known.consume_from_where} & NOT_AT_END
     return None if chooses and place > broker.compaction.min_offset(topic, queue_id) else place
+
+
+def _may_move(broker: BrokerState, conn: Connection, header: QueryConsumerOffset) -> bool:
+    """Whether this is the master, and a member that subscribes to the topic asks."""
+    known = broker.clients.consumers.get(header.consumer_group)
+    return not broker.is_slave and known is not None and conn in known.members and header.topic in known.subscriptions
+
+
+async def _start_earlier(broker: BrokerState, conn: Connection, command: Command, header: QueryConsumerOffset, earlier_ms: int) -> bytes:
+    """The group consumes the topic since `earlier_ms`. Reset each queue whose provisional start has skipped messages of that time.
+
+    The reset makes the start final. So this happens once, whichever member asks."""
+    group, topic, table = header.consumer_group, header.topic, broker.offsets
+    if not _may_move(broker, conn, header):
+        raise RemoteProtocolError("only a subscriber can tell a master its group's age: send a heartbeat first", ResponseCode.SYSTEM_BUSY)
+    if topic in broker.topics and topic not in broker.topics.mappings:  # a static topic's group has logical offsets
+        table.begin(group, topic, earlier_ms)
+        key, skipped = f"{topic}@{group}", {}
+        for queue_id, since_ms in table.provisional.get(key, {}).copy().items():
+            if since_ms > earlier_ms + LATE_MS:
+                first = await loaded(broker.host.disk, partial(_skipped, broker, topic, queue_id, earlier_ms, since_ms))
+                if first is not None:
+                    skipped[queue_id] = first
+            await trio.lowlevel.checkpoint()
+        still, at = table.provisional.get(key, {}), table.queues_of(group, topic)
+        if moved := {queue_id: first for queue_id, first in skipped.items() if queue_id in still and first < at.get(queue_id, 0)}:
+            logger.warning("group %s subscribed to %s earlier than this broker knew: %d queues go back", group, topic, len(moved))
+            table.reset_all(group, topic, moved)
+            for queue_id, first in moved.items():
+                broker.holds.arrived(topic, queue_id, first)
+    return _offset(command, 0)
+
+
+def _skipped(broker: BrokerState, topic: str, queue_id: int, earlier_ms: int, since_ms: int) -> int | None:
+    """The first message since `earlier_ms`, if it is older than `since_ms`."""
+    first, start = (broker.compaction.offset_by_time(topic, queue_id, ms) for ms in (earlier_ms, since_ms))
+    return first if first < start else None
 
 
 def _young(broker: BrokerState, topic: str, queue_id: int) -> bool:
@@ -148,6 +199,8 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
     place, unconfirmed = (f"{header.topic}@{header.consumer_group}", header.queue_id), broker.offsets.guard.unconfirmed
     if chosen and not command.is_oneway:
         broker.pops.check_offsets()
+    if (chosen or command.ext.get(PROVISIONAL) == "false") and broker.offsets.settle(place[0], (header.queue_id,)):
+        broker.metadata.mark(offsets.PATH)
     if not store_commit(broker, conn, header, offset):
         remark = "Offset has been previously reset"
     elif chosen and (offset < before or unconfirmed.pop(place, None) == offset):

@@ -70,6 +70,8 @@ class OffsetsAndResets(ConsumerOffsetWrapper):
     began: dict[str, int] = field(default_factory=dict)
     rewound: dict[str, int] = field(default_factory=dict)
     """When (ms) each group was last reset or moved back in each topic."""
+    provisional: dict[str, dict[int, int]] = field(default_factory=dict)
+    """The queues in which a group got its start by default, each with the time (ms) that gave this start."""
     log_end: int | None = None
     """Only in a slave's file: the end offset of its log when the file was written."""
     owed: dict[str, dict[int, int]] = field(default_factory=dict)

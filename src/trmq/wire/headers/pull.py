@@ -30,6 +30,11 @@ unknown, or if the broker on this connection knows it already."""
 BEGAN_MS = "beganMs"
 """A field in the offset queries of trmq's consumers: since when the group consumes the topic, according to other brokers. An empty value
 asks this broker for that time. The answer has the field if the broker knows it."""
+PROVISIONAL = "provisional"
+"""A field in such a query: the consumer asks for its start, and accepts a later correction by `EARLIER_MS`. In a commit,
+"false" ends that."""
+EARLIER_MS = "earlierMs"
+"""A field beside an empty `BEGAN_MS`: the earliest time that any broker has told the consumer."""
 OFFSET_CHOSEN = "offsetChosen"
 """A field in the pulls and commits of trmq's clients: the application chose this offset, so it does not come from an older log."""
 UNPROVEN = "unproven"
