@@ -48,6 +48,8 @@ class Channel(virtual.Channel):
     """One thread takes the messages. Any thread may ack them, cancel a consumer, or close the channel.
 
     The session's lock guards the subscriptions and the feeds. It is taken before the channel's lock, which guards the decisions.
+
+    This class is long because kombu expects all of AMQP's methods in one class.
     """
 
     def __init__(self, connection: Any, **options: Any) -> None:
