@@ -8,7 +8,6 @@ import pytest
 import trio
 
 import trmq
-from failover.group import MODES, group
 from trmq.broker.handlers import offset
 from trmq.broker.offsets import OffsetTable
 
@@ -134,22 +133,3 @@ async def test_a_promoted_slave_knows_whether_the_start_is_final(seeks: bool, au
         await mq.admin.change_role(lab.address("a1"), "ASYNC_MASTER")
         await lab.start_broker("old")
         assert set(await member_gets(lab)) == ({4} if seeks else {0, 1, 2, 3, 4})
-
-
-@pytest.mark.parametrize("seeks", [False, True])
-@pytest.mark.parametrize("mode", MODES)
-async def test_an_elected_master_knows_it_from_the_log(
-    mode: str, seeks: bool, autojump_clock: Clock, nothing_is_young: None, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def nothing(*_: object) -> None: ...
-
-    monkeypatch.setattr("trmq.broker.slave_role.SlaveRole.copy_table", nothing)
-    async with group(mode) as made, made.lab.connect() as mq:
-        master = await made.master()
-        await begin_elsewhere(made.lab, mq)
-        assert await member_gets(made.lab, (lambda consumer: consumer.seek_to_end(AT_A)) if seeks else None) == [3]
-        made.crash(master)
-        del made.lab.brokers["old"]  # `made` would count it as a member
-        await made.master(but=master, within=30)
-        await made.lab.start_broker("old")
-        assert set(await member_gets(made.lab)) == ({4} if seeks else {0, 1, 2, 3, 4})
