@@ -10,6 +10,9 @@ may learn of a deletion before it has that much log, and then be promoted or fol
 **The old consumer offsets leave the disk before the topic can be created again.** Otherwise a killed broker would restart with them, and
 groups would skip the first new messages. Running consumers hold old offsets too. A held pull is sent to the start of the new topic, and
 other pulls and commits are checked (`DeletedTopics.seen`, `offset_guard`).
+
+**A table that lacks a queue does not prove its removal.** The table may be older than the log. So the same file notes where the log ended
+when an operator removed queues (`removal`). A new master shows every other queue that has messages.
 """
 
 from __future__ import annotations
@@ -36,10 +39,17 @@ QUEUES_A_STEP = 16
 """The number of queues that are opened or removed between two checkpoints."""
 GROUP = "@"
 """The prefix that marks a deleted group in the table. No topic name contains it."""
+QUEUES = "#"
+"""Like `GROUP`, for removed queues."""
 TOPIC_DELETED, GROUP_DELETED = "topicDeleted", "groupDeleted"
 """Fields of a commit that a slave forwards to its master: the last deletion offsets that the slave knows."""
 WITH_DELETED = "withDeleted"
 """A field of GET_ALL_TOPIC_CONFIG: the slave that asks understands `TopicsAndDeleted`."""
+
+
+def removal(topic: str, first: int) -> str:
+    """The name under which the table notes that a topic lost its queues from id `first` on."""
+    return f"{QUEUES}{first}{QUEUES}{topic}"
 
 
 class DeletedTopics:
@@ -81,6 +91,15 @@ class DeletedTopics:
     def covers(self, topic: str, phy: int) -> bool:
         """Whether the record at `phy` was stored before the topic was deleted."""
         return phy < self.table.get(topic, 0)
+
+    def removals(self) -> dict[str, list[tuple[int, int]]]:
+        """Topic -> the first queue id and the log's end of each `removal`."""
+        found: dict[str, list[tuple[int, int]]] = {}
+        for name, end in self.table.items():
+            if name.startswith(QUEUES):
+                first, _, topic = name[1:].partition(QUEUES)
+                found.setdefault(topic, []).append((_number(first), end))
+        return found
 
     def known(self, topic: str, group: str, min_phy: int) -> dict[str, str]:
         """The fields that a slave adds to a commit that it forwards."""

@@ -191,17 +191,20 @@ def _end_of(store: Store, topic: str, queue_id: int) -> int | None:
 
 
 def _adopt_queues(broker: BrokerState) -> None:
-    """Make the queues readable that were added after the table was saved. Unlike removed queues, they have messages newer than it."""
-    changed_ms = broker.topics.version.timestamp
-    for topic, queue_id in broker.store.queues():
+    """Make the queues readable that have messages, but are not in the table. Queues that an operator has removed since stay out."""
+    store, removals, counts = broker.store, broker.deleted.removals(), dict[str, int]()
+    for topic, queue_id in store.queues():
         config = broker.topics.get(topic)
-        if config is None or topic in broker.topics.system or queue_id < max(config.read_queue_nums, config.write_queue_nums):
+        if config is None or topic in broker.topics.system or queue_id < topics.width(config):
             continue
+        removed_at = max((end for first, end in removals.get(topic, ()) if first <= queue_id), default=0)
         with suppress(*UNUSABLE):
-            end = _end_of(broker.store, topic, queue_id)
-            if end and (broker.store.store_time(topic, queue_id, end - 1) or 0) > changed_ms:
-                logger.warning("queue %d of topic %s has messages but was not in the table yet: it can be read now", queue_id, topic)
-                broker.topics.update(msgspec.structs.replace(config, read_queue_nums=queue_id + 1))
+            queue = store.queue(topic, queue_id)
+            if queue is not None and queue.min_offset < queue.max_offset and queue.end_phy > max(removed_at, store.min_phy):
+                counts[topic] = max(counts.get(topic, 0), queue_id + 1)
+    for topic, count in counts.items():
+        logger.warning("queue %d of topic %s has messages but was not in the table: it can be read now", count - 1, topic)
+        broker.topics.update(msgspec.structs.replace(broker.topics.table[topic], read_queue_nums=count))
 
 
 def _adopt_topics(broker: BrokerState) -> None:

@@ -41,6 +41,8 @@ class TableSource:
         self._joining = joining
         self._slave = slave
         self._asking = trio.CancelScope()
+        self.link = 0
+        """Counts the links. Within one, the master stays the same process."""
 
     @property
     def is_apache(self) -> bool:
@@ -49,6 +51,7 @@ class TableSource:
     def link_ended(self) -> None:
         """Give up the request that is under way."""
         self._asking.cancel()
+        self.link += 1
 
     async def ask(self, code: int, fields: dict[str, str] | None = None) -> Command:
         answer = await self.request(code, fields, TABLE_S)

@@ -10,9 +10,7 @@ from itertools import islice
 import trio
 
 from trmq.errors import DiskFull
-from trmq.log import Store
 from trmq.log.cold_reads import loaded
-from trmq.log.index_files import UNUSABLE
 from trmq.message import COMPACTED_TOPIC
 from trmq.wire.bodies import decode_table
 from trmq.wire.bodies.route import TopicsAndDeleted
@@ -20,6 +18,7 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 
 from . import offsets
+from .apache_topics import ApacheTopics, began_below
 from .deletion import WITH_DELETED, remove_deleted_queues
 from .offset_keys import of_any
 from .state import BrokerState
@@ -91,37 +90,42 @@ class TopicCopy(DeletionCopy):
     def __init__(self, broker: BrokerState, source: TableSource, on_deleted: Callable[[Iterable[str]], None]) -> None:
         super().__init__(broker, on_deleted)
         self._source = source
+        self._apache = ApacheTopics(broker, source)
         self._swept = False
         self.applying = trio.Lock()
         """Held from the master's answer until its deletions are noted. The slave follows no other master in between."""
 
     async def copy(self) -> int:
         """Copy the table. Returns a log offset below which every record belongs to a listed or a deleted topic."""
-        end = self._broker.store.max_phy
+        end, link = self._broker.store.max_phy, self._source.link
         answer = await self._source.ask(RequestCode.GET_ALL_TOPIC_CONFIG, {WITH_DELETED: "true"})
         async with self.applying:
-            forgotten = await self._apply(answer, end)
+            forgotten = await self._apply(answer, end, link)
         if forgotten:
             await self._broker.metadata.saved()  # the master waits for it
         return end
 
-    async def _apply(self, answer: Command, end: int) -> bool:
+    async def _apply(self, answer: Command, end: int, link: int) -> bool:
         """Returns whether the answer had a new deletion. `end` is the end of the local log before the request."""
         broker = self._broker
         found = await finished(decode_table(answer.body, TopicsAndDeleted))
-        missing = broker.topics.table.keys() - found.topic_config_table.keys() - broker.topics.system
-        if not self._source.is_apache:
+        if self._source.is_apache:
+            missing = await self._apache.compare(found.topic_config_table, end, link)
+        else:
+            missing = broker.topics.table.keys() - found.topic_config_table.keys() - broker.topics.system
             if not self._swept:  # old versions deleted topics without recording it
                 missing |= broker.store.indexes.topics().difference(found.topic_config_table, broker.topics.system)
             missing, self._swept = await self._stored_below(missing, end), True
-        deleted = dict.fromkeys(missing, end)  # an Apache master sends no deletion offsets
-        forgotten = await self.forget(deleted | found.deleted_topics)
+        forgotten = await self.forget(dict.fromkeys(missing, end) | found.deleted_topics)
         for _ in broker.topics.replace(found):
             await trio.lowlevel.checkpoint()
+        self._apache.copied_in = link
         return forgotten
 
     async def clean_unused(self) -> None:
         end, broker = await self.copy(), self._broker
+        if self._source.is_apache:  # each copy of its table does this
+            return
         unused = {
             topic for topic in broker.store.indexes.topics() - broker.topics.table.keys() if not broker.deleted.covers(topic, end - 1)
         }
@@ -136,14 +140,7 @@ class TopicCopy(DeletionCopy):
         for topic, ids in store.indexes.of_topics(topics).items() if topics else ():
             for queue_id in ids:
                 await trio.lowlevel.checkpoint()
-                if await loaded(store.disk, partial(_began_below, store, topic, queue_id, end)):
+                if await loaded(store.disk, partial(began_below, store, topic, queue_id, end)):
                     stored.add(topic)
                     break
         return stored
-
-
-def _began_below(store: Store, topic: str, queue_id: int, end: int) -> bool:
-    with suppress(*UNUSABLE):
-        queue = store.queue(topic, queue_id)
-        return queue is not None and queue.holds_below(1, end)
-    return True

@@ -60,6 +60,11 @@ def queues(name: str, count: int, perm: int = READ | WRITE, sys_flag: int = 0) -
     return TopicConfig(topic_name=name, read_queue_nums=count, write_queue_nums=count, perm=perm, topic_sys_flag=sys_flag)
 
 
+def width(config: TopicConfig) -> int:
+    """The number of queues that can be read or written."""
+    return max(config.read_queue_nums, config.write_queue_nums)
+
+
 def system_topics(config: BrokerConfig) -> list[TopicConfig]:
     """The topics every broker has and registers from the first moment."""
     cluster, name = config.broker_cluster_name, config.broker_name

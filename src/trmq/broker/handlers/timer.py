@@ -19,6 +19,7 @@ from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.send import RecallMessage
+from trmq.wire.names import check_topic
 from trmq.wire.recall import RecallHandle
 
 RECALL_TAG = "_RECALL_TAG_"
@@ -61,9 +62,10 @@ def _checked_handle(broker: BrokerState, header: RecallMessage) -> RecallHandle:
         raise _failed("operation is forbidden: set recallMessageEnable=true", ResponseCode.NO_PERMISSION)
     if not broker.writable and not config.allow_recall_when_broker_not_writeable:
         raise _failed("broker service not available: brokerPermission lacks write", ResponseCode.SERVICE_NOT_AVAILABLE)
-    if header.topic not in broker.topics:
-        raise _failed(f"the topic[{header.topic[:255]}] not exist", ResponseCode.TOPIC_NOT_EXIST)
     handle = RecallHandle.decode(header.recall_handle) if len(header.recall_handle) <= HANDLE_CHARS_MAX else None
+    may_wait = handle is not None and handle.topic == header.topic and check_topic(header.topic) is None
+    if header.topic not in broker.topics and not may_wait:  # a crash can lose the entry of a topic whose messages all wait
+        raise _failed(f"the topic[{header.topic[:255]}] not exist", ResponseCode.TOPIC_NOT_EXIST)
     if handle is None or not handle.unique_key.isprintable():
         raise RemoteProtocolError("recall handle is invalid: use the recallHandle of the send's answer", ResponseCode.ILLEGAL_OPERATION)
     if handle.topic != header.topic:

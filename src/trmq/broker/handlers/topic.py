@@ -11,10 +11,11 @@ import msgspec
 import trio
 
 from trmq.broker import attributes
-from trmq.broker.deletion import WITH_DELETED
+from trmq.broker.deletion import WITH_DELETED, removal
 from trmq.broker.state import BrokerState
 from trmq.broker.stats import TOPIC_PUT_NUMS
 from trmq.broker.topic_removal import delete_topics
+from trmq.broker.topics import width
 from trmq.errors import RemoteProtocolError
 from trmq.log.cold_reads import read_in_steps
 from trmq.message import RETRY_PREFIX, MessageQueue
@@ -67,7 +68,7 @@ def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Ans
     check_config(broker, config)
     if config == known and broker.changes is None:  # under elections, no committed record may have it yet
         return encode_response(command, ResponseCode.SUCCESS)
-    broker.topics.update(config)
+    _update(broker, config)
     return answer_when_published(broker, command)
 
 
@@ -85,10 +86,16 @@ def update_topics(broker: BrokerState, conn: Connection, command: Command) -> St
         if config != known or broker.changes is not None:
             wanted.append(config)
     for number, config in enumerate(wanted, 1):
-        broker.topics.update(config)
+        _update(broker, config)
         if not number % TOPICS_A_STEP:
             yield
     return answer_when_published(broker, command)
+
+
+def _update(broker: BrokerState, config: TopicConfig) -> None:
+    if (known := broker.topics.get(config.topic_name)) is not None and width(config) < width(known):
+        broker.deleted.note(removal(config.topic_name, width(config)), broker.store.max_phy)
+    broker.topics.update(config)
 
 
 def answer_when_published(broker: BrokerState, command: Command) -> Job:
@@ -209,7 +216,7 @@ def topic_stats(broker: BrokerState, conn: Connection, command: Command) -> Step
     if config is None:
         raise RemoteProtocolError(f"topic[{topic}] not exist", ResponseCode.TOPIC_NOT_EXIST)
     table = TopicStatsTable(topic_put_tps=broker.stats.minute_rate(TOPIC_PUT_NUMS, topic))
-    for queue_id in range(max(config.write_queue_nums, config.read_queue_nums)):
+    for queue_id in range(width(config)):
         found = yield from read_in_steps(broker.host.disk, partial(_ends, broker, topic, queue_id))
         table.offset_table[MessageQueue(topic, broker.config.broker_name, queue_id)] = found
         if queue_id % QUEUES_A_STEP == QUEUES_A_STEP - 1:
