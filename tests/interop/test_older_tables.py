@@ -8,7 +8,7 @@ import pytest
 
 import trmq.sync
 
-from .cluster import Group, call, slaves_at
+from .cluster import WITH_TIMERS, Group, call, slaves_at
 from .pair import ALL_TOPICS, wait_for
 from .test_timers import stopped_at_last
 
@@ -19,7 +19,7 @@ DELETE_TOPIC = 215
 def test_the_former_master_shows_the_hidden_topic_again_but_not_a_deleted_one(tmp_path: Path, java_home: Path) -> None:
     group = Group(tmp_path, "trmq")
     own = group.add("own", "trmq", brokerRole="SYNC_MASTER")
-    apache = group.add("apache", "apache", brokerRole="SLAVE", brokerId=1)
+    apache = group.add("apache", "apache", brokerRole="SLAVE", brokerId=1, **WITH_TIMERS["apache"])
     with stopped_at_last(group):
         group.start()
         wait_for(lambda: slaves_at(own.port), "the slave follows")
