@@ -239,20 +239,6 @@ async def test_a_thousand_held_pulls_cost_nothing_while_nothing_comes(autojump_c
         assert len(holds.holds) == 750
 
 
-async def test_who_changes_from_apache_is_told_what_is_not_delivered(autojump_clock: MockClock, caplog: pytest.LogCaptureFixture) -> None:
-    world = World(7)
-    async with running(world) as lab:
-        await (await lab.client()).send("T")
-        lab.disk.open("kvStore/CURRENT", 16).close()
-    world.host("broker").disk.remove("trmq/checkpoint")  # as if this version had never run on the store
-    async with running(world) as lab:
-        assert lab.broker.store_service.report.how == "apache-clean"
-        assert "kvStore/" in caplog.text
-    caplog.clear()
-    async with running(world):
-        assert "kvStore/" not in caplog.text
-
-
 async def test_all_topics_are_registered_once_in_a_period_whatever_happens_in_between(autojump_clock: MockClock) -> None:
     world = World(3)
     async with trio.open_nursery() as nursery:

@@ -8,6 +8,7 @@ Source: ref:protocol#11.6, ref:ha#1 (ref:ha#H1, ref:ha#H6).
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 
 from trmq.config import BrokerConfig
@@ -26,6 +27,7 @@ from trmq.wire.command import Command
 from .cluster_lookup import broker_config
 from .divergence import Records
 from .join_protocol import ASK_S
+from .pop.apache_database import EXPORT
 
 
 def ends_of(runtime_info: Command, address: str) -> tuple[int, int]:
@@ -35,6 +37,16 @@ def ends_of(runtime_info: Command, address: str) -> tuple[int, int]:
         return max(0, int(table["commitLogMinOffset"])), int(table["commitLogMaxOffset"])
     except (RemoteProtocolError, KeyError, ValueError):
         raise CannotFollow(f"the master at {address} does not say where its log begins and ends") from None
+
+
+def check_pops(theirs: Mapping[str, str], address: str) -> None:
+    """Raises `CannotFollow` if a master with this configuration has consumer offsets that pass messages without an ack, and no slave can
+    learn of these messages."""
+    if theirs.get("popConsumerKVServiceEnable") == "true":
+        raise CannotFollow(
+            f"the master at {address} keeps popped messages outside its log (popConsumerKVServiceEnable), so a promotion would lose "
+            f"those without an ack: {EXPORT} there"
+        )
 
 
 class ApacheMaster:
@@ -51,6 +63,7 @@ class ApacheMaster:
     async def check(self, config: BrokerConfig, segment_size: int) -> None:
         """Raises `CannotFollow` if the master's configuration does not match this slave's."""
         theirs = await broker_config(self._client, self._address)
+        check_pops(theirs, self._address)
         size = theirs.get("mappedFileSizeCommitLog", str(segment_size))
         if size != str(segment_size):
             raise CannotFollow(

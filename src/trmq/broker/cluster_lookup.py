@@ -26,7 +26,10 @@ from .turns import finished
 ASK_S = 1.0
 ABOUT_BYTES_MAX = 512 << 10
 """The size limit for another broker's configuration or runtime info. Registered addresses are not trusted."""
-DESCRIBING = re.compile(r"^(brokerClusterName|brokerName|brokerId|brokerIP2|haListenPort|mappedFileSizeCommitLog)=([^\r\n]*)", re.MULTILINE)
+DESCRIBING = re.compile(
+    r"^(brokerClusterName|brokerName|brokerId|brokerIP2|haListenPort|mappedFileSizeCommitLog|popConsumerKVServiceEnable)=([^\r\n]*)",
+    re.MULTILINE,
+)
 
 
 async def refuse_duplicate_broker(host: Host, config: BrokerConfig, own: str | None) -> None:

@@ -33,13 +33,12 @@ from .deletion import remove_deleted_queues
 from .epoch_file import open_epoch
 from .parting import doubt_as_master
 from .pop import modes
+from .pop.apache_database import take_over_pops
 from .state import BrokerState
 from .topic_removal import end_with_log
 from .turns import finished
 
 logger = logging.getLogger("trmq.broker")
-POP_DATABASE = "kvStore"
-"""With popConsumerKVServiceEnable, Apache's broker keeps its popped messages in this folder."""
 COMPACTION_LOGS = "compaction/compactionLog"
 """Apache's broker keeps its copies of compaction topics in this folder."""
 
@@ -50,6 +49,7 @@ async def load_tables(broker: BrokerState) -> None:
     _read_files(broker)
     await _fit_topics(broker, adopt=not had_topics or how not in ("clean", "new"))
     await _lower_offsets(broker, only_missing=how == "trmq" and broker.identity.offsets_follow_log)
+    await take_over_pops(broker.store, broker.offsets, broker.metadata)
     await _save_delay(broker)
     _warn_of_replaced(broker)
     if not broker.is_slave:
@@ -160,12 +160,6 @@ async def _lower_offsets(broker: BrokerState, *, only_missing: bool) -> None:
 
 def _warn_of_unserved(broker: BrokerState) -> None:
     """Warn an operator who migrates from Apache about messages that trmq does not deliver."""
-    if broker.store_service.report.how.startswith("apache") and broker.host.disk.is_folder(POP_DATABASE):
-        logger.warning(
-            "Apache's broker may have left popped messages without an ack in %s/, which trmq does not read. If you need them, start "
-            "Apache's broker again and run `mqadmin exportPopRecord`, or reset the offsets of the groups that pop",
-            POP_DATABASE,
-        )
     if broker.store.min_phy and broker.host.disk.is_folder(COMPACTION_LOGS) and (names := broker.host.disk.names(COMPACTION_LOGS)):
         logger.warning(
             "trmq does not read %s/, so the compaction topics %s lack the messages that Apache's broker has removed from the log. Read "

@@ -5,6 +5,7 @@
     service       `Pops`: the state of a master, and its tasks for deadlines, dead letters and snapshots
     search        one request's look through the queues of a topic
     revival       messages that were popped from Apache's broker before a takeover
+    apache_database, rocksdb   the same, if that broker kept them in its database
     modes         the table that says which groups pop
 
 A message comes again from its own queue. Apache copies it to a retry topic. So here it keeps its priority, and a group's consumer offset is

@@ -1,0 +1,73 @@
+"""With popConsumerKVServiceEnable, Apache's broker keeps its popped messages in a database, and the consumer offsets pass them.
+
+A takeover of that store moves each group back to its first message without an ack, which is where trmq keeps the offset. The later
+messages of that queue come again too. A slave cannot get that database, so it follows no such master (`apache_master`).
+
+Source: ref:features#3; `PopConsumerRecord#getKeyBytes`.
+"""
+
+from __future__ import annotations
+
+import logging
+import struct
+from contextlib import suppress
+
+from trmq.broker.metadata import Metadata
+from trmq.broker.offsets import PATH as OFFSETS_PATH
+from trmq.broker.offsets import OffsetTable
+from trmq.broker.turns import finished
+from trmq.durable_file import read_file, replace_file
+from trmq.errors import DiskFull, StoreMismatch
+from trmq.log import Store
+from trmq.wire.fastjson import Steps
+
+from .progress import Place
+from .rocksdb import CHANGES_A_STEP, UnknownForm, live_keys
+
+logger = logging.getLogger("trmq.broker")
+
+FOLDER = "kvStore"
+PATH = "trmq/pop-database"
+"""Names the state of the database that the offsets include. Each start of Apache's broker gives the database a new manifest."""
+DEADLINE_BYTES, KEY_END = 8, struct.Struct(">xixq")
+EXPORT = "run `mqadmin updateBrokerConfig -k popConsumerKVServiceEnable -v false` and then `mqadmin exportPopRecord`"
+
+
+async def take_over_pops(store: Store, offsets: OffsetTable, metadata: Metadata) -> None:
+    """Call this when the offsets are loaded. Raises `StoreMismatch` if the database has an unknown form."""
+    disk = store.disk
+    state = b"".join(read_file(disk, f"{FOLDER}/{name}") or b"" for name in ("CURRENT", "IDENTITY"))
+    if not state or state == read_file(disk, PATH):
+        return
+    try:
+        moved = await finished(_move_back(store, offsets))
+    except UnknownForm as error:
+        remedy = f"start Apache's broker, {EXPORT}, stop it, and move {FOLDER}/ away"
+        raise StoreMismatch(f"Apache's broker may have left popped messages without an ack, but {error}: {remedy}") from None
+    if moved:
+        logger.warning("%d consumer offsets were moved back to popped messages that have no ack in Apache's %s/", moved, FOLDER)
+    metadata.mark(OFFSETS_PATH)
+    with suppress(DiskFull):  # the next start repeats the move
+        await metadata.write()
+        await replace_file(disk, PATH, state)
+
+
+def _move_back(store: Store, offsets: OffsetTable) -> Steps[int]:
+    """Returns how many offsets were moved. A group has none if Apache's broker died before it had saved them."""
+    lowest: dict[Place, int] = {}
+    for number, key in enumerate((yield from live_keys(store.disk, FOLDER)), 1):
+        group, _, topic = key[DEADLINE_BYTES : -KEY_END.size].decode(errors="replace").partition("@")
+        if not topic:
+            raise UnknownForm(f"a key in {FOLDER}/ has an unknown form")
+        queue_id, offset = KEY_END.unpack(key[-KEY_END.size :])
+        place = Place(group, topic, queue_id)
+        lowest[place] = min(offset, lowest.get(place, offset))
+        if not number % CHANGES_A_STEP:
+            yield
+    moved = 0
+    for place, offset in lowest.items():
+        queue, stored = store.queue(place.topic, place.queue_id), offsets.query(*place)
+        if queue is not None and 0 <= offset < (queue.max_offset if stored is None else stored):
+            moved += offsets.commit(*place, offset, hand_back=False)
+        yield
+    return moved
