@@ -25,6 +25,8 @@ class Operator:
         self.lab, self.epoch = lab, 1
         self.masters: dict[str, str] = {}
         """Group -> its master, unless both have one name."""
+        self.accepted = {0}
+        """The codes after which it goes on."""
         self.remoting = RemotingClient(lab.world.host("operator"), lab.nursery, credentials=credentials)
         self.parts = {0: [Part("a", 0, 1)], 1: [Part("a", 0, 0)]}
 
@@ -45,7 +47,7 @@ class Operator:
     async def publish(self, *brokers: str) -> None:
         for at in brokers:
             answer = await self.tell(at)
-            assert answer.code == 0, answer.remark
+            assert answer.code in self.accepted, answer.remark
 
     async def begin_move(self, to: str) -> None:
         """Give queue 0 a new leader, without logical offsets."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 from contextlib import closing
 from itertools import takewhile
@@ -12,8 +13,9 @@ import pytest
 import trmq.sync
 
 from . import jvm
-from .cluster import Group
+from .cluster import Group, call, slaves_at
 from .mqadmin import Mqadmin
+from .pair import wait_for
 from .test_timers import stopped_at_last
 
 QUEUES = [trmq.MessageQueue("Static", "__syslo__global__", number) for number in range(2)]
@@ -70,3 +72,34 @@ def test_clients_send_and_consume_across_a_remapping(tmp_path: Path, java_home: 
         heir.start_and_wait()
         with trmq.sync.connect(group.name_server) as mq:
             assert consumed(mq, "later") == expected
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["trmq", "apache"])
+def test_a_broker_finishes_a_remapping_and_mqadmin_can_make_the_next(tmp_path: Path, java_home: Path, kind: str) -> None:
+    """The new leader is a SYNC_MASTER with a slave. It gets only the first request of a remapping."""
+    group = Group(tmp_path, "trmq")
+    group.add("former", kind, brokerName="broker-a")
+    leader = group.add("leader", "trmq", brokerName="broker-b", brokerRole="SYNC_MASTER")
+    group.add("slave", "trmq", brokerName="broker-b", brokerRole="SLAVE", brokerId=1)
+
+    def mapping() -> dict:
+        return json.loads(call(leader.port, 351, {"topic": "Static", "lo": "true"})[2])["mappingDetail"]
+
+    with stopped_at_last(group):
+        group.start()
+        wait_for(lambda: slaves_at(leader.port), "the slave follows")
+        with closing(Mqadmin(group, tmp_path / "mqadmin")) as mqadmin, trmq.sync.connect(group.name_server) as mq:
+            mqadmin("updateStaticTopic", "-b", "broker-a", "-t", "Static", "-qn", "1")
+            with mq.producer(timeout=30) as producer:
+                assert producer.send("Static", "before").offset == 0
+                parts = [{"bname": "broker-a"}, {"bname": "broker-b", "gen": 1, "logicOffset": -1}]
+                moved = mapping() | {"epoch": mapping()["epoch"] + 1000, "hostedQueues": {"0": parts}}
+                shape = {"readQueueNums": "1", "writeQueueNums": "1", "perm": "6", "topicFilterType": "SINGLE_TAG", "order": "false"}
+                assert call(leader.port, 513, {"topic": "Static", "defaultTopic": "TBW102"} | shape, json.dumps(moved).encode())[0] == 0
+                wait_for(lambda: mapping()["hostedQueues"]["0"][1]["logicOffset"] == 10_000, "the move is finished", 90)
+                assert producer.send("Static", "finished").offset == 10_000
+                mqadmin("remappingStaticTopic", "-b", "broker-a", "-t", "Static")
+                assert producer.send("Static", "back").offset == 20_000
+            with mq.consumer("Static", group="g", from_where="first") as consumer:
+                assert [next(consumer).body for _ in range(3)] == [b"before", b"finished", b"back"]

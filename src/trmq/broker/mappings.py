@@ -20,6 +20,7 @@ PATH = "config/topicQueueMapping.json"
 TOPICS_MAX, BYTES_MAX = 128, 256 << 10
 """The static topics of a broker, and the size of one mapping (about 2,000 parts). Together they fit into one registration."""
 QUEUES_MAX, SCOPE_CHARS_MAX, OFFSET_MAX = 65_535, 127, 1 << 62
+BLOCK = 10_000
 
 
 class MappingFile(Body):
@@ -45,6 +46,11 @@ def readable_parts(mapping: QueueMapping, queue_id: int) -> list[Part]:
 def place_of(parts: list[Part], offset: int) -> int:
     """The index of the part that has this logical offset. A gap belongs to the part before it."""
     return next((index for index in range(len(parts) - 1, 0, -1) if parts[index].logic_offset <= offset), 0)
+
+
+def next_logic_offset(former: Part, end: int) -> int:
+    """Where the part after `former` begins, if that ends at the physical offset `end`. Source: `blockSeqRoundUp`."""
+    return (former.logic_offset + end + BLOCK * 3 // 2) // BLOCK * BLOCK
 
 
 def merged(old: QueueMapping | None, new: QueueMapping, *, force: bool) -> QueueMapping:

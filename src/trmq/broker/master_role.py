@@ -19,6 +19,7 @@ from .cluster_lookup import is_master, newer_master, slaves_registered, vacant
 from .loading import prepare_master_tables
 from .moved_queues import watch_mappings
 from .refusals import as_replaced, while_leaving
+from .remapping import watch_remapping
 from .requests import handlers
 from .state import BrokerState
 
@@ -70,6 +71,8 @@ class MasterRole:
         for work in broker.master_work:
             nursery.start_soon(work.run)
         broker.compaction.begin(nursery)
+        for topic in broker.topics.mappings:
+            watch_remapping(broker, topic)
         if broker.failover is None and config.namesrv_addresses:
             broker.routes.unchecked = set(broker.topics.mappings) if broker.offsets.guard.parted else set()
             nursery.start_soon(watch_mappings, broker)

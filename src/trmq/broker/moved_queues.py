@@ -1,8 +1,8 @@
 """The master of a manual group gives up the static queues that have moved without its knowledge.
 
-A slave that was away during a remapping may be promoted. Consumers have left its part of the queue, and would miss what it stores there.
-So it takes no sends for a static topic before it has asked each group that has a higher epoch in the route. It asks again at intervals,
-because the queue's leader may be down. Under elections, every master has the last mapping.
+A slave that was away during a remapping may be promoted, if its master has not waited for it (`remapping`). Consumers have left its part of
+the queue, and would miss what it stores there. So it takes no sends for a static topic before it has asked each group that has a higher
+epoch in the route. It asks again at intervals, because the queue's leader may be down. Under elections, every master has the last mapping.
 """
 
 from __future__ import annotations

@@ -62,6 +62,8 @@ class Routes:
         self._kept: dict[str, _Kept] = {}
         self.unchecked: set[str] = set()
         """The static topics whose mapping a new master has not compared with their route yet; see `moved_queues`."""
+        self.moving: set[str] = set()
+        """Those that have a task to finish their remapping; see `remapping`."""
 
     def forget(self, topics: Iterable[str]) -> None:
         """Call this when their mappings change. An older route may name a deposed master, which lacks the last messages of its part."""

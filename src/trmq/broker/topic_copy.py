@@ -101,7 +101,9 @@ class TopicCopy(DeletionCopy):
         answer = await self._source.ask(RequestCode.GET_ALL_TOPIC_CONFIG, {WITH_DELETED: "true"})
         async with self.applying:
             forgotten = await self._apply(answer, end, link)
-        if forgotten:
+        if self._broker.topics.mappings and self._broker.failover is None:
+            await self._broker.metadata.confirmed()  # the master confirms a remapping only then
+        elif forgotten:
             await self._broker.metadata.saved()  # the master waits for it
         return end
 

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from trmq.broker.mappings import BYTES_MAX, TOPICS_MAX, merged, refused
 from trmq.broker.parts import forward
+from trmq.broker.remapping import mapping_confirmed, watch_remapping
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError, TrmqError
 from trmq.remoting import Connection, Job, Steps
@@ -44,14 +45,15 @@ def update_static_topic(broker: BrokerState, conn: Connection, command: Command)
     if (why := _problem(broker, config, mapping, new=old is None)) is not None:
         raise refused(mapping, why)
     broker.topics.update(config, mapping)
+    watch_remapping(broker, header.topic)
     for _, part in mapping.own():
         broker.holds.arrived(header.topic, part.queue_id, 0)  # held pulls learn that their queue has moved
     published = answer_when_published(broker, command)
 
     async def answer() -> bytes | None:
-        await broker.metadata.confirmed()
         frame = await published.run()
-        return frame if broker.changes is None else await broker.changes.answer(frame)
+        await mapping_confirmed(broker)
+        return frame
 
     return Job(answer)
 

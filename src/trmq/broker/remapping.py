@@ -1,0 +1,126 @@
+"""A master confirms a change of a mapping, and finishes a remapping that `mqadmin` has left.
+
+Consumers leave a part only when the next one has logical offsets. It gets them after the former leader has confirmed that it stores no
+more. So a slave that lacks this change may be promoted: the new leader tells it again before it reads the part's end.
+
+Source: `MQAdminUtils#remappingStaticTopic`.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+
+import trio
+from msgspec.structs import replace
+
+from trmq.errors import RemoteProtocolError, RemoteRefused, TrmqError
+from trmq.message import AUTO_CREATE_TOPIC, MessageQueue
+from trmq.wire.bodies import decode_in_steps, encode_body
+from trmq.wire.bodies.mapping import Part, QueueMapping
+from trmq.wire.bodies.report import TopicStatsTable
+from trmq.wire.bodies.route import TopicConfigAndQueueMapping
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import fields_of
+from trmq.wire.headers.admin import CreateTopic
+
+from . import topics
+from .mappings import next_logic_offset
+from .state import BrokerState
+from .turns import finished
+
+logger = logging.getLogger("trmq.broker")
+
+PAUSE_S = 15.0
+"""A running `mqadmin` gets at least this time. If it is slower, it finds the same logical offsets."""
+ASK_S = 20.0
+
+
+async def mapping_confirmed(broker: BrokerState) -> None:
+    """Wait until the next master will have the mappings. Raises `RemoteProtocolError`.
+
+    Apache's slaves copy no mappings, so nothing waits for them."""
+    await broker.metadata.confirmed()
+    replication = broker.replication
+    if broker.changes is not None:
+        await broker.changes.answer(None)
+    elif replication.policy.sync:
+        copies = await replication.tables_copied((topics.PATH,), broker.config.slave_timeout / 1000)
+        unasked = sum(slave.broker_id is None for slave in replication.slaves())
+        if copies + unasked < max(replication.policy.size() - 1, len(replication.policy.registered)):
+            remark = "the mapping is in effect, but a slave lacks it: start that slave; a queue that has begun to move then moves by itself"
+            raise RemoteProtocolError(remark, ResponseCode.SLAVE_NOT_AVAILABLE)
+
+
+def watch_remapping(broker: BrokerState, topic: str) -> None:
+    """Call this on a master for each mapping that it starts with or gets."""
+    if topic not in broker.routes.moving and _undecided(broker, topic):
+        broker.routes.moving.add(topic)
+        broker.nursery.start_soon(_finish, broker, topic)
+
+
+def _undecided(broker: BrokerState, topic: str) -> set[tuple[int, int]]:
+    """The queues that this group leads, and whose last part has no logical offsets, each with that part's gen."""
+    if (mapping := broker.topics.mappings.get(topic)) is None:
+        return set()
+    return {(number, part.gen) for number in mapping.led() if (part := mapping.hosted_queues[number][-1]).logic_offset < 0}
+
+
+async def _finish(broker: BrokerState, topic: str) -> None:
+    try:
+        while waiting := _undecided(broker, topic):
+            await trio.sleep(PAUSE_S)
+            failed = set[str]()
+            for number, _ in sorted(waiting & _undecided(broker, topic)):
+                await trio.lowlevel.checkpoint()
+                with suppress(KeyError):  # the topic was deleted
+                    await _try_to_finish(broker, broker.topics.mappings[topic], number, failed)
+    finally:
+        broker.routes.moving.discard(topic)
+
+
+async def _try_to_finish(broker: BrokerState, mapping: QueueMapping, number: int, failed: set[str]) -> None:
+    """`failed` has the former leaders that this pass need not ask again."""
+    topic, parts = mapping.topic, mapping.hosted_queues[number]
+    if parts[-1].logic_offset >= 0 or parts[-2].bname in failed:
+        return
+    try:
+        await mapping_confirmed(broker)
+        offset = next_logic_offset(parts[-2], await _close_part(broker, mapping, number, parts))
+    except (TrmqError, OSError) as error:
+        failed.add(parts[-2].bname)
+        logger.warning("consumers of queue %d of the static topic %s wait for its move from %s: %s", number, topic, parts[-2].bname, error)
+        return
+    if (now := broker.topics.mappings[topic]).hosted_queues[number] == parts:
+        hosted = now.hosted_queues | {number: [*parts[:-1], replace(parts[-1], logic_offset=offset)]}
+        broker.topics.update(broker.topics.table[topic], replace(now, hosted_queues=hosted))
+        logger.warning("the remapping of queue %d of the static topic %s was interrupted, and this broker has finished it", number, topic)
+
+
+async def _close_part(broker: BrokerState, mapping: QueueMapping, number: int, parts: list[Part]) -> int:
+    """Make the former leader give up the queue. Returns the physical end of its part."""
+    topic, former = mapping.topic, parts[-2]
+    address = await broker.routes.master(broker.remoting, broker.config.namesrv_addresses, topic, former.bname)
+
+    async def ask(code: int, fields: dict[str, str], body: bytes = b"") -> bytes:
+        if address is None:
+            raise RemoteProtocolError("that group has no master now")
+        answer = await broker.remoting.request(address, code, fields, body, timeout=ASK_S)
+        if answer.code != ResponseCode.SUCCESS:
+            raise RemoteRefused(answer.code, answer.remark or "")
+        return bytes(answer.body)
+
+    body = await ask(RequestCode.GET_TOPIC_CONFIG, {"topic": topic, "lo": "true"})
+    there = await finished(decode_in_steps(body, TopicConfigAndQueueMapping))
+    theirs = there.mapping_detail
+    known = [] if theirs is None or theirs.bname != former.bname else theirs.hosted_queues.get(number, [])
+    if theirs is None or not known or (known[-1].gen, known[-1].bname) not in [(part.gen, part.bname) for part in parts]:
+        raise RemoteProtocolError("that group has another mapping of the queue")
+    told = replace(theirs, epoch=max(theirs.epoch, mapping.epoch), hosted_queues={number: parts})
+    shape = there.read_queue_nums, there.write_queue_nums, there.perm, there.topic_filter_type, there.order, there.topic_sys_flag
+    header = CreateTopic(topic, AUTO_CREATE_TOPIC, *shape, force=True)  # another queue's leader may have brought this epoch
+    await ask(RequestCode.UPDATE_AND_CREATE_STATIC_TOPIC, fields_of(header), encode_body(told, quoted_keys=True))
+    stats = await finished(decode_in_steps(await ask(RequestCode.GET_TOPIC_STATS_INFO, {"topic": topic}), TopicStatsTable))
+    if (ends := stats.offset_table.get(MessageQueue(topic, former.bname, former.queue_id))) is None:
+        raise RemoteProtocolError("that group does not name the end of its part")
+    return ends.max_offset
