@@ -102,4 +102,6 @@ def test_a_broker_finishes_a_remapping_and_mqadmin_can_make_the_next(tmp_path: P
                 mqadmin("remappingStaticTopic", "-b", "broker-a", "-t", "Static")
                 assert producer.send("Static", "back").offset == 20_000
             with mq.consumer("Static", group="g", from_where="first") as consumer:
-                assert [next(consumer).body for _ in range(3)] == [b"before", b"finished", b"back"]
+                for body in b"before", b"finished", b"back":
+                    with next(consumer) as message:
+                        assert message.body == body
