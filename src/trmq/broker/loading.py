@@ -33,13 +33,12 @@ from .deletion import remove_deleted_queues
 from .epoch_file import open_epoch
 from .parting import doubt_as_master
 from .pop import modes
+from .pop.apache_database import take_over_pops
 from .state import BrokerState
 from .topic_removal import end_with_log
 from .turns import finished
 
 logger = logging.getLogger("trmq.broker")
-POP_DATABASE = "kvStore"
-"""With popConsumerKVServiceEnable, Apache's broker keeps its popped messages in this folder."""
 COMPACTION_LOGS = "compaction/compactionLog"
 """Apache's broker keeps its copies of compaction topics in this folder."""
 
@@ -50,6 +49,7 @@ async def load_tables(broker: BrokerState) -> None:
     _read_files(broker)
     await _fit_topics(broker, adopt=not had_topics or how not in ("clean", "new"))
     await _lower_offsets(broker, only_missing=how == "trmq" and broker.identity.offsets_follow_log)
+    await take_over_pops(broker.store, broker.offsets, broker.metadata)
     await _save_delay(broker)
     _warn_of_replaced(broker)
     if not broker.is_slave:
@@ -160,12 +160,6 @@ async def _lower_offsets(broker: BrokerState, *, only_missing: bool) -> None:
 
 def _warn_of_unserved(broker: BrokerState) -> None:
     """Warn an operator who migrates from Apache about messages that trmq does not deliver."""
-    if broker.store_service.report.how.startswith("apache") and broker.host.disk.is_folder(POP_DATABASE):
-        logger.warning(
-            "Apache's broker may have left popped messages without an ack in %s/, which trmq does not read. If you need them, start "
-            "Apache's broker again and run `mqadmin exportPopRecord`, or reset the offsets of the groups that pop",
-            POP_DATABASE,
-        )
     if broker.store.min_phy and broker.host.disk.is_folder(COMPACTION_LOGS) and (names := broker.host.disk.names(COMPACTION_LOGS)):
         logger.warning(
             "trmq does not read %s/, so the compaction topics %s lack the messages that Apache's broker has removed from the log. Read "
@@ -191,17 +185,20 @@ def _end_of(store: Store, topic: str, queue_id: int) -> int | None:
 
 
 def _adopt_queues(broker: BrokerState) -> None:
-    """Make the queues readable that were added after the table was saved. Unlike removed queues, they have messages newer than it."""
-    changed_ms = broker.topics.version.timestamp
-    for topic, queue_id in broker.store.queues():
+    """Make the queues readable that have messages, but are not in the table. Queues that an operator has removed since stay out."""
+    store, removals, counts = broker.store, broker.deleted.removals(), dict[str, int]()
+    for topic, queue_id in store.queues():
         config = broker.topics.get(topic)
-        if config is None or topic in broker.topics.system or queue_id < max(config.read_queue_nums, config.write_queue_nums):
+        if config is None or topic in broker.topics.system or queue_id < topics.width(config):
             continue
+        removed_at = max((end for first, end in removals.get(topic, ()) if first <= queue_id), default=0)
         with suppress(*UNUSABLE):
-            end = _end_of(broker.store, topic, queue_id)
-            if end and (broker.store.store_time(topic, queue_id, end - 1) or 0) > changed_ms:
-                logger.warning("queue %d of topic %s has messages but was not in the table yet: it can be read now", queue_id, topic)
-                broker.topics.update(msgspec.structs.replace(config, read_queue_nums=queue_id + 1))
+            queue = store.queue(topic, queue_id)
+            if queue is not None and queue.min_offset < queue.max_offset and queue.end_phy > max(removed_at, store.min_phy):
+                counts[topic] = max(counts.get(topic, 0), queue_id + 1)
+    for topic, count in counts.items():
+        logger.warning("queue %d of topic %s has messages but was not in the table: it can be read now", count - 1, topic)
+        broker.topics.update(msgspec.structs.replace(broker.topics.table[topic], read_queue_nums=count))
 
 
 def _adopt_topics(broker: BrokerState) -> None:
