@@ -192,3 +192,13 @@ def test_the_rights_of_the_readme_store_and_remove_a_binding(guarded: tuple[Serv
         assert [one.queue for one in names.bindings_in(mq.admin.topics(), "kombu")] == ["audit"]
         AUDIT(worker).unbind_from(TASKS, "feed")
     assert not names.bindings_in(mq.admin.topics(), "kombu")
+
+
+@pytest.mark.parametrize("kind", ["exclusive", "auto_delete"])
+def test_a_temporary_queue_gets_no_copies_after_its_connection(trmq_broker: Server, kind: str) -> None:
+    declare(trmq_broker, FEEDS, Queue("mine", TASKS, routing_key="feed", **{kind: True}))
+    with connect(trmq_broker) as sender:
+        publish(sender)
+    assert sizes(trmq_broker, FEEDS) == [1]
+    with trmq.sync.connect(trmq_broker.namesrv) as mq:
+        assert [topic for topic in mq.admin.topics() if "mine" in topic] == []

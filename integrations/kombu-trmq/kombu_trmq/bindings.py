@@ -70,7 +70,7 @@ class Bindings:
             for binding in filter(chosen, bindings_in(self._cluster.topics(), self._prefix)):
                 for topic in binding_topics(binding, self._prefix):
                     self._cluster.delete(topic)
-        except trmq.RemoteRefused as error:
+        except trmq.TrmqError as error:
             self.warn("a binding stays in effect for all senders, because it cannot be removed", error)
         finally:
             self._stale_at = -math.inf

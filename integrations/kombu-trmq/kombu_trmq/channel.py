@@ -93,16 +93,16 @@ class Channel(virtual.Channel):
         """A listener gets the messages from this moment on, also if its consumer starts later."""
         super().queue_bind(queue, exchange, routing_key, arguments, **options)
         session, exchange = self._session, exchange or "amq.direct"
-        if queue not in session.temporary or not self._is_open(exchange):
+        if queue not in session.temporary:  # a stored binding would outlive its connection
             session.bindings.add(Binding(exchange, *self._kind(exchange), queue, routing_key or ""))
-        elif exchange not in session.listeners.get(queue, ()):
+        elif self._is_open(exchange) and exchange not in session.listeners.get(queue, ()):
             wanted = partial(_routes_to, self.typeof(exchange), self.get_table(exchange), exchange, queue)
             feed = ExchangeFeed(session.bell, session.cluster, exchange_topic_of(exchange, session.prefix), wanted)
             session.listeners.setdefault(queue, {})[exchange] = feed
 
     def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **options: Any) -> None:
         super().queue_unbind(queue, exchange, routing_key, arguments, **options)
-        if queue not in self._session.listeners or not self._is_open(exchange):
+        if queue not in self._session.temporary:
             self._session.bindings.remove(lambda one: (one.queue, one.exchange, one.routing_key) == (queue, exchange, routing_key or ""))
 
     def exchange_delete(self, exchange: str, if_unused: bool = False, nowait: bool = False) -> None:
@@ -117,7 +117,7 @@ class Channel(virtual.Channel):
         for exchange, routing_key, arguments in list(self.state.queue_bindings(queue)):
             self.queue_unbind(queue, exchange, routing_key, arguments)
         self.state.queue_bindings_delete(queue)
-        if queue not in self._session.listeners:
+        if queue not in self._session.temporary:
             self._session.bindings.remove(lambda one: one.queue == queue)
         self._session.temporary.discard(queue)
         with self._session.lock:  # `deliver_one` must not take from a closed feed
