@@ -259,10 +259,11 @@ async def test_a_promoted_slave_takes_nothing_for_a_static_queue_that_moved_whil
         assert lab.brokers["a1"].store.queue("S", 1).max_offset == 2
 
 
-async def test_a_seek_back_needs_no_slave_where_a_send_needs_none(autojump_clock):
+async def test_a_seek_back_needs_no_slave_where_a_send_needs_none(autojump_clock, caplog):
     async with pair() as two:
         client = await consumed(two, 9, 9)
         two.lab.crash("a1")
         assert await move_back(client) == 0
+        assert "after a promotion of a slave, move it again" in caplog.text
         two.lab.crash("a")
         assert (await two.master()).offsets.query("g", "T", 0) == 1

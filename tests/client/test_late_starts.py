@@ -133,3 +133,15 @@ async def test_a_promoted_slave_knows_whether_the_start_is_final(seeks: bool, au
         await mq.admin.change_role(lab.address("a1"), "ASYNC_MASTER")
         await lab.start_broker("old")
         assert set(await member_gets(lab)) == ({4} if seeks else {0, 1, 2, 3, 4})
+
+
+async def test_a_broker_that_does_not_know_the_groups_age_moves_no_other_broker_back(autojump_clock: Clock, nothing_is_young: None) -> None:
+    async with running() as lab, lab.connect() as mq:
+        await fill(mq, BACKLOG)
+        await trio.sleep(600)
+        assert await member_gets(lab) == [3]
+        await lab.start_broker("b")
+        await mq.admin.create_topic("T", queues=1, broker=lab.address("b"))
+        await trio.sleep(40)
+        lab.brokers["b"].offsets.reset("g", "T", 0, 0)
+        assert await member_gets(lab) == [4]

@@ -104,11 +104,11 @@ def _may_move(broker: BrokerState, conn: Connection, header: QueryConsumerOffset
 async def _start_earlier(broker: BrokerState, conn: Connection, command: Command, header: QueryConsumerOffset, earlier_ms: int) -> bytes:
     """The group consumes the topic since `earlier_ms`. Reset each queue whose provisional start has skipped messages of that time.
 
-    The reset makes the start final. So this happens once, whichever member asks."""
+    The reset makes the start final. So this happens once, whichever member asks. 0 means that another broker does not know the time."""
     group, topic, table = header.consumer_group, header.topic, broker.offsets
     if not _may_move(broker, conn, header):
         raise RemoteProtocolError("only a subscriber can tell a master its group's age: send a heartbeat first", ResponseCode.SYSTEM_BUSY)
-    if topic in broker.topics and topic not in broker.topics.mappings:  # a static topic's group has logical offsets
+    if earlier_ms and topic in broker.topics and topic not in broker.topics.mappings:  # a static topic's group has logical offsets
         table.begin(group, topic, earlier_ms)
         key, skipped = f"{topic}@{group}", {}
         for queue_id, since_ms in table.provisional.get(key, {}).copy().items():
@@ -230,7 +230,12 @@ async def keep_offsets(broker: BrokerState) -> int:
     Returns how many slaves of a manual group have saved the offsets. Raises `RemoteProtocolError` if the disk does not take them."""
     broker.metadata.mark(offsets.PATH)
     await broker.metadata.confirmed()
-    return await broker.replication.tables_copied((offsets.PATH,), COPIED_S) if broker.changes is None else 0
+    if broker.changes is not None:
+        return 0
+    copies = await broker.replication.tables_copied((offsets.PATH,), COPIED_S)
+    if broker.replication.policy.sync and not copies:
+        logger.warning("no slave has confirmed that a group's offset was moved: after a promotion of a slave, move it again")
+    return copies
 
 
 def _confirmed(broker: BrokerState, command: Command, header: UpdateConsumerOffset, remark: str | None) -> Answer:
