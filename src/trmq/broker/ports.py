@@ -31,6 +31,7 @@ from .settings import remoting_limits
 from .state import BrokerState
 
 VIP_PORT_STEP = 2
+CONNECTIONS_A_STEP = 256
 
 
 class MainPort:
@@ -136,7 +137,9 @@ class Ports:
         kept = {conn for conn in producers(broker) & connections.keys() if also_consuming or not connections[conn].size}
         others = [conn for conn in connections if conn.language and conn not in kept]
         await close_by_turns(others, "this broker has handed over", logging.DEBUG)
-        for conn in connections:
+        for number, conn in enumerate(connections, 1):
+            if not number % CONNECTIONS_A_STEP:
+                await trio.lowlevel.checkpoint()
             await conn.interrupt()
             await broker.holds.end_all(conn)
             await conn.interrupt()  # the end of a hold may begin a job
