@@ -20,13 +20,15 @@ read Apache's files unchanged:
 * An Apache key that asks for a missing feature (`enableSlaveActingMaster=true`, `aclEnable=true`, `metricsExporterType=PROM`) is refused.
 * A file is UTF-8 or UTF-16. Its comments may also be in GBK or Latin-1.
 * As for Apache, a comment behind a value, quotes and `$VARIABLES` are a part of the value. trmq warns, or names that cause in its error.
-* `mapedFileSizeCommitLog` and `mapedFileSizeConsumeQueue` in a file count only for a store that has files of this size.
+* Apache ignores `mapedFileSizeCommitLog` and `mapedFileSizeConsumeQueue`. trmq does so for a store with files of the default size.
+  Otherwise they count, with a warning.
 
 `--set KEY=VALUE` sets any key. `trmq config check FILE` judges a file as the start does. `trmq config show FILE` prints the effective
 values and their sources. `trmq config keys` prints the tables below.
 
 Apache's default store is `~/store`. trmq does not take it unasked: it warns if that folder has a log, and `--store ~/store` serves it.
-If `storePathCommitLog` lies outside the store, `trmq serve` links it there as `commitlog`. So the tools for a store find it too.
+If `storePathCommitLog` lies outside the store, `trmq serve` links it there as `commitlog`. From then on, the tools for a store find it
+without an option. A folder that seems to be another store's log is refused.
 
 `mqadmin updateBrokerConfig` changes a running broker. The broker saves the change in its store, in `trmq/updated-config.json`, and
 reads it at the next start. The change overrides flags, environment and file until you change that key in one of them.

@@ -76,13 +76,13 @@ def test_all_problems_are_listed_at_once_up_to_a_limit():
 
 
 def test_one_file_serves_all_servers_and_keys_that_apache_ignores_have_no_effect():
-    text = "enableControllerMode=false\nenableControllerInNamesrv=false\njRaftGroupId=g\nabortFile=/a\nmapedFileSizeCommitLog=4096"
+    text = "enableControllerMode=false\nenableControllerInNamesrv=false\njRaftGroupId=g\nabortFile=/a"
     broker = load_broker(text)
     assert broker.config == BrokerConfig()
-    assert broker.unneeded == ("enableControllerInNamesrv", "jRaftGroupId", "abortFile", "mapedFileSizeCommitLog")
+    assert broker.unneeded == ("enableControllerInNamesrv", "jRaftGroupId", "abortFile")
     assert "enableControllerMode" in load_namesrv(text).unneeded
     assert "enableControllerMode" in load_controller(text).unneeded
 
 
-def test_an_old_spelling_still_works_as_a_flag():
-    assert load_broker(flags={"mapedFileSizeCommitLog": 4096}).config.mapped_file_size_commit_log == 4096
+def test_an_old_spelling_still_works():
+    assert load_broker("mapedFileSizeCommitLog=4096").config.mapped_file_size_commit_log == 4096

@@ -11,6 +11,8 @@ from contextlib import contextmanager
 import pytest
 
 from process.server import ANY_DISK_ENV, CLEAN_ENV, trmq
+from trmq.errors import RemoteRefused
+from trmq.sync import connect
 
 pytestmark = pytest.mark.slow
 SMALL_INDEX = "maxHashSlotNum=1000\nmaxIndexNum=4000\nlistenPort=0\nbrokerName=a.prod\n"
@@ -49,23 +51,35 @@ def stored(namesrv):
     return trmq("consume", "T", "--peek", "-n", namesrv).out
 
 
-def test_the_old_spelling_of_a_size_counts_only_for_a_store_that_has_this_size(conf, serving, tmp_path):
-    sizes = "mapedFileSizeCommitLog=1048576\nmapedFileSizeConsumeQueue=300000\n"
-    with serving(conf(sizes), "--store", tmp_path / "new") as (namesrv, _):
+def test_the_old_spelling_of_a_size_counts_unless_the_store_was_written_without_it(conf, serving, tmp_path):
+    sizes = "mappedFileSizeCommitLog=1048576\nmapedFileSizeConsumeQueue=300000\n"
+    with serving(conf(sizes), "--store", tmp_path / "new") as (namesrv, said):
         send(namesrv)
-    assert [file.stat().st_size for file in tmp_path.glob("new/consumequeue/T/*/*")] == [6_000_000]
-    with serving(conf(sizes.replace("maped", "mapped")), "--store", tmp_path / "old") as (namesrv, _):
+    assert [file.stat().st_size for file in tmp_path.glob("new/consumequeue/T/*/*")] == [300_000]
+    assert "mapedFileSizeConsumeQueue counts here, but Apache ignores it" in said[0]
+    with serving(conf(sizes.splitlines()[0]), "--store", tmp_path / "apache") as (namesrv, _):
         send(namesrv)
-    with serving(conf(sizes), "--store", tmp_path / "old") as (namesrv, said):
+    with serving(conf(sizes), "--store", tmp_path / "apache") as (namesrv, said):
         assert stored(namesrv) == "one\n"
-    assert "this store needs mapedFileSizeConsumeQueue, which a new store ignores: write mappedFileSizeConsumeQueue" in said[0]
+    assert "have no effect: mapedFileSizeConsumeQueue" in said[0]
+
+
+def test_a_running_broker_keeps_its_log_and_its_own_name_server(conf, serving, tmp_path):
+    file = conf(f"mappedFileSizeCommitLog=1048576\nstorePathRootDir={tmp_path}/s1\nstorePathCommitLog={tmp_path}/s1/commitlog")
+    with serving(file) as (namesrv, _), connect(namesrv) as mq:
+        assert "seems to be the log of another store" in trmq("serve", "-c", file, "--store", tmp_path / "s2").sentence
+        with pytest.raises(RemoteRefused, match="leave its own"):
+            mq.admin.update_broker_config(mq.admin.masters()[0].address, {"namesrvAddr": "127.0.0.1:1"})
 
 
 def test_a_commit_log_outside_the_store_has_one_broker_and_is_not_left_behind(conf, serving, tmp_path):
     keys = f"mappedFileSizeCommitLog=1048576\nstorePathRootDir={tmp_path}/store\nstorePathCommitLog={tmp_path}/"
     with serving(file := conf(keys + "disk2")) as (namesrv, _):
+        (tmp_path / "linked").mkdir()
+        (tmp_path / "linked" / "commitlog").symlink_to(tmp_path / "disk2")
+        assert "another broker writes its commit log in" in trmq("serve", "-c", file, "--store", tmp_path / "linked").sentence
         send(namesrv)
-        assert "another broker writes its commit log in" in trmq("serve", "-c", file, "--store", tmp_path / "other").sentence
+    assert "seems to be the log of another store" in trmq("serve", "-c", file, "--store", tmp_path / "other").sentence
     assert [file.name for file in (tmp_path / "disk2").iterdir()] == ["0" * 20]
     assert trmq("store", "check", tmp_path / "store").code == 0
     assert "disk2 has this store's log: move its files" in trmq("config", "check", conf(keys + "disk3")).sentence

@@ -188,6 +188,8 @@ class Registration:
         self.period_s = min(max(config.register_name_server_period / 1000, PERIOD_MIN_S), PERIOD_MAX_S)
         self.timeout_s = config.register_broker_timeout_mills / 1000
         self.links = [Link(self, address) for address in config.namesrv_addresses]
+        self.with_own_name_server = False
+        """The broker was started with a name server, and the next start would use that one again."""
         self.broker_addr = ""
         self.ha_port = config.ha_listen_port
         self.master: tuple[str, str] | None = None

@@ -9,7 +9,7 @@ from pathlib import Path
 import attrs
 
 from trmq.config import BrokerConfig, Loaded, load_broker
-from trmq.config.load import ALIASES, attributes, read_value
+from trmq.config.load import ALIASES, attributes
 from trmq.errors import ConfigError
 from trmq.real_host import claim_folder
 
@@ -33,37 +33,47 @@ def broker_settings(file: Path | None, flags: Mapping[str, object]) -> Loaded[Br
 
 
 def _with_old_sizes(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
-    """Earlier releases of trmq obeyed the old spellings, which Apache ignores. The stores of both must open with the same file."""
-    store, stored = store_of(loaded.config), dict[str, set[str]]()
-    if loaded.old_sizes:
-        log, queues = Path(loaded.config.store_path_commit_log or store / LINK), store.glob("consumequeue/*/*")
-        first_queue = next(filter(None, map(log_files, queues)), [])
-        for key, files in ("mappedFileSizeCommitLog", log_files(folder_of(log))), ("mappedFileSizeConsumeQueue", first_queue):
-            stored[key] = {str(file.stat().st_size) for file in files[-2:]}
+    """Apache ignores the old spellings, so its store has files of the default size. That store must open with the same file."""
     for setting in loaded.old_sizes:
-        key = ALIASES[setting.key]
+        key, config = ALIASES[setting.key], loaded.config
         attribute = attributes(BrokerConfig)[key]
-        if setting.value.strip() in stored[key] - {str(getattr(loaded.config, attribute.name))}:
-            loaded = attrs.evolve(
-                loaded,
-                config=attrs.evolve(loaded.config, **{attribute.name: read_value(attribute, setting)}),
-                origins={**loaded.origins, key: setting.origin},
-                unneeded=tuple(name for name in loaded.unneeded if name != setting.key),
-                warnings=(*loaded.warnings, f"{setting.origin}: this store needs {setting.key}, which a new store ignores: write {key}"),
-            )
+        if loaded.origins[key] != setting.origin or getattr(config, attribute.name) == attribute.default:
+            continue
+        if any(file.stat().st_size == attribute.default for file in _files_of(config, key)[:1]):
+            config, origins = attrs.evolve(config, **{attribute.name: attribute.default}), {**loaded.origins, key: "default"}
+            loaded = attrs.evolve(loaded, config=config, origins=origins, unneeded=(*loaded.unneeded, setting.key))
+        else:
+            warning = f"{setting.origin}: {setting.key} counts here, but Apache ignores it: write {key} on all brokers, or on none"
+            loaded = attrs.evolve(loaded, warnings=(*loaded.warnings, warning))
     return loaded
 
 
+def _files_of(config: BrokerConfig, size_key: str) -> list[Path]:
+    if size_key == "mappedFileSizeCommitLog":
+        return log_files(folder_of(Path(config.store_path_commit_log or store_of(config) / LINK)))
+    return next(filter(None, map(log_files, store_of(config).glob("consumequeue/*/*"))), [])
+
+
 def log_elsewhere(config: BrokerConfig) -> Path | None:
-    """The folder of a commit log outside the store. Raises `ConfigError` if the store has another log."""
+    """The folder of a commit log outside the store. Raises `ConfigError` if the two do not belong together."""
     store, log = store_of(config), folder_of(Path(config.store_path_commit_log))
     if log_inside(config) is not None:
         return None
     if store.resolve().is_relative_to(log.resolve()):
         raise ConfigError(f"storePathCommitLog={log} contains the store {store}: give the commit log a folder of its own")
-    if (link := store / LINK).resolve() != log.resolve() and log_files(link):
+    if (link := store / LINK).resolve() == log.resolve():
+        return log
+    if log_files(link):
         raise ConfigError(f"storePathCommitLog is {log}, but {link.resolve()} has this store's log: move its files, or remove the key")
+    if _was_opened(log.parent) or (log_files(log) and not _was_opened(store)):
+        remedy = f"give each broker its own folder; if it is this broker's, run `ln -s {log} {link}`"
+        raise ConfigError(f"storePathCommitLog={log} seems to be the log of another store than {store}: {remedy}")
     return log
+
+
+def _was_opened(store: Path) -> bool:
+    """Whether a broker runs in this folder, or has done so."""
+    return (store / "abort").is_file() or (store / "checkpoint").is_file()
 
 
 def with_linked_log(config: BrokerConfig) -> BrokerConfig:

@@ -69,7 +69,7 @@ def resync_store(store: Path, *, yes: bool = False, master_too: bool = False, co
     master_too
         Also accept the store of a former master. Messages that its slaves lack then exist only in aside-<date>.
     commit_log
-        Folder of the commit log inside the store (storePathCommitLog).
+        Folder of the commit log inside the store (storePathCommitLog, if that lies inside).
     """
     folder = folder_of(store)
     must_be_store(folder, commit_log)

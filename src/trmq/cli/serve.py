@@ -73,7 +73,8 @@ async def _serve(
             config = attrs.evolve(config, namesrv_addr=await start_name_server(outer, config, folder, namesrv_port, budget))
         broker = Broker(RealHost(folder), config, loaded.origins)
         broker.budget = budget
-        if namesrv_port is not None or supervised == WITH_NAMESRV:  # the certificate need not name loopback
+        broker.registration.with_own_name_server = namesrv_port is not None or supervised == WITH_NAMESRV
+        if broker.registration.with_own_name_server:  # the certificate need not name loopback
             expect_name(broker.host, parse_address(config.namesrv_addr), broker.config.broker_ip1)
         async with trio.open_nursery() as inner:
             inner.start_soon(_end_with, stop, inner.cancel_scope, broker, drains)

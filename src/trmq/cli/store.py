@@ -43,7 +43,7 @@ def check_store(
     dir
         The store's folder (storePathRootDir). If a broker is running on it, its newest writes can look unfinished.
     commit_log
-        Folder of the commit log inside it (storePathCommitLog).
+        Folder of the commit log inside it (storePathCommitLog, if that lies inside).
     slots, entries
         maxHashSlotNum and maxIndexNum. Needed only if the index files use neither the defaults nor four entries per slot.
     keys

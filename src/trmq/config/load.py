@@ -32,7 +32,7 @@ Running = TypeVar("Running", BrokerConfig, NamesrvConfig)
 Kind: TypeAlias = type[BrokerConfig] | type[ControllerConfig]
 
 ALIASES = {"mapedFileSizeCommitLog": "mappedFileSizeCommitLog", "mapedFileSizeConsumeQueue": "mappedFileSizeConsumeQueue"}
-"""Older spellings. Apache ignores them, so in a file they count only for a store that was written with them (`Loaded.old_sizes`)."""
+"""Older spellings. Apache ignores them, but earlier releases of trmq did not, and a new slave needs its master's size."""
 PROBLEMS_MAX = 20
 
 
@@ -47,7 +47,7 @@ class Loaded(Generic[C]):
     warnings: tuple[str, ...] = ()
     """Values that count as they stand, but are probably mistakes."""
     old_sizes: tuple[Setting, ...] = ()
-    """The file's settings of `ALIASES`."""
+    """The file's settings of `ALIASES`. They do not count for a store that Apache wrote with this file."""
 
 
 class KeyBarred(ConfigError):
@@ -70,7 +70,7 @@ _BROKER, _NAMESRV, _CONTROLLER = (
 )
 _CONTROLLER_OTHERS = keys.NAMESRV_OTHERS | (_NAMESRV.keys() - _CONTROLLER.keys())
 """A controller also accepts a name server's file."""
-_ANY_SERVER = frozenset({*_BROKER, *_NAMESRV, *ALIASES, *keys.BROKER_OTHERS, *keys.NAMESRV_OTHERS})
+_ANY_SERVER = frozenset({*_BROKER, *_NAMESRV, *keys.BROKER_OTHERS, *keys.NAMESRV_OTHERS})
 """One file may serve all servers."""
 
 
@@ -138,7 +138,7 @@ def _from_settings(kind: type[C], settings: list[Setting]) -> Loaded[C]:
     unneeded: dict[str, None] = {}
     problems, warnings = list[str](), list[str]()
     for setting in settings:
-        key = setting.key if setting.in_file else ALIASES.get(setting.key, setting.key)
+        key = ALIASES.get(setting.key, setting.key)
         try:
             if (attribute := attributes(kind).get(key)) is not None:
                 values[attribute.name], origins[key] = read_value(attribute, setting), setting.origin
@@ -146,7 +146,7 @@ def _from_settings(kind: type[C], settings: list[Setting]) -> Loaded[C]:
             elif key in _others(kind) or (setting.in_file and key in _ANY_SERVER):
                 if key in keys.PROMISES:
                     refuse_unless_default(setting)
-                unneeded[key] = None
+                unneeded[setting.key] = None
             elif not setting.commented:
                 raise ConfigError(f"{setting.origin}: {unknown(kind, setting.key)}")
         except ConfigError as error:

@@ -86,8 +86,9 @@ def update_config(broker: BrokerState, conn: Connection, command: Command) -> An
         raise RemoteProtocolError(
             f"{', '.join(fixed)} cannot change while the broker runs; change it in the file and restart", ResponseCode.NO_PERMISSION
         )
-    if bool(config.namesrv_addr) != bool(broker.config.namesrv_addr):
-        remark = "a running broker can change its name servers, but not get its first or lose its last: change the file and restart"
+    lists = {config.namesrv_addr, broker.config.namesrv_addr}
+    if len(lists) > 1 and ("" in lists or broker.registration.with_own_name_server):
+        remark = "a running broker cannot get its first name server, lose its last, or leave its own: set namesrvAddr and restart"
         raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
     if config != broker.config:
         broker.reconfigure(config)
