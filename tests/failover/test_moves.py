@@ -82,9 +82,11 @@ async def test_a_last_master_that_starts_too_late_keeps_its_log_and_says_why(aut
         await made.lab.start_broker("0", broker_name="a")
         assert await made.send("0", b"1") == [OK]
         made.crash("0")
-        for name in "10":
-            await made.start(name)
-            await trio.sleep(5)
+        await made.start("1")
+        async with made.lab.connect() as mq:
+            await mq.admin.elections.elect(made.lab.address("1"))
+        await made.start("0")
+        await trio.sleep(5)
         assert made.log("0")
         assert "make this slave the master (stop the other brokers, then `trmq ha forget`" in caplog.text
 
@@ -112,20 +114,21 @@ async def leave_one_behind(made: Group) -> tuple[str, str]:
 @pytest.mark.parametrize("second", ["nobody", "empty"])
 async def test_a_new_controller_does_not_elect_the_shorter_log_that_starts_first(autojump_clock, mode, second, seed):
     async with group(mode, seed=seed) as made:
-        master, short = await leave_one_behind(made)
+        _, short = await leave_one_behind(made)
         await made.start(short)
         if second == "empty":
             await made.start("empty")
         await trio.sleep(60)
         assert "trmq ha elect" in made[short].failover.problem
-        await made.start(master)
+        for name in made.others(short):
+            await made.start(name)
         assert await made.read(await made.master(within=30)) == [b"1", b"2"]
 
 
 async def begin_with_the_last_file(made: Group) -> None:
     await made.lab.start_broker("0", broker_name="a", **SMALL)
     assert await made.send("0", b"old", *FILLER) == [OK] * 13
-    for name in "12":
+    for name in made.others("0"):
         await made.lab.start_broker(name, broker_name="a", broker_role="SLAVE", broker_id=int(name), sync_from_last_file=True, **SMALL)
     await trio.sleep(5)
     assert made["1"].store.min_phy
@@ -139,21 +142,21 @@ async def test_slaves_that_began_with_the_last_file_copy_the_whole_log_before_th
         await trio.sleep(10)
         made.crash("0")
         assert (await made.read(await made.master()))[:1] == [b"old"]
-        assert "the messages of its former log are kept in" in caplog.text
+        assert "another slave has all its own: this broker drops its log" in caplog.text
 
 
-@pytest.mark.parametrize(("mode", "usage"), [("vote", 0.7), ("controller", 0.47)])
-async def test_slaves_without_room_for_a_second_log_follow_with_the_one_they_have(autojump_clock, caplog, mode, usage, seed):
-    """At the lower usage the tail file would fit, but the copy would then fill the disk."""
+@pytest.mark.parametrize("mode", MODES)
+async def test_slaves_without_room_for_the_older_records_follow_with_the_log_they_have(autojump_clock, caplog, mode, seed):
     async with group(mode, seed=seed, start=False, **SMALL) as made:
         await begin_with_the_last_file(made)
         await made.send("0", *FILLER * 8)
         await trio.sleep(2)
         for name in "12":
-            made[name].host.disk.capacity = int(made[name].host.disk.used / usage)
+            made[name].host.disk.capacity = int(made[name].host.disk.used / 0.8)
         assert await move(made, "0", mode) == "0"
         assert await made.send("0", b"new") == [OK]
-        assert "has no room for a second log" in caplog.text
+        await trio.sleep(30)
+        assert (made["1"].store.min_phy > 0, made["2"].store.min_phy > 0, "its disk has room" in caplog.text) == (True, True, True)
 
 
 @pytest.mark.parametrize("mode", ["vote", "controller"])

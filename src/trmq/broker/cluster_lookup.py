@@ -18,7 +18,7 @@ from trmq.errors import ConfigError, RemoteProtocolError, TrmqError
 from trmq.host import Host
 from trmq.remoting import RemotingClient
 from trmq.wire.bodies import decode_in_steps
-from trmq.wire.bodies.route import BrokerMemberGroup, ClusterInfo, KVTable
+from trmq.wire.bodies.route import WITH_DOWN, BrokerMemberGroup, ClusterInfo, KVTable
 from trmq.wire.codes import RequestCode, ResponseCode
 
 from .turns import finished
@@ -62,13 +62,32 @@ async def _find_duplicate(client: RemotingClient, name_server: str, config: Brok
         found.append(f"{address} (registered at name server {name_server})")
 
 
-async def cluster_info(client: RemotingClient, name_server: str) -> ClusterInfo | None:
+async def cluster_info(client: RemotingClient, name_server: str, *, with_down: bool = False) -> ClusterInfo | None:
     """All brokers that a name server lists, or None if it does not answer."""
     try:
-        answer = await client.request(name_server, RequestCode.GET_BROKER_CLUSTER_INFO, timeout=ASK_S)
+        fields = {WITH_DOWN: "true"} if with_down else None
+        answer = await client.request(name_server, RequestCode.GET_BROKER_CLUSTER_INFO, fields, timeout=ASK_S)
         return await finished(decode_in_steps(answer.body, ClusterInfo)) if answer.code == ResponseCode.SUCCESS else None
     except (TrmqError, OSError):
         return None
+
+
+async def has_run(client: RemotingClient, config: BrokerConfig) -> bool:
+    """Whether a name server remembers this broker's group as down, or lists a broker of it that may have records."""
+    found: list[bool] = []
+
+    async def ask(name_server: str) -> None:
+        info = await cluster_info(client, name_server, with_down=True)
+        group = info.broker_addr_table.get(config.broker_name) if info is not None else None
+        if group is not None and group.cluster == config.broker_cluster_name:
+            found.append(not group.broker_addrs)
+            for address in group.broker_addrs.values():
+                found.append((await _runtime_info(client, address)).get("commitLogMaxOffset") != "0")
+
+    async with trio.open_nursery() as nursery:
+        for name_server in config.namesrv_addresses:
+            nursery.start_soon(ask, name_server)
+    return any(found)
 
 
 async def broker_config(client: RemotingClient, address: str) -> dict[str, str]:
@@ -133,7 +152,14 @@ async def vacant(client: RemotingClient, config: BrokerConfig, own: str) -> bool
 async def _state_version(client: RemotingClient, address: str) -> int:
     """The state version of the master at an address. -1 if it does not answer or is an Apache broker."""
     try:
-        info = await finished(decode_in_steps(await _about(client, address, RequestCode.GET_BROKER_RUNTIME_INFO), KVTable))
-        return int(info.table.get("haReign", "-1"))
-    except (RemoteProtocolError, ValueError):
+        return int((await _runtime_info(client, address)).get("haReign", "-1"))
+    except ValueError:
         return -1
+
+
+async def _runtime_info(client: RemotingClient, address: str) -> dict[str, str]:
+    """Empty if the broker does not answer."""
+    try:
+        return (await finished(decode_in_steps(await _about(client, address, RequestCode.GET_BROKER_RUNTIME_INFO), KVTable))).table
+    except (RemoteProtocolError, ValueError):
+        return {}

@@ -150,11 +150,16 @@ def identity_of(join: Join) -> SlaveIdentity:
     return SlaveIdentity(join.broker_id, join.broker_addr, join.store_id, join.sync_from_last_file)
 
 
-def answer_join(sessions: MasterSessions, join: Join, ip: str, refused: Callable[[str, str], None], log_id: str = "") -> JoinResponse:
+def answer_join(
+    sessions: MasterSessions, join: Join, ip: str, refused: Callable[[str, str], None], log_id: str = "", lacks_from: int | None = None
+) -> JoinResponse:
     """The master's answer. `refused` gets the slave's name and the reason. Raises `RemoteProtocolError` if the slave does not fit."""
     log, name = sessions.log, f"{join.broker_addr} (id {join.broker_id})"
     if complaint := sessions.dismissed or _wrong_settings(sessions, join) or _wrong_offsets(join):
         refused(name, complaint)
+        raise RemoteProtocolError(complaint, ResponseCode.NO_PERMISSION)
+    if lacks_from is not None and lacks_from < join.max_offset < log.min_phy:  # they have not expired, so the slave must keep its own
+        refused(name, complaint := f"its log ends at {join.max_offset}, and this master lacks the records between that and {log.min_phy}")
         raise RemoteProtocolError(complaint, ResponseCode.NO_PERMISSION)
     if 0 < join.max_offset < log.min_phy:
         refused(name, complaint := expired(join.max_offset, log.min_phy))
@@ -167,7 +172,19 @@ def answer_join(sessions: MasterSessions, join: Join, ip: str, refused: Callable
     token = sessions.admit(identity_of(join), ip) if verdict == "follow" else 0
     if token:
         sessions.slave_begins_at(join.min_offset)
-    return JoinResponse(verdict, token, log.min_phy, log.max_phy, log_id=log_id)
+    may_copy = bool(token) and _may_copy(sessions, join) and lacks_from is None
+    return JoinResponse(verdict, token, log.min_phy, log.max_phy, log_id=log_id, lacks_from=lacks_from, may_copy=may_copy or None)
+
+
+def _may_copy(sessions: MasterSessions, join: Join) -> bool:
+    """Whether this slave may drop its log. It then vouches for no other slave until it joins again."""
+    admitted = {slave.broker_id for slave in sessions.admitted()} - {join.broker_id}
+    sessions.begins = {one: start for one, start in sessions.begins.items() if one in admitted}
+    if join.wants_copy and sessions.log.min_phy < join.min_offset and sessions.has_replica(join.min_offset, join.max_offset):
+        return True
+    if join.max_offset or not join.sync_from_last_file:
+        sessions.begins[join.broker_id] = join.min_offset
+    return False
 
 
 def may_follow(log: CommitLog, join: Join) -> Verdict:

@@ -123,9 +123,20 @@ class Joining:
         if told.verdict != "follow":
             await self._differs(told.max_offset, told.min_offset)
         self.parted_at, self.master_end = told.parted_at, told.max_offset
+        await self._compare_start(told.min_offset, told.lacks_from)
         config = self._broker.config  # epochs say more; and a log that began with the last file lacks records that nobody has deleted
         self.log_id = "" if config.elects or config.sync_from_last_file else told.log_id
         return MasterAddress(parse_address(ha), self.master, token=told.token)
+
+    async def _compare_start(self, low: int, lacks_from: int | None = None) -> None:
+        """Note whether this log lacks the group's older records. The master's log begins at `low`, and may lack some too."""
+        file, log, start = self._broker.group_file, self._broker.store.log, low if lacks_from is None else lacks_from
+        is_late = not file.known.compared and start < log.min_phy < log.max_phy
+        if is_late and self._has_expired(await self.rules.records.store_ms(log.min_phy)):  # an earlier master may have deleted them
+            start = log.min_phy
+        file.note_slaves(1)
+        file.compare(start, will_skip=lacks_from is not None or self._broker.config.sync_from_last_file)
+        await file.save()
 
     async def _ask_to_join(self) -> Command:
         """Send JOIN and return the master's answer. If its log begins later, ask again with a digest of no byte before that."""
@@ -188,6 +199,7 @@ class Joining:
         low, high = await apache.ends()
         self.master_end = high
         if self.follower.end is None:
+            await self._compare_start(low)
             start = None
             if not self._broker.config.sync_from_last_file:
                 start = await apache.start(self._broker.store_service, self.follower, low, high)
@@ -196,6 +208,7 @@ class Joining:
             await self._differs(high, low)
         if log.max_phy < low:
             await self._outlived(expired(log.max_phy, low))
+        await self._compare_start(low)
         return MasterAddress(parse_address(ha), self.master)
 
     async def _differs(self, high: int, low: int) -> None:

@@ -1,7 +1,7 @@
 """Where the log begins: the broker's consent to each deletion by retention, and the report of what a deletion cost.
 
 **The master decides for its group.** Any slave may be the next master, so it deletes only the files that its master has deleted. A master
-deletes a file only after it has copied the file's pending timers.
+deletes a file only after it has copied the file's pending timers, and none while it lacks older records (`group_file`).
 
 An election writes a few bytes. So if all disks of a group are completely full, it gets no master that could decide. A broker without a
 master and without room for these bytes therefore deletes one file by itself, after a while.
@@ -25,6 +25,7 @@ from trmq.log.index_files import UNUSABLE
 from trmq.wire.names import is_system_topic
 
 from .attributes import is_compacted
+from .group_file import GroupFile
 from .offsets import OffsetTable
 from .topics import TopicTable
 
@@ -45,6 +46,7 @@ class LogStart:
         store: Store,
         offsets: OffsetTable,
         topics: TopicTable,
+        group_file: GroupFile,
         is_slave: Callable[[], bool],
         copied_out: Callable[[int], Awaitable[bool]],
         waiting: Mapping[str, Callable[[], int]],
@@ -55,7 +57,7 @@ class LogStart:
         self._elects = elects
         self._blocked = -inf, -inf
         """When retention first and last found neither a master nor room for an election. Infinite after that has cost a file."""
-        self._store, self._offsets, self._topics = store, offsets, topics
+        self._store, self._offsets, self._topics, self._group_file = store, offsets, topics, group_file
         self._is_slave, self._copied_out, self._waiting, self._now_ms = is_slave, copied_out, waiting, now_ms
         self._masters_start: Callable[[], Awaitable[int | None]] | None = None
         self._asking = trio.CancelScope()
@@ -85,11 +87,12 @@ class LogStart:
     async def _is_spare(self, end: int) -> bool:
         if not self._is_slave():
             self._blocked = -inf, -inf
-            return await self._copied_out(end) and not self._is_slave()
+            return self._group_file.lacks_from is None and await self._copied_out(end) and not self._is_slave()
         if self._masters_start is not None:
             with trio.CancelScope() as self._asking:
                 if (start := await self._masters_start()) is not None:
                     self._blocked = -inf, -inf
+                    self._group_file.compare(start)
                     return end <= start
         return self._elects and self._blocks_elections()
 
@@ -106,6 +109,7 @@ class LogStart:
 
     async def removed(self, start: int, unexpired: int) -> None:
         """The log began at `start` before this round. The queues must still have the units of the removed records."""
+        await self._group_file.save()
         end, waited, self._waited_below = self._store.min_phy, self._waited_below, {}
         unread, kinds = await self._unread(start, end), [kind for kind, below in waited.items() if below <= end]
         if unexpired or unread or kinds:

@@ -38,7 +38,7 @@ class MasterRole:
     def __init__(self, broker: BrokerState) -> None:
         self._broker = broker
         self._replication = broker.replication
-        self._look = Signal()
+        self._look, self._unsaved = Signal(), Signal()
         self._began = trio.current_time()
         self.master = broker.replication.master = self._new_master(broker.config)
         self.master.sessions.on_begin = broker.compaction.renew_below
@@ -55,11 +55,23 @@ class MasterRole:
             broker.replication.replicas,
             on_ack=broker.acks.pending.replicated,
             on_lag=broker.replication.confirm,
-            on_members=self._look.set,
+            on_members=self._members_changed,
             answered=broker.acks.answered,
         )
 
+    def _members_changed(self) -> None:
+        self._look.set()
+        self._broker.group_file.note_slaves(self._replication.replicas.present)
+        if self._broker.group_file.unsaved:
+            self._unsaved.set()
+
+    async def _keep_group_file(self) -> None:
+        while True:
+            await self._broker.group_file.save()
+            await self._unsaved.wait()
+
     async def prepare(self) -> None:
+        self._broker.group_file.note_whole()  # an operator has chosen this log
         await prepare_master_tables(self._broker)
         await self._broker.note_role()
 
@@ -67,9 +79,11 @@ class MasterRole:
         """Raises `ConfigError` if the HA port cannot be opened."""
         broker, config = self._broker, self._broker.config
         self.master.sessions.allow({} if config.namesrv_addresses else None)  # until the name servers have been asked
-        for work in broker.master_work:
-            nursery.start_soon(work.run)
-        broker.compaction.begin(nursery)
+        nursery.start_soon(self._keep_group_file)
+        if broker.group_file.lacks_from is None:
+            for work in broker.master_work:
+                nursery.start_soon(work.run)
+            broker.compaction.begin(nursery)
         if broker.failover is None and config.namesrv_addresses:
             broker.routes.unchecked = set(broker.topics.mappings) if broker.offsets.guard.parted else set()
             nursery.start_soon(watch_mappings, broker)

@@ -63,6 +63,7 @@ from .duplicates import Duplicates
 from .failover.answers import committed_frames
 from .failover.change_writer import ChangeWriter
 from .failover.mandate import Failover
+from .group_file import GroupFile
 from .groups import GroupTable
 from .holds import HoldDriver, Holds
 from .identity import Identity, save_identity
@@ -215,9 +216,9 @@ class BrokerState:
             "open transactions": self.transactions.position.needed_from,
         }
         service.cleaner.needs += waiting.values()
-        self.log_start = LogStart(
-            self.store, self.offsets, self.topics, lambda: self.is_slave, copied_out, waiting, self.now_ms, elects=self.config.elects
-        )
+        self.group_file = GroupFile(self.store)
+        tables = self.offsets, self.topics, self.group_file
+        self.log_start = LogStart(self.store, *tables, lambda: self.is_slave, copied_out, waiting, self.now_ms, elects=self.config.elects)
         service.cleaner.may_remove, service.cleaner.on_removed = self.log_start.may_remove, self.log_start.removed
 
     def use_store_host(self, store_host: bytes) -> None:

@@ -65,8 +65,9 @@ class TableSource:
         raise ConnectionLost("this slave does not follow it any more", definite=True)
 
     async def log_start(self) -> int | None:
-        """Where the master's log begins. None if no master answers."""
-        text = (await self._runtime_info()).get("commitLogMinOffset", "")
+        """Where the group's log begins. None if no master answers."""
+        table = await self._runtime_info()
+        text = table.get("trmqLacksFrom") or table.get("commitLogMinOffset", "")
         return int(text) if text.removeprefix("-").isdecimal() else None
 
     async def master_is_full(self) -> bool:

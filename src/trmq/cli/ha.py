@@ -321,7 +321,7 @@ def describe_member(report: BrokerReport, end: int | None, now: int) -> dict[str
         "slaves": [] if ha is None or not ha.master else [describe_slave(ha, index) for index in range(len(ha.ha_connection_info))],
         "need": int(report.runtime["haNeed"]) if "haNeed" in report.runtime else None,
         "link": describe_link(report, ha, now) if ha is not None and not ha.master else None,
-        "problem": report.error or refuses(report) or ("" if is_master(report) else report.runtime.get("haProblem")) or report.ha_error,
+        "problem": report.error or refuses(report) or _other_problem(report),
         "refused": int(report.runtime.get("haRefused") or 0) if is_master(report) else None,
         "last_refusal": report.runtime.get("haProblem", "") if is_master(report) else "",
         **describe_deletions(report.runtime),
@@ -367,6 +367,10 @@ def refuses(report: BrokerReport) -> str:
     """Why the broker refuses messages now. Only trmq brokers report this."""
     problem = report.runtime.get("storeProblem")
     return f"requests are refused: {problem}" if problem else ""
+
+
+def _other_problem(report: BrokerReport) -> str:
+    return ("" if is_master(report) else report.runtime.get("haProblem")) or report.ha_error or report.runtime.get("trmqLacks", "")
 
 
 def is_master(report: BrokerReport) -> bool:

@@ -142,6 +142,10 @@ class Rules:
             return _unregistered(name, id)
         elector = self.elector(group, now)
         if not group.master_epoch:
+            if id != -1 and not request.designate_elect and (count := elector.missing(request.trmq_awaits or 0)):
+                remedy = "start them; if they are lost, choose the broker with the newest log with `trmq ha elect ADDRESS`"
+                waits = f"{name} ran before this controller knew it, and {count} of its stores have not reported their logs"
+                return refusal(Code.CONTROLLER_ELECT_MASTER_FAILED, f"{waits}: {remedy}")
             winner = elector.best(group.members) if id == -1 else id if request.designate_elect else elector.founder(id)
         elif elector.has_master and (id in (-1, group.master) or not request.designate_elect):
             return _elected(group)._replace(code=Code.CONTROLLER_MASTER_STILL_EXIST, remark=f"broker {group.master} stays master of {name}")

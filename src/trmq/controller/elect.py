@@ -109,16 +109,24 @@ class Elector:
             heard = {id: one for id, one in heard.items() if start[id] == min(start.values())}
         return min(heard, key=lambda id: (-heard[id].epoch, -heard[id].max_offset, start[id], heard[id].priority, id), default=None)
 
+    def missing(self, awaits: int) -> int:
+        """How many stores of a group that is older than this controller have not reported. Any of them may be the last master's."""
+        heard = self._heard(self.group.members).values()
+        return max(0, max([awaits, *(one.awaits for one in heard)]) - sum(one.was_member for one in heard))
+
     def founder(self, asker: int) -> int | None:
         """The first master: the broker that asks, unless a trmq broker reports a better log.
 
         That one wins only if the asker has reported records too. A log that beats an empty one may still lack the last master's records.
+        A better log of Apache's broker counts only if a trmq broker knows that the group is old. It wins when it asks itself.
         """
-        logs = {id: (one.epoch, one.max_offset) for id, one in self._heard(self.group.members).items() if one.keeps_set or id == asker}
+        heard = self._heard(self.group.members)
+        is_old = any(one.awaits for one in heard.values())
+        logs = {id: (one.epoch, one.max_offset) for id, one in heard.items() if one.keeps_set or id == asker or is_old}
         best = max(logs, key=logs.__getitem__, default=None)
         if best is None or logs[best] <= logs.get(asker, (0, 0)):
             return asker
-        return best if logs.get(asker, (0, 0))[1] else None
+        return best if logs.get(asker, (0, 0))[1] and heard[best].keeps_set else None
 
     def successor(self) -> int | None:
         if self.awaited or self.now < self.compares_until(self.group.in_sync):

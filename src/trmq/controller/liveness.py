@@ -39,6 +39,8 @@ class Heard:
     all_ack: bool = False
     linked_at: float = NEVER
     """The time of the first heartbeat on `link`. The broker may have restarted just before."""
+    awaits: int = 0
+    was_member: bool = False
 
 
 class Liveness:
@@ -68,6 +70,7 @@ class Liveness:
         heard.keeps_set, heard.has_room, heard.min_offset = bool(beat.trmq_keeps_set), beat.trmq_has_room, beat.trmq_min_offset
         heard.rebooted, heard.all_ack = bool(beat.trmq_rebooted), bool(beat.trmq_all_ack)
         heard.known_epoch, heard.confirm_offset = beat.trmq_known_epoch or 0, beat.confirm_offset or 0
+        heard.awaits, heard.was_member = beat.trmq_awaits or 0, bool(beat.trmq_was_member) or heard.max_offset > 0
         before = self.last(group, beat.broker_id or 0)
         heard.linked_at = before.linked_at if before is not None and before.link is link else now
         self._heard.setdefault(group.name, {})[beat.broker_id or 0] = heard

@@ -155,6 +155,8 @@ class MasterSessions:
     """Why this master serves no slave any more, or ""."""
     copied_from: int = attrs.field(init=False, default=0)
     """A slave's log begins at this offset. So its reports say nothing about earlier records."""
+    begins: dict[int, int] = attrs.field(init=False, factory=dict)
+    """Broker id -> the start of that slave's log, if it is known and the slave keeps this log."""
     _sessions: dict[MasterSession, None] = attrs.field(init=False, factory=dict)
     _tokens: Tokens[SlaveIdentity] = attrs.field(init=False, factory=Tokens)
     _accepted: int = attrs.field(init=False, default=0)
@@ -262,6 +264,11 @@ class MasterSessions:
         if other is None and len(self.replicas.identified) >= SLAVES_MAX:
             raise PeerRefused(TOO_MANY)
         return SlaveIdentity(handshake.broker_id, session.peer[0], "", handshake.from_last_file)
+
+    def has_replica(self, start: int, end: int) -> bool:
+        """Whether a connected slave in `begins` has this part of the log, and can be elected."""
+        acks = self.replicas.identified
+        return any(self.begins[one] <= start and acks.get(one, -1) >= end for one in self.begins.keys() - self.learners())
 
     def learners(self) -> set[int]:
         """The ids of the connected slaves that never count."""

@@ -22,7 +22,7 @@ from typing import Protocol
 
 import trio
 
-from trmq.broker.cluster_lookup import is_master
+from trmq.broker.cluster_lookup import has_run, is_master
 from trmq.broker.state import BrokerState
 from trmq.config import BrokerConfig
 from trmq.durable_file import remove_file
@@ -92,6 +92,8 @@ class ControllerTalk(ABC):
         self._decline_s, self._began = DECLINE_S, 0
         self._was_slave = False
         """A former slave does not ask for the group's first election. A new controller cannot know whether it has kept up."""
+        self._awaits, self._was_member = 0, False
+        """How many stores the first election waits for, and whether this is one of them."""
 
     @abstractmethod
     def _store_id(self) -> str: ...
@@ -136,6 +138,8 @@ class ControllerTalk(ABC):
             trmq_known_epoch=max(epoch, failover.mandate.epoch),
             trmq_all_ack=config.all_ack_in_sync_state_set,
             trmq_has_room=None if declines and not failover.lacks_room else not failover.lacks_room,
+            trmq_awaits=self._awaits or None,
+            trmq_was_member=self._was_member or None,
         )
         await self._controller.tell(address, RequestCode.BROKER_HEARTBEAT, fields)
 
@@ -171,13 +175,13 @@ class ControllerTalk(ABC):
                 self._complain(f"the controller is in epoch {epoch}, but this broker knows a later one")
         elif is_mine:
             await self._lead(epoch, members, told.alive_ids, asked_at)
-        elif epoch or not self._was_slave:
+        elif epoch:
             self._follow(Mandate(epoch, told.master_address or ""))
         if not epoch and self._was_slave:
             remedy = "start the last master; if it is lost, choose the broker with the longest log with `trmq ha elect ADDRESS`"
             self._complain(f"the controller has never elected for this group, and this store was a slave's: {remedy}")
-        elif not told.master_address:
-            await self._stand()
+        elif not told.master_address and (refusal := await self._stand()) and not epoch:
+            self._complain(refusal)
 
     def _follow(self, mandate: Mandate) -> None:
         vacant = self._failover.lost_tail.refusal or "the controller has no broker of the SyncStateSet to elect"
@@ -215,7 +219,7 @@ class ControllerTalk(ABC):
             if answer.code:
                 raise RemoteProtocolError(
                     f"it does not know the id {fields.broker_id}: stop this broker, and remove {PATH} from its store; if the controller "
-                    "has lost its log, stop the whole group, and start the broker with the newest messages first, or they are lost"
+                    "has lost its log, do that for all brokers of the group, and start all of them"
                 )
             self._registered, self._id_taken_since = True, math.inf
         if not self._beats and self._failover.lost_tail.former is None:
@@ -228,14 +232,18 @@ class ControllerTalk(ABC):
         if now > self._id_taken_since + COPY_TIMEOUTS * self._config.controller_heartbeat_timeout_ms / 1000:
             raise ConfigError(reason)
 
-    async def _stand(self) -> None:
-        """Ask for an election. The first one goes to the broker that asks, unless trmq's controller hears of a better log."""
+    async def _stand(self) -> str | None:
+        """Ask for an election, and return the reason of a refusal.
+
+        The first one goes to the broker that asks, unless trmq's controller hears of a better log, or waits for one."""
         if self._beats and not self._config.async_learner:
-            fields = ElectMaster(*self._group, self._failover.own_id, invoke_time=self._broker.now_ms())
+            fields = ElectMaster(*self._group, self._failover.own_id, invoke_time=self._broker.now_ms(), trmq_awaits=self._awaits or None)
             lost = (ResponseCode.CONTROLLER_ELECT_MASTER_FAILED, ResponseCode.CONTROLLER_MASTER_NOT_AVAILABLE)
             also = (ResponseCode.CONTROLLER_MASTER_STILL_EXIST, *lost)
-            if (await self._controller.ask(RequestCode.CONTROLLER_ELECT_MASTER, fields, also=also)).code not in lost:
-                self._failover.wake.set()
+            if (answer := await self._controller.ask(RequestCode.CONTROLLER_ELECT_MASTER, fields, also=also)).code in lost:
+                return answer.remark
+            self._failover.wake.set()
+        return None
 
     async def _step_down(self, epoch: int) -> None:
         """Show the controller a broker that dies: one heartbeat, then a closed connection."""
@@ -313,7 +321,18 @@ class ControllerLink(ControllerTalk):
                 await trio.sleep(self._config.broker_heartbeat_interval / 1000)
         await remove_file(disk, CLAIM_PATH)  # a kill may have left it, and it would bring this id back to an emptied store
         self._was_slave = broker.identity.role == "SLAVE" and broker.store.max_phy > 0
+        self._was_member = broker.store.max_phy > 0 or not broker.group_file.is_empty
+        self._awaits = await self._former_stores()
         return found
+
+    async def _former_stores(self) -> int:
+        """How many stores the group had, as far as this broker can tell. 0 for a new group, and for a master that was always alone."""
+        broker, file = self._broker, self._broker.group_file
+        if not self._was_member:  # before this broker registers, which makes a name server forget that the group was down
+            return int(await has_run(broker.remoting, broker.config))
+        if file.is_empty:
+            return 0 if broker.identity.role == "ASYNC_MASTER" else 2
+        return file.known.slaves and file.known.slaves + 1
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Runs until cancelled. Raises `ConfigError` if another running broker has this broker's id."""

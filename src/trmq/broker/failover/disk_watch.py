@@ -5,6 +5,7 @@ hangs in a write or a flush            resigns
 refuses writes                         offers its role: the elector hands it to a broker with room, if there is one
 still fails the read that stopped it   offers its role, and takes no transfer until that file is gone
 is so full that unexpired files go     offers its role if a slave has more room, because all would delete these files
+lacks the group's older records        offers its role, and takes no transfer (`late_log`)
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ class DiskWatch:
         self._service.cleaner.before_round = self._before_round
 
     def _is_unfit(self) -> bool:
-        if self._unreadable is not None or trio.current_time() < self._unfit_until:
+        if self._unreadable is not None or trio.current_time() < self._unfit_until or self._broker.group_file.lacks_from is not None:
             return True
         return self._service.cleaner.level is Pressure.FORCE and (self._broker.is_slave or self._offered_at is not None)
 

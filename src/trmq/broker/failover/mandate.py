@@ -129,7 +129,7 @@ class Failover:
 
     @property
     def lacks_room(self) -> bool:
-        """Whether the disk is so full or so slow that another broker should be the master."""
+        """Whether the disk is so full or so slow, or the log begins so late, that another broker should be the master."""
         return self._store.refuse_writes is not None or self.unfit()
 
     @property

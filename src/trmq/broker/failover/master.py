@@ -7,17 +7,21 @@ from functools import partial
 
 import trio
 
+from trmq.broker import late_log
 from trmq.broker.detours import Draft
+from trmq.broker.handlers import offset, pull
 from trmq.broker.loading import prepare_master_tables
 from trmq.broker.locks import QueueLocks
 from trmq.broker.master_role import MasterRole
 from trmq.broker.master_work import beyond_the_disk_limit
+from trmq.broker.requests import REQUESTS
 from trmq.broker.state import BrokerState
 from trmq.errors import DiskFull
 from trmq.host import Held
 from trmq.replica.commit import CommitRule
 from trmq.replica.epoch_transfer import EpochMasterEnd
 from trmq.replica.sync_state_set import SyncStateSet
+from trmq.wire.codes import RequestCode
 
 from .change_reader import ChangeReader
 from .change_writer import ChangeWriter
@@ -31,6 +35,12 @@ logger = logging.getLogger("trmq.replica")
 
 FULL_DISK_S = 1.0
 """A master that cannot write resigns after this time. The pause keeps a group with only full disks from electing without end."""
+NEED_THE_WHOLE_LOG = (
+    *(code for code, request in REQUESTS.items() if request.role == "master" or request.module in (pull, offset)),
+    RequestCode.GET_ALL_CONSUMER_OFFSET,
+    RequestCode.GET_ALL_DELAY_OFFSET,
+)
+"""A master fits its offsets and its delay progress to its log. So one that lacks older records must not pass them on."""
 
 
 class ElectedMaster(MasterRole):
@@ -44,12 +54,20 @@ class ElectedMaster(MasterRole):
         locks = LockJournal(broker.config, broker.store_service, broker.commits, rule, broker.locks, broker.clock_ms)
         self._writer = ChangeWriter(broker.config, broker.store_service, broker.commits, rule, reader.tables, broker.deleted, locks)
         broker.changes, broker.handlers = self._writer, confirming(broker.handlers, self._writer)
+        if broker.group_file.lacks_from is not None:
+            logger.error("%s", late_log.problem(broker))
+            broker.handlers |= dict.fromkeys(NEED_THE_WHOLE_LOG, late_log.refuse)
+        elif broker.identity.was_master or not broker.store.min_phy:
+            broker.group_file.note_whole()
         broker.system_queues[reader.topic] = self._changes_committed
         sessions = self.master.sessions
         sessions.new_end = partial(EpochMasterEnd, failover.epochs, lambda: rule.committed)
-        sessions.on_members = failover.wake.set
         if isinstance(rule, SyncStateSet):
             rule.learners = sessions.learners
+
+    def _members_changed(self) -> None:
+        super()._members_changed()
+        self._failover.wake.set()
 
     async def prepare(self) -> None:
         """Sends need not wait for the files of the new role, which cost nine syncs: every start begins as a slave. But if this log may
@@ -61,7 +79,8 @@ class ElectedMaster(MasterRole):
     async def start(self, nursery: trio.Nursery) -> None:
         self._disk.start(nursery, self._rule)
         await nursery.start(self._count_own_copy)
-        await nursery.start(self._writer.run)
+        if self._broker.group_file.lacks_from is None:
+            await nursery.start(self._writer.run)
         await nursery.start(self._writer.locks.run)
         self._failover.on_master = self._deposed
         await super().start(nursery)

@@ -13,14 +13,16 @@ from contextlib import suppress
 
 import attrs
 import trio
+from msgspec.structs import replace
 
+from trmq.broker import late_log
 from trmq.broker.apache_master import ApacheMaster
 from trmq.broker.cluster_lookup import broker_config
 from trmq.broker.join_protocol import ASK_S, RESYNC, expired, truncation_for
 from trmq.broker.joining import Joining
 from trmq.broker.slave_role import SlaveRole
 from trmq.broker.state import BrokerState
-from trmq.errors import ConfigError, ConnectionLost, DiskFull, RequestTimeout
+from trmq.errors import ConfigError, ConnectionLost, DiskFull, RequestTimeout, TrmqError
 from trmq.log.follower import Follower
 from trmq.remoting import Connection, parse_address
 from trmq.replica.epoch_slave import EpochSlave
@@ -31,12 +33,15 @@ from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.controller import EpochEntryCache
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.headers.replica import JoinResponse
+from trmq.wire.headers.replica import Join, JoinResponse
 
 from .change_reader import ChangeReader
 from .mandate import Failover, Mandate
 
 logger = logging.getLogger("trmq.replica")
+
+ASK_AGAIN_S, ASK_AGAIN_MAX_S = 1.0, 60.0
+"""The pause before a slave without the older records asks again whether it may copy them. It doubles."""
 
 
 class ElectedJoining(Joining):
@@ -51,6 +56,8 @@ class ElectedJoining(Joining):
         """The connection to the master, and the epoch in which it was elected."""
         self._common: int | None = None
         """The offset up to which this log has the epochs of the master's. None if it has no epochs."""
+        self.follows_late = trio.Event()
+        """Set when this slave has followed a master although it lacks older records."""
 
     async def find(self) -> MasterAddress:
         mandate = self._failover.mandate
@@ -73,6 +80,8 @@ class ElectedJoining(Joining):
             self._failover.wake.set()
             raise CannotFollow(f"the master at {self.master} cannot be reached: {error}") from None
         self._compared = conn
+        if self._broker.group_file.lacks_from is not None:
+            self.follows_late.set()
         return attrs.evolve(master, epoch=mandate.epoch)
 
     async def _elected_master(self, answer: Command) -> MasterAddress:
@@ -81,21 +90,27 @@ class ElectedJoining(Joining):
         told = answer.header(JoinResponse)
         if self._common not in (None, self._broker.store.max_phy):
             await self._differs(told.max_offset, told.min_offset)
-        if self._common is None and not self._broker.config.async_learner:
-            await self._check_start(told.max_offset, told.min_offset)
+        if told.may_copy:
+            self._truncate(NewCopyNeeded(self._broker.store.max_phy, f"{self._broker.group_file.lack}, and another slave has all its own"))
         return master
 
-    async def _check_start(self, high: int, low: int) -> None:
-        """A log that is new to these elections may have begun with its master's last file. If it won, consumers would skip the rest.
+    def _request(self, since: int) -> Join:
+        return replace(super()._request(since), wants_copy=self._wants_copy() or None)
 
-        The former log stays in a tail file. Without room for both, the slave follows as it is, because the group needs its replicas."""
-        config, log = self._broker.store.config, self._broker.store.log
-        if low < log.min_phy < log.max_phy and not self._has_expired(await self.rules.records.store_ms(log.min_phy)):
-            reason = f"this log begins at {log.min_phy}, but a broker that can be elected needs its master's from {low} on"
-            spaces = [self._broker.host.disk.space(folder) for folder in ("", config.commit_log_path)]
-            if all(total - free + high - low < total * min(config.disk_force_ratio, config.disk_warn_ratio) for total, free in spaces):
-                self._truncate(NewCopyNeeded(log.min_phy, reason))
-            logger.warning("%s; the disk has no room for a second log, so it follows with this one: make room, then %s", reason, RESYNC)
+    def _wants_copy(self) -> bool:
+        """Whether this broker can be elected, lacks older records, and has room for them."""
+        store, start = self._broker.store, self._broker.group_file.lacks_from
+        if start is None or self._broker.config.async_learner or trio.current_time() < self._broker.rounds.truncation_failure[0]:
+            return False
+        total, free = store.disk.space(store.config.commit_log_path)
+        return not total or total - free + store.min_phy - start < total * min(store.config.disk_force_ratio, store.config.disk_warn_ratio)
+
+    async def may_copy(self) -> bool:
+        """Ask while following. This slave goes on acknowledging meanwhile, so only the JOIN of the next `find` decides."""
+        with suppress(TrmqError):
+            if self._wants_copy() and not self.apache and not (answer := await self._ask_to_join()).code:
+                return bool(answer.header(JoinResponse).may_copy)
+        return False
 
     async def _elected_apache_master(self) -> MasterAddress:
         apache, log = ApacheMaster(self.client, self.master), self._broker.store.log
@@ -106,6 +121,7 @@ class ElectedJoining(Joining):
             await self._differs(high, low)
         if 0 < log.max_phy < low:
             await self._outlived(expired(log.max_phy, low))
+        await self._compare_start(low)
         theirs = await broker_config(self.client, self.master)
         return MasterAddress(parse_address(f"{theirs.get('brokerIP2', '')}:{theirs.get('haListenPort', '')}"), self.master)
 
@@ -150,6 +166,7 @@ class ElectedSlave(SlaveRole):
     """One round as a slave. It lasts while other brokers take turns as the master."""
 
     slave: EpochSlave
+    _joining: ElectedJoining
 
     def __init__(self, broker: BrokerState, failover: Failover, reader: ChangeReader) -> None:
         self._failover, self._reader = failover, reader
@@ -169,6 +186,18 @@ class ElectedSlave(SlaveRole):
 
     async def start(self, nursery: trio.Nursery) -> None:
         nursery.start_soon(self._apply_changes)
+
+    async def _ask_for_older_records(self) -> None:
+        """No event reports that another slave has caught up, or that the disk has room."""
+        await self._joining.follows_late.wait()
+        if problem := late_log.problem(self._broker):
+            logger.warning("%s", problem)
+        pause_s = ASK_AGAIN_S
+        while late_log.problem(self._broker):
+            await trio.sleep(pause_s)
+            pause_s = min(2 * pause_s, ASK_AGAIN_MAX_S)
+            if self.slave.master is not None and await self._joining.may_copy():
+                self.slave.reconnect()
 
     async def _apply_changes(self) -> None:
         """Apache's master writes no changes, and ignores those of earlier masters. So its tables count."""
@@ -198,6 +227,7 @@ class ElectedSlave(SlaveRole):
 
     def _connect_client(self, nursery: trio.Nursery) -> None:
         super()._connect_client(nursery)
+        nursery.start_soon(self._ask_for_older_records)
         self._failover.on_master = self._leave_master
         self._failover.wake.set()  # a notice may have come while the ports were closed
 

@@ -30,9 +30,10 @@ def join(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     master = broker.replication.master
     if master is None:
         raise RemoteProtocolError(f"the broker at {broker.public_address} is no master", ResponseCode.NO_PERMISSION)
-    if broker.changes is not None and header.max_offset == header.min_offset:
+    log_id, lacks_from = broker.identity.log_id or broker.identity.store_id, broker.group_file.lacks_from
+    if broker.changes is not None and header.max_offset == header.min_offset and lacks_from is None:
         broker.changes.admit_empty_slave(from_last_file=header.sync_from_last_file)
-    answer = answer_join(master.sessions, header, conn.peer[0], master.refuse, broker.identity.log_id or broker.identity.store_id)
+    answer = answer_join(master.sessions, header, conn.peer[0], master.refuse, log_id, lacks_from)
     if answer.token:
         broker.replication.slave_joined(conn, identity_of(header))
     elif answer.verdict in ("longer", "diverged"):

@@ -8,6 +8,7 @@ Source: ref:protocol#11.6; `AdminBrokerProcessor#prepareRuntimeInfo`, `StoreStat
 
 from __future__ import annotations
 
+from trmq.broker import late_log
 from trmq.broker.cold import waits_for_the_disk
 from trmq.broker.state import BrokerState
 from trmq.remoting import Answer, Connection, loop_delay
@@ -31,7 +32,7 @@ def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Ans
     if broker.timers.holds_up_retention:
         table["trmqRetentionWaits"] = "for the copies of timers"
     if broker.failover is not None:
-        table |= broker.failover.report()
+        table |= broker.failover.report() | late_log.report(broker)
     if broker.duplicates is not None:
         table |= broker.duplicates.report()
     if not broker.is_slave:

@@ -30,13 +30,16 @@ class AlterSyncStateSetResponse(Header):
 
 
 class ElectMaster(Header):
-    """1002. With `designate_elect`, only `broker_id` may win. Without it, `broker_id` is the broker that asks, or -1."""
+    """1002. With `designate_elect`, only `broker_id` may win. Without it, `broker_id` is the broker that asks, or -1.
+
+    `trmqAwaits` is as in the heartbeat, which may come later."""
 
     cluster_name: str = ""
     broker_name: str = ""
     broker_id: Int64 = -1
     designate_elect: bool = False
     invoke_time: Int64 | None = None
+    trmq_awaits: Int32 | None = None
 
 
 class ElectMasterResponse(Header):

@@ -23,13 +23,17 @@ class Join(Header):
     tail_digest: str = ""
     sync_from_last_file: bool = False
     log_id: str | None = None
+    wants_copy: bool | None = None
 
 
 class JoinResponse(Header):
     """Answer to 31001. With the `verdict` "follow", the slave sends `token` first on the HA port. With "longer" or "diverged", its log is
     not a copy of the master's. With "shorter tail", it compares again from `min_offset` on. Other problems get an error answer. The offsets
     refer to the master's log. `parted_at` is where that log diverges from the previous master's, if consumers may have read beyond that
-    offset. `log_id` names the store in which the log began. A slave with the same id gets "outlived" if its records are deleted here."""
+    offset. `log_id` names the store in which the log began. A slave with the same id gets "outlived" if its records are deleted here.
+
+    `lacks_from` is the start of the group's log, if the master's begins later. `may_copy` answers `wants_copy`: another slave has all
+    records of this one, so it may drop its log to copy the older records too."""
 
     verdict: str
     token: Int64 = 0
@@ -38,6 +42,8 @@ class JoinResponse(Header):
     parted_at: Int64 | None = None
     ha_address: str = ""
     log_id: str = ""
+    lacks_from: Int64 | None = None
+    may_copy: bool | None = None
 
 
 class MetadataChanged(Header):

@@ -74,6 +74,8 @@ class BrokerHeartbeat(Header):
     `trmqHasRoom` is false if its disk is too full for sends, and true if it can take over from such a master. `trmqMinOffset` is the start
     of its log; a master names the start at its election. With `trmqRebooted`, it may have lost acknowledged records in a power cut.
     It acknowledges nothing to a master before `trmqKnownEpoch`. `trmqAllAck` is its allAckInSyncStateSet.
+
+    Before the first election, `trmqAwaits` says how many stores the group had, and `trmqWasMember` that this is one of them.
     """
 
     cluster_name: str
@@ -91,6 +93,8 @@ class BrokerHeartbeat(Header):
     trmq_rebooted: bool | None = None
     trmq_known_epoch: Int32 | None = None
     trmq_all_ack: bool | None = None
+    trmq_awaits: Int32 | None = None
+    trmq_was_member: bool | None = None
 
 
 class GetBrokerMemberGroup(Header):

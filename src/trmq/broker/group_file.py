@@ -1,0 +1,88 @@
+"""`trmq/group.json`: what this store knows of its group, for a time when the other brokers cannot be asked.
+
+    {"compared": true, "lacksFrom": 0, "slaves": 2}
+
+* `lacksFrom`: the group's log begins at this offset, and this one later, because it began with its master's last file. Retention has not
+  deleted the records between. So as an elected master, this broker serves no client, and hands over to one that has them.
+* `compared`: the start of this log was compared with the group's. Without `lacksFrom`, only the group's retention has moved it since.
+* `slaves`: the most slaves that this broker had at once, and at least 1 if it was one. A new controller waits for as many other logs.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import msgspec
+import trio
+from msgspec.structs import replace
+
+from trmq.durable_file import read_file, replace_file
+from trmq.errors import DiskFull, StoreMismatch, Unreadable
+from trmq.log import Store
+
+PATH = "trmq/group.json"
+GIVE_UP = f"to give them up, stop all brokers of the group and remove {PATH} from their stores"
+
+
+class Known(msgspec.Struct, frozen=True, rename="camel"):
+    compared: bool = False
+    lacks_from: int | None = None
+    slaves: int = 0
+
+
+class GroupFile:
+    """Lives as long as the store is open. Raises `StoreMismatch` if the file is damaged."""
+
+    def __init__(self, store: Store) -> None:
+        self._store, self._writing = store, trio.Lock()
+        try:
+            content = read_file(store.disk, PATH)
+            self.known = self._saved = Known() if content is None else msgspec.json.decode(content, type=Known)
+        except (ValueError, Unreadable) as error:
+            raise StoreMismatch(f"{PATH} in the store cannot be read ({error}): move it away to start without it") from None
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether this store has neither followed a master nor been one, or only under Apache or an earlier trmq."""
+        return self.known == Known()
+
+    @property
+    def unsaved(self) -> bool:
+        return self.known != self._saved
+
+    @property
+    def lacks_from(self) -> int | None:
+        """The start of the group's log, if this one begins later."""
+        start = self.known.lacks_from
+        return start if start is not None and start < self._store.min_phy else None
+
+    @property
+    def lack(self) -> str:
+        """Words for `lacks_from`, or ""."""
+        start = self.lacks_from
+        return "" if start is None else f"this broker lacks the group's older records, from offset {start} to {self._store.min_phy}"
+
+    def compare(self, start: int, *, will_skip: bool = False) -> None:
+        """A master says that the group's log begins at `start`. `will_skip`: an empty log is about to begin later."""
+        known, store = self.known, self._store
+        if not store.max_phy:
+            self.known = replace(known, compared=True, lacks_from=start if will_skip else None)
+        elif known.lacks_from is not None or not known.compared:
+            start = max(start, known.lacks_from or 0)
+            self.known = replace(known, compared=True, lacks_from=start if start < store.min_phy else None)
+
+    def note_whole(self) -> None:
+        """The group's log begins where this one does."""
+        self.known = replace(self.known, compared=True, lacks_from=None)
+
+    def note_slaves(self, count: int) -> None:
+        self.known = replace(self.known, slaves=max(count, self.known.slaves))
+
+    async def save(self) -> None:
+        """After a full disk, the next call tries again."""
+        if self.unsaved:
+            async with self._writing:
+                with suppress(DiskFull):
+                    if (known := self.known) != self._saved:
+                        await replace_file(self._store.disk, PATH, msgspec.json.encode(known))
+                        self._saved = known
