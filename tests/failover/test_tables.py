@@ -216,6 +216,8 @@ async def consume_and_leave_behind(made: Group, properties: dict[str, str]) -> N
 async def start_without_the_queue(made: Group, name: str, *, learns_s: float) -> None:
     await made.start(name, sync_from_last_file=True, async_learner=True)
     await trio.sleep(learns_s)
+    made[name].group_file.note_whole()  # as if retention had deleted the queue's records; else this broker would serve no client
+    await made[name].group_file.save()
     made.crash(name)
     await made.start(name)  # no longer a learner, so it can be elected
 

@@ -31,6 +31,7 @@ class Answer(NamedTuple):
     code: int
     fields: Any
     body: bytes
+    remark: str | None = None
 
     def header(self, _kind: type) -> Any:
         return self.fields
@@ -98,7 +99,7 @@ class ControllerNode(Machine):
             decision = self._decide(code, fields, body)
             told = decision.body
             body = _encoded(tuple(told.sync_state_set), told.sync_state_set_epoch) if isinstance(told, SyncStateSet) else b""
-            answer = Answer(opaque, decision.code, decision.header, body)
+            answer = Answer(opaque, decision.code, decision.header, body, decision.remark)
             if decision.event is None:
                 line.reply(answer)
             else:
