@@ -324,7 +324,6 @@ async def test_a_retry_in_the_group_does_not_follow_a_queue_after_it_was_stored(
         operator = await created(lab)
         await send(producer, 1)
         lab.crash("a1")
-        operator.accepted.add(ResponseCode.SLAVE_NOT_AVAILABLE)
         await trio.sleep(1)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(send, producer, 1)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 import trio
+from msgspec.structs import replace
 from trio.testing import MockClock
 
 from client.lab import pair, running, take
@@ -68,7 +69,11 @@ async def test_an_elected_master_finishes_a_remapping_for_its_group(autojump_clo
 
 async def test_consumers_get_what_a_promoted_slave_takes_for_a_queue_whose_remapping_it_has_missed(autojump_clock: MockClock) -> None:
     """The queue's new group is out of the route at the promotion."""
-    async with pair("b", broker_role="SYNC_MASTER") as lab, lab.connect() as mq, mq.producer() as producer:
+    async with (
+        pair("b", broker_role="SYNC_MASTER", in_sync_replicas=2, min_in_sync_replicas=2) as lab,
+        lab.connect() as mq,
+        mq.producer() as producer,
+    ):
         operator = await created(lab)
         await send(producer)
         lab.crash("a1")
@@ -102,3 +107,50 @@ async def test_a_confirmed_mapping_is_on_the_disk_of_the_slave(autojump_clock: M
         host.crash("power", kept="none")
         promoted = await lab.start_broker("a1", broker_name="a", broker_role="ASYNC_MASTER")
         assert promoted.topics.mappings["S"].led() == {1: 0}
+
+
+async def test_a_sync_master_without_its_slave_takes_a_static_topic(autojump_clock: MockClock) -> None:
+    async with pair("b", broker_role="SYNC_MASTER") as lab:
+        lab.brokers["a1"].stop()
+        for pause in 3, 200:
+            await trio.sleep(pause)
+            await Operator(lab).publish("a")
+
+
+async def test_a_queue_leaves_a_sync_master_whose_slave_is_dead(autojump_clock: MockClock) -> None:
+    async with pair("b", broker_role="SYNC_MASTER") as lab:
+        operator = await created(lab)
+        lab.crash("a1")
+        await trio.sleep(200)
+        await operator.begin_move("b")
+        await trio.sleep(60)
+        assert lab.brokers["b"].topics.mappings["S"].hosted_queues[0][-1].logic_offset == 10_000
+
+
+@pytest.mark.parametrize("cut", [False, True])
+async def test_all_groups_get_the_epoch_of_a_finished_move(autojump_clock: MockClock, seed: int, cut: bool) -> None:
+    async with running("a", "b", "c", seed=seed) as lab:
+        operator = Operator(lab)
+        operator.parts[1] = [Part("c", 0, 0)]
+        await operator.publish("a", "b", "c")
+        if cut:
+            lab.world.net.cut("broker-b", "broker-c")
+        await tell_only_the_new_leader(operator)
+        await trio.sleep(60)
+        lab.world.net.heal()
+        await trio.sleep(90)
+        assert [lab.brokers[name].topics.mappings["S"].epoch for name in "abc"] == [2, 2, 2]
+        assert lab.brokers["c"].topics.mappings["S"].led() == {1: 0}
+        assert not lab.brokers["b"].routes.moving
+
+
+async def test_a_queue_whose_only_part_has_no_logical_offsets_is_no_move(autojump_clock: MockClock) -> None:
+    async with running("a", "b") as lab:
+        await created(lab)
+        topics = lab.brokers["b"].topics
+        topics.update(topics.table["S"], replace(topics.mappings["S"], epoch=2, hosted_queues={0: [Part("b", 1, 2, -1)]}))
+        await trio.sleep(5)
+        lab.crash("b")
+        restarted = await lab.start_broker("b")
+        await trio.sleep(60)
+        assert restarted.topics.mappings["S"].hosted_queues[0] == [Part("b", 1, 2, -1)]
