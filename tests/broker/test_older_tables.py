@@ -16,6 +16,7 @@ from broker.timed import after, later, recall
 from failover.group import MODES, group
 from trmq.broker.service import Broker
 from trmq.broker.topics import queues
+from trmq.log.config_file import persist
 from trmq.sim.world import World
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -35,15 +36,18 @@ async def delete(client: Client) -> None:
 
 
 def as_apaches_with_tables(master: Broker) -> None:
-    """Apache's master names no deletions."""
     as_apaches(master)
+    name_no_deletions(master)
+
+
+def name_no_deletions(master: Broker) -> None:
     listed = master.handlers[RequestCode.GET_ALL_TOPIC_CONFIG]
 
     def without_deleted(broker, conn, command):
         command.ext.pop("withDeleted", None)
         return listed(broker, conn, command)
 
-    master.handlers[RequestCode.GET_ALL_TOPIC_CONFIG] = without_deleted
+    master.handlers = master.handlers | {RequestCode.GET_ALL_TOPIC_CONFIG: without_deleted}
 
 
 async def promote_apache(two: Pair, older: TopicConfig | None) -> Broker:
@@ -153,7 +157,7 @@ async def test_a_queue_that_apache_has_not_dispatched_yet_shows_no_deletion(auto
         assert bodies(await (await take_over(two)).pull("T")) == [b"x"]
 
 
-@pytest.mark.parametrize(("away", "stored"), [(False, False), (False, True), (True, True)])
+@pytest.mark.parametrize(("away", "stored"), [(False, False), (False, True), (True, False), (True, True)])
 async def test_a_topic_that_apache_has_deleted_stays_deleted(autojump_clock: MockClock, away: bool, stored: bool) -> None:
     async with under_apache() as two:
         client = await two.client()
@@ -194,6 +198,92 @@ async def test_queues_that_an_operator_removed_stay_removed_after_an_election(au
         await shrink(await three.client(old := await three.master()))
         three.crash(old)
         assert three[await three.master(but=old, within=60)].topics.table["T"].read_queue_nums == 4
+
+
+@pytest.mark.parametrize("last", ["apache", "earlier version"])
+async def test_the_first_start_tells_removed_queues_from_hidden_ones(autojump_clock: MockClock, seed: int, last: str) -> None:
+    """Neither notes a removal. The table is older than the message of Hidden."""
+    async with running(world := World(seed)) as lab:
+        client = await lab.client()
+        for topic in "T", "Hidden":
+            await create(client, 8, topic)
+        await client.send("T", queue_id=7)
+        await trio.sleep(5)
+        lab.broker.topics.update(queues("T", 4))
+        await trio.sleep(5)
+        await client.send("Hidden", queue_id=5)
+        lab.broker.topics.table["Hidden"] = queues("Hidden", 2)
+    if last == "apache":
+        world.host("broker").disk.remove("trmq/checkpoint")
+    else:
+        await persist(world.host("broker").disk, "trmq/role.json", b'{"role":"ASYNC_MASTER","offsetsFollowLog":true}')
+    for _ in range(2):
+        async with running(world) as lab:
+            assert [lab.broker.topics.table[topic].read_queue_nums for topic in ("T", "Hidden")] == [4, 6]
+
+
+@pytest.mark.parametrize("slave", ["new", "away", "away since before the topic"])
+async def test_queues_that_apache_removed_without_the_slave_stay_removed(autojump_clock: MockClock, slave: str) -> None:
+    async with pair(slaves=0, broker_role="ASYNC_MASTER") as two:
+        as_apaches_with_tables(two.lab.brokers["a"])
+        await create(client := await two.client(), 8, "T" if slave == "away" else "Other")
+        if slave != "new":
+            await two.slave()
+            await trio.sleep(15)
+            two.lab.crash("a1")
+        await shrink(client)
+        await two.slave()
+        await trio.sleep(30)
+        await take_over(two, "a1", restart=True)
+        assert two.lab.brokers["a1"].topics.table["T"].read_queue_nums == 4
+
+
+async def test_queues_that_a_master_of_an_earlier_version_removed_stay_removed(autojump_clock: MockClock) -> None:
+    async with pair() as two:
+        master, client = two.lab.brokers["a"], await two.client()
+        name_no_deletions(master)
+        await create(client, 8)
+        await client.send("T", queue_id=7)
+        await trio.sleep(5)
+        master.topics.update(queues("T", 4))
+        await trio.sleep(15)
+        await take_over(two, "a1")
+        assert two.lab.brokers["a1"].topics.table["T"].read_queue_nums == 4
+
+
+@pytest.mark.parametrize("older", [None, queues("T", 2)])
+async def test_hidden_queues_outlive_later_tables_and_a_restart_of_the_slave(autojump_clock: MockClock, older: TopicConfig | None) -> None:
+    async with pair() as two:
+        await create(client := await two.client(), 8)
+        await client.send("T", b"x", queue_id=5)
+        await promote_apache(two, older)
+        two.lab.crash("a")
+        await create(await two.client("a1"), 1, "Other")
+        slave = await two.lab.start_broker("a", broker_role="SLAVE", broker_id=2)
+        await trio.sleep(30)
+        assert "Other" in slave.topics
+        assert bodies(await (await take_over(two)).pull("T", queue_id=5)) == [b"x"]
+
+
+async def test_another_apache_master_with_a_higher_version_proves_no_deletion(autojump_clock: MockClock) -> None:
+    """Without a controller, Apache's promoted slave keeps the state version, and counts on."""
+    async with under_apache() as two:
+        await two.slave(2)
+        await (await two.client()).send("T", b"x")
+        await trio.sleep(15)
+        version = two.lab.brokers["a"].topics.version
+        for name in "a", "a2":
+            two.lab.crash(name)
+        await (new := two.lab.brokers["a1"]).change_role("ASYNC_MASTER")
+        as_apaches_with_tables(new)
+        new.topics.version = version
+        new.topics.delete("T")
+        slave = await two.slave(2)
+        await trio.sleep(40)
+        assert slave.replication.link_is_up
+        two.lab.crash("a1")
+        await slave.change_role("ASYNC_MASTER")
+        assert bodies(await (await two.client("a2")).pull("T")) == [b"x"]
 
 
 async def test_a_removal_hides_only_its_own_queues(autojump_clock: MockClock) -> None:

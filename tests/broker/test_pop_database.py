@@ -23,7 +23,7 @@ from trmq.broker.service import Broker
 from trmq.config import BrokerConfig
 from trmq.errors import StoreMismatch
 from trmq.sim.world import World
-from trmq.wire.codes import RequestCode
+from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import encode_response
 
 pytestmark = pytest.mark.slow
@@ -35,7 +35,7 @@ def recorded() -> dict[str, bytes]:
         return {name.rpartition(".")[2]: files.read(name) for name in files.namelist()}
 
 
-async def left_by_apache(files: dict[str, bytes], offset: int | None = 1000) -> World:
+async def left_by_apache(files: dict[str, bytes], offset: int | None = 1000, *, ran_last: bool = True) -> World:
     async with running(world := World(3)) as lab:
         await fill(await lab.client(), 1000)
         if offset is not None:
@@ -43,6 +43,8 @@ async def left_by_apache(files: dict[str, bytes], offset: int | None = 1000) -> 
         for name, data in files.items():
             with closing(lab.disk.open(f"kvStore/{name if name.isupper() else f'000001.{name}'}")) as file:
                 file.write_at(0, data)
+    if ran_last:
+        world.host("broker").disk.remove("trmq/checkpoint")
     return world
 
 
@@ -79,6 +81,20 @@ async def test_a_lower_offset_stays(autojump_clock: MockClock) -> None:
         assert lab.broker.offsets.query("g", "T", 0) == 7
 
 
+async def test_a_store_that_trmq_ran_last_is_not_moved_back(autojump_clock: MockClock) -> None:
+    async with running(await left_by_apache(recorded(), ran_last=False)) as lab:
+        assert lab.broker.offsets.query("g", "T", 0) == 1000
+
+
+async def test_a_first_start_that_was_killed_before_the_move_is_made_up_for(autojump_clock: MockClock) -> None:
+    """It has written its checkpoint, but not its role."""
+    world = await left_by_apache(recorded(), ran_last=False)
+    for name in "trmq/role.json", "trmq/role.json.bak":
+        world.host("broker").disk.remove(name)
+    async with running(world) as lab:
+        assert lab.broker.offsets.query("g", "T", 0) == 970
+
+
 async def test_a_move_that_a_full_disk_has_not_taken_is_repeated(autojump_clock: MockClock) -> None:
     world = await left_by_apache(recorded())
     world.host("broker").disk.fail("write", errno.ENOSPC, path="config/consumerOffset*", times=1000)
@@ -91,24 +107,22 @@ async def test_a_move_that_a_full_disk_has_not_taken_is_repeated(autojump_clock:
 async def test_a_database_of_an_unknown_form_is_refused(autojump_clock: MockClock) -> None:
     files = recorded()
     world = await left_by_apache(files | {"sst": files["sst"][:-12] + b"\x06" + files["sst"][-11:]})
-    with pytest.raises(StoreMismatch, match=r"kvStore/000001\.sst .*format 6.*exportPopRecord"):
-        await Broker(world.host("broker"), BrokerConfig(**CONFIG)).run()
+    for _ in range(2):
+        with pytest.raises(StoreMismatch, match=r"kvStore/000001\.sst .*format 6.*exportPopRecord"):
+            await Broker(world.host("broker"), BrokerConfig(**CONFIG)).run()
 
 
-@pytest.mark.parametrize("from_the_start", [False, True])
-async def test_a_slave_takes_no_offset_from_a_master_that_uses_the_database(autojump_clock: MockClock, from_the_start: bool) -> None:
+@pytest.mark.parametrize(("code", "value", "warnings"), [(OK, b"true", 1), (OK, b"false", 0), (ResponseCode.NO_PERMISSION, b"", 0)])
+async def test_a_slave_warns_of_a_master_that_uses_the_database_and_follows_it(
+    autojump_clock: MockClock, caplog: pytest.LogCaptureFixture, code: int, value: bytes, warnings: int
+) -> None:
     async with pair(slaves=0, broker_role="ASYNC_MASTER") as two:
         as_apaches(master := two.lab.brokers["a"])
-        text = b"popConsumerKVServiceEnable=%s\n" % (b"true" if from_the_start else b"false")
-        master.handlers[RequestCode.GET_BROKER_CONFIG] = lambda _, __, command: encode_response(command, OK, body=text)
+        text = b"popConsumerKVServiceEnable=%s\n" % value
+        master.handlers[RequestCode.GET_BROKER_CONFIG] = lambda _, __, command: encode_response(command, code, body=text)
         slave = await two.slave()
         await fill(await two.client(), 3)
-        await trio.sleep(15)
-        text = b"popConsumerKVServiceEnable=true\n"
         master.offsets.commit("g", "T", 0, 3)
-        await trio.sleep(30)
-        assert (slave.offsets.query("g", "T", 0), slave.replication.link_is_up) == (None, False)
-        assert "exportPopRecord" in slave.replication.report()["haProblem"]
-        text = b"popConsumerKVServiceEnable=false\n"
-        await trio.sleep(30)
-        assert slave.offsets.query("g", "T", 0) == 3
+        await trio.sleep(60)
+        assert (slave.offsets.query("g", "T", 0), slave.replication.link_is_up) == (3, True)
+        assert sum("popConsumerKVServiceEnable" in line and "exportPopRecord" in line for line in caplog.messages) == warnings

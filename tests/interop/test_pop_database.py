@@ -47,7 +47,7 @@ def test_a_takeover_of_the_store_repeats_the_messages_from_the_first_without_an_
             assert [int(message.body) for message in consumer.receive(32, timeout=PATIENCE)] == list(range(970, 1000))
 
 
-def test_a_slave_follows_only_when_the_popped_messages_are_in_the_log(tmp_path: Path, java_home: Path) -> None:
+def test_a_slave_warns_and_its_remedy_brings_the_popped_messages_into_the_log(tmp_path: Path, java_home: Path) -> None:
     group = Group(tmp_path, "trmq")
     apache = group.add("apache", "apache", **DATABASE, **WITH_TIMERS["apache"])
     slave = group.add("slave", "trmq", brokerRole="SLAVE", brokerId=1)
@@ -59,7 +59,8 @@ def test_a_slave_follows_only_when_the_popped_messages_are_in_the_log(tmp_path: 
                 producer.send("T", "open")
                 assert consumer.receive(timeout=PATIENCE)
             address = f"127.0.0.1:{slave.port}"
-            wait_for(lambda: "popConsumerKVServiceEnable" in mq.admin.broker_runtime(address)["haProblem"], "the slave says why")
+            wait_for(lambda: "popConsumerKVServiceEnable" in slave.output(), "the slave warns")
+            wait_for(lambda: slaves_at(apache.port, 0), "the slave follows nevertheless")
             mqadmin("updateBrokerConfig", "-b", f"127.0.0.1:{apache.port}", "-k", "popConsumerKVServiceEnable", "-v", "false")
             mqadmin("exportPopRecord", "-b", f"127.0.0.1:{apache.port}")
             wait_for(lambda: slaves_at(apache.port, 0), "the slave has the log")

@@ -8,7 +8,7 @@ Source: ref:protocol#11.6, ref:ha#1 (ref:ha#H1, ref:ha#H6).
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import logging
 from contextlib import suppress
 
 from trmq.config import BrokerConfig
@@ -29,6 +29,8 @@ from .divergence import Records
 from .join_protocol import ASK_S
 from .pop.apache_database import EXPORT
 
+logger = logging.getLogger("trmq.replica")
+
 
 def ends_of(runtime_info: Command, address: str) -> tuple[int, int]:
     """The start and end of a broker's log, from its runtime info. Raises `CannotFollow`."""
@@ -37,16 +39,6 @@ def ends_of(runtime_info: Command, address: str) -> tuple[int, int]:
         return max(0, int(table["commitLogMinOffset"])), int(table["commitLogMaxOffset"])
     except (RemoteProtocolError, KeyError, ValueError):
         raise CannotFollow(f"the master at {address} does not say where its log begins and ends") from None
-
-
-def check_pops(theirs: Mapping[str, str], address: str) -> None:
-    """Raises `CannotFollow` if a master with this configuration has consumer offsets that pass messages without an ack, and no slave can
-    learn of these messages."""
-    if theirs.get("popConsumerKVServiceEnable") == "true":
-        raise CannotFollow(
-            f"the master at {address} keeps popped messages outside its log (popConsumerKVServiceEnable), so a promotion would lose "
-            f"those without an ack: {EXPORT} there"
-        )
 
 
 class ApacheMaster:
@@ -63,7 +55,6 @@ class ApacheMaster:
     async def check(self, config: BrokerConfig, segment_size: int) -> None:
         """Raises `CannotFollow` if the master's configuration does not match this slave's."""
         theirs = await broker_config(self._client, self._address)
-        check_pops(theirs, self._address)
         size = theirs.get("mappedFileSizeCommitLog", str(segment_size))
         if size != str(segment_size):
             raise CannotFollow(
@@ -73,6 +64,13 @@ class ApacheMaster:
         for key, ours in (("brokerClusterName", config.broker_cluster_name), ("brokerName", config.broker_name)):
             if theirs.get(key, ours) != ours:
                 raise CannotFollow(f"the master at {self._address} has {key}={theirs[key]}, this slave {ours}: set {key}={theirs[key]}")
+        if theirs.get("popConsumerKVServiceEnable") == "true":
+            logger.warning(
+                "the master at %s keeps popped messages outside its log (popConsumerKVServiceEnable), so a promotion of this slave skips "
+                "those without an ack: %s there",
+                self._address,
+                EXPORT,
+            )
 
     async def ends(self) -> tuple[int, int]:
         """The start and end of the master's log."""

@@ -2,6 +2,7 @@
 
 That master names no removals, and its table may be older than its log: as a slave, it copied the table only every 10 s. So absence from
 the table is no proof. There are two proofs: the same master has listed the topic or queue before, or it has dropped the topic's queues.
+After a new link, the same master has the same address and no older table. The version alone is no proof: a promoted slave counts on.
 Without a proof the slave keeps the messages, and shows them when it becomes the master (`loading`).
 
 The slave does not give a missing topic to its master. An Apache broker that has copied a deletion also has queues without an entry.
@@ -18,19 +19,19 @@ from functools import partial
 
 import trio
 
-from trmq.log import Store
 from trmq.log.cold_reads import loaded
 from trmq.log.index_files import UNUSABLE
 from trmq.message import COMPACTED_TOPIC
 from trmq.wire.bodies import decode_body
-from trmq.wire.bodies.route import KVTable, TopicConfig
+from trmq.wire.bodies.route import DataVersion, KVTable, TopicsAndDeleted
 from trmq.wire.codes import RequestCode
 from trmq.wire.headers.pull import OffsetResponse
 
 from .deletion import removal
+from .removed_queues import began_below
 from .state import BrokerState
 from .table_source import TableSource
-from .topics import LOOKS_A_STEP, width
+from .topics import LOOKS_A_STEP, Copied, width
 
 logger = logging.getLogger("trmq.replica")
 
@@ -40,14 +41,18 @@ class ApacheTopics:
         self._broker, self._source = broker, source
         self.copied_in: int | None = None
         """The link in which this slave got its table."""
-        self._hidden: set[str] = set()
-        """The topics that have messages, but that the master does not list."""
 
-    async def compare(self, listed: dict[str, TopicConfig], end: int, link: int) -> set[str]:
-        """Returns the names for `DeletedTopics` of all that the master has removed. Adds the slave's entries of hidden topics to `listed`.
+    async def compare(self, found: TopicsAndDeleted, end: int, link: int, master: str) -> tuple[set[str], Copied]:
+        """Returns the names for `DeletedTopics` of all that the master has removed, and what to save with the table. Adds the slave's
+        entries of hidden topics to `found`.
 
-        `end` and `link` are from before the request for that table."""
-        topics, indexes, same_master = self._broker.topics, self._broker.store.indexes, link == self.copied_in
+        `end`, `link` and `master` are from before the request for that table."""
+        topics, indexes, listed = self._broker.topics, self._broker.store.indexes, found.topic_config_table
+        before, same_link = topics.copied or Copied(), link == self.copied_in
+        same_master = before.master == master and (same_link or _continues(before.version, found.data_version))
+        was_hidden, since = set(before.hidden), before.since
+        if topics.version.counter and not (same_master and was_hidden.isdisjoint(listed)):  # a new slave knows no other master
+            since = max(end, self._source.end_at_join)
         removed, narrower = set[str](), dict[str, int]()
         for number, (topic, own) in enumerate(list(topics.table.items()), 1):
             if not number % LOOKS_A_STEP:
@@ -55,7 +60,7 @@ class ApacheTopics:
             theirs = listed.get(topic)
             if topic in topics.system or (theirs is not None and width(theirs) >= width(own)):
                 continue
-            if same_master and topic not in self._hidden:
+            if same_master and topic not in was_hidden:
                 removed.add(topic if theirs is None else removal(topic, width(theirs)))
             elif theirs is not None:
                 narrower[topic] = width(theirs)
@@ -65,12 +70,11 @@ class ApacheTopics:
             if max(ids) >= narrower[topic]:
                 _warn(topic, narrower[topic], max(ids))
         for topic, last in hidden.items():
-            if not same_master or topic not in self._hidden:
+            if not same_link or topic not in was_hidden:
                 _warn(topic, 0, last)
             if topic in topics:
                 listed[topic] = topics.table[topic]
-        self._hidden = set(hidden)
-        return removed | dropped
+        return removed | dropped, Copied(master, found.data_version, since, sorted(hidden))
 
     async def _judge(self, unlisted: set[str], end: int) -> tuple[set[str], dict[str, int]]:
         """Of the topics with messages below `end`: those whose queues the master has dropped, and the others with their last queue id."""
@@ -110,12 +114,8 @@ class ApacheTopics:
         return False
 
 
-def began_below(store: Store, topic: str, queue_id: int, end: int) -> bool:
-    """Whether the queue got a message below log offset `end`."""
-    with suppress(*UNUSABLE):
-        queue = store.queue(topic, queue_id)
-        return queue is not None and queue.holds_below(1, end)
-    return True
+def _continues(before: DataVersion, now: DataVersion) -> bool:
+    return now.state_version == before.state_version and now.counter >= before.counter and now.timestamp >= before.timestamp
 
 
 def _warn(topic: str, first: int, last: int) -> None:

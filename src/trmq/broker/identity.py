@@ -7,6 +7,7 @@ master may save the extra tail to a file and truncate. A former slave may not, b
      "bootId": …, "partedAt": 8192, "partedMs": …, "beganEmpty": false, "stoodBack": false, "catchesUp": false}
 
 * `offsetsFollowLog`: the consumer offsets never became durable before their messages.
+* `notesRemovals`: removed queues are in `trmq/deleted-topics.json`. Earlier versions did not note them.
 * `bootId` shows whether the machine has rebooted. Only then can a crash have lost the end of the log.
 * `partedAt`: the log offset beyond which consumers may have read another log. `partedMs` is the time at which it was noted. For a while,
   neither a restart nor another failover raises this offset.
@@ -49,6 +50,7 @@ class Identity(Body):
     broker_id: int = 0
     store_id: str = ""
     offsets_follow_log: bool = False
+    notes_removals: bool = False
     boot_id: str = ""
     parted_at: int = 0
     parted_ms: int = 0
@@ -69,11 +71,12 @@ class Identity(Body):
     def in_role(self, config: BrokerConfig, boot_id: str, *, stands_back: bool) -> Identity:
         """The identity of this store in the configured role. A former master that `stands_back` keeps its old role."""
         if stands_back:
-            return replace(self, stood_back=True)
+            return replace(self, stood_back=True, notes_removals=True)
         place = config.broker_role, config.broker_cluster_name, config.broker_name, config.broker_id, self.store_id
         return Identity(
             *place,
             offsets_follow_log=True,
+            notes_removals=True,
             boot_id=boot_id,
             parted_at=self.parted_at,
             parted_ms=self.parted_ms,

@@ -34,6 +34,7 @@ from .epoch_file import open_epoch
 from .parting import doubt_as_master
 from .pop import modes
 from .pop.apache_database import take_over_pops
+from .removed_queues import inferred_removals, unlisted_queues
 from .state import BrokerState
 from .topic_removal import end_with_log
 from .turns import finished
@@ -46,10 +47,14 @@ COMPACTION_LOGS = "compaction/compactionLog"
 async def load_tables(broker: BrokerState) -> None:
     """Load the tables that trmq or Apache left in config/."""
     had_topics, how = load_json_text(broker.host.disk, topics.PATH) is not None, broker.last_stop
+    from_apache = how.startswith("apache") or not broker.identity.role  # the role is saved after the tables of the first start
     _read_files(broker)
+    if had_topics and (from_apache or not broker.identity.notes_removals):
+        for name in await inferred_removals(broker, broker.topics.table, broker.topics.version.timestamp):
+            broker.deleted.note(name, broker.store.max_phy)
     await _fit_topics(broker, adopt=not had_topics or how not in ("clean", "new"))
     await _lower_offsets(broker, only_missing=how == "trmq" and broker.identity.offsets_follow_log)
-    await take_over_pops(broker.store, broker.offsets, broker.metadata)
+    await take_over_pops(broker.store, broker.offsets, broker.metadata, from_apache=from_apache)
     await _save_delay(broker)
     _warn_of_replaced(broker)
     if not broker.is_slave:
@@ -94,7 +99,7 @@ async def _fit_topics(broker: BrokerState, *, adopt: bool) -> None:
         await remove_deleted_queues(broker.store, broker.deleted.table)
     await broker.compaction.read_seals()
     if not broker.is_slave:
-        _adopt_queues(broker)
+        await _adopt_queues(broker)
     if adopt or not broker.is_slave:
         _adopt_topics(broker)
 
@@ -184,18 +189,9 @@ def _end_of(store: Store, topic: str, queue_id: int) -> int | None:
     return 0 if queue is None else queue.max_offset
 
 
-def _adopt_queues(broker: BrokerState) -> None:
+async def _adopt_queues(broker: BrokerState) -> None:
     """Make the queues readable that have messages, but are not in the table. Queues that an operator has removed since stay out."""
-    store, removals, counts = broker.store, broker.deleted.removals(), dict[str, int]()
-    for topic, queue_id in store.queues():
-        config = broker.topics.get(topic)
-        if config is None or topic in broker.topics.system or queue_id < topics.width(config):
-            continue
-        removed_at = max((end for first, end in removals.get(topic, ()) if first <= queue_id), default=0)
-        with suppress(*UNUSABLE):
-            queue = store.queue(topic, queue_id)
-            if queue is not None and queue.min_offset < queue.max_offset and queue.end_phy > max(removed_at, store.min_phy):
-                counts[topic] = max(counts.get(topic, 0), queue_id + 1)
+    counts = {topic: queue_id + 1 for topic, queue_id, _ in sorted(await unlisted_queues(broker, broker.topics.table))}
     for topic, count in counts.items():
         logger.warning("queue %d of topic %s has messages but was not in the table: it can be read now", count - 1, topic)
         broker.topics.update(msgspec.structs.replace(broker.topics.table[topic], read_queue_nums=count))

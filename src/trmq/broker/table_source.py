@@ -15,15 +15,14 @@ from trmq.config import BrokerConfig
 from trmq.errors import ConnectionLost, RemoteProtocolError, TrmqError
 from trmq.log import StoreService
 from trmq.replica.slave import Slave
-from trmq.replica.slave_session import CannotFollow
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 
 from . import offsets
-from .apache_master import check_pops, ends_of
-from .cluster_lookup import ABOUT_BYTES_MAX, DESCRIBING, is_master
+from .apache_master import ends_of
+from .cluster_lookup import is_master
 from .join_protocol import ASK_S
 from .joining import Joining
 
@@ -44,6 +43,15 @@ class TableSource:
         self._asking = trio.CancelScope()
         self.link = 0
         """Counts the links. Within one, the master stays the same process."""
+
+    @property
+    def master(self) -> str:
+        return self._joining.master
+
+    @property
+    def end_at_join(self) -> int:
+        """Where the master's log ended when this slave joined it."""
+        return self._joining.master_end
 
     @property
     def is_apache(self) -> bool:
@@ -87,20 +95,10 @@ class TableSource:
                 return decode_body(answer.body, KVTable).table
         return {}
 
-    async def _check_pops(self) -> None:
-        """An operator can change this key while the link is up. The next link then says why it is refused."""
-        text = bytes((await self.ask(RequestCode.GET_BROKER_CONFIG)).body[:ABOUT_BYTES_MAX]).decode(errors="replace")
-        try:
-            check_pops(dict(DESCRIBING.findall(text)), self._joining.master)
-        except CannotFollow:
-            self._slave.reconnect()
-            raise
-
     async def newest_with_log(self, answer: Command, table: T, early: list[tuple[int, T]]) -> tuple[int, T | None]:
         """Wait a while for the log to catch up with `table`. Returns the newest table that the log covers, after its log end. The table is
         None if the log covers none. Tables that are still ahead stay in `early`."""
         if self._joining.apache:  # Apache's answer has no log end, so use its current one, which is not lower
-            await self._check_pops()
             _, end = ends_of(await self.ask(RequestCode.GET_BROKER_RUNTIME_INFO), self._joining.master)
         else:
             try:

@@ -18,9 +18,10 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 
 from . import offsets
-from .apache_topics import ApacheTopics, began_below
+from .apache_topics import ApacheTopics
 from .deletion import WITH_DELETED, remove_deleted_queues
 from .offset_keys import of_any
+from .removed_queues import began_below, inferred_removals
 from .state import BrokerState
 from .table_source import TableSource
 from .turns import finished
@@ -97,29 +98,32 @@ class TopicCopy(DeletionCopy):
 
     async def copy(self) -> int:
         """Copy the table. Returns a log offset below which every record belongs to a listed or a deleted topic."""
-        end, link = self._broker.store.max_phy, self._source.link
+        end, link, master = self._broker.store.max_phy, self._source.link, self._source.master
         answer = await self._source.ask(RequestCode.GET_ALL_TOPIC_CONFIG, {WITH_DELETED: "true"})
         async with self.applying:
-            forgotten = await self._apply(answer, end, link)
+            forgotten = await self._apply(answer, end, link, master)
         if self._broker.topics.mappings and self._broker.failover is None:
             await self._broker.metadata.confirmed()  # the master confirms a remapping only then
         elif forgotten:
             await self._broker.metadata.saved()  # the master waits for it
         return end
 
-    async def _apply(self, answer: Command, end: int, link: int) -> bool:
+    async def _apply(self, answer: Command, end: int, link: int, master: str) -> bool:
         """Returns whether the answer had a new deletion. `end` is the end of the local log before the request."""
-        broker = self._broker
+        broker, copied = self._broker, None
         found = await finished(decode_table(answer.body, TopicsAndDeleted))
         if self._source.is_apache:
-            missing = await self._apache.compare(found.topic_config_table, end, link)
+            missing, copied = await self._apache.compare(found, end, link, master)
         else:
             missing = broker.topics.table.keys() - found.topic_config_table.keys() - broker.topics.system
             if not self._swept:  # old versions deleted topics without recording it
                 missing |= broker.store.indexes.topics().difference(found.topic_config_table, broker.topics.system)
             missing, self._swept = await self._stored_below(missing, end), True
+        if not found.notes_removals:
+            since = 0 if copied is None else copied.since
+            missing.update(await inferred_removals(broker, found.topic_config_table, found.data_version.timestamp, since))
         forgotten = await self.forget(dict.fromkeys(missing, end) | found.deleted_topics)
-        for _ in broker.topics.replace(found):
+        for _ in broker.topics.replace(found, copied):
             await trio.lowlevel.checkpoint()
         self._apache.copied_in = link
         return forgotten

@@ -49,11 +49,24 @@ LOOKS_A_STEP = 2_000
 """Topics that a slave compares with its master's in one step."""
 
 
+class Copied(Body):
+    """The Apache master from which a slave has its table; see `apache_topics`."""
+
+    master: str = ""
+    version: DataVersion = DataVersion()
+    since: int = 0
+    """The log below this offset may be from another master."""
+    hidden: list[str] = msgspec.field(default_factory=list)
+    """The topics that have messages, but that the master does not list."""
+
+
 class _File(Body):
     """The text of topics.json."""
 
     data_version: DataVersion = DataVersion()
     topic_config_table: dict[str, TopicConfig] = msgspec.field(default_factory=dict)
+    trmq_copied: Copied | msgspec.UnsetType = msgspec.UNSET
+    """Apache ignores it. It is in this file because it must match the table after a crash."""
 
 
 def queues(name: str, count: int, perm: int = READ | WRITE, sys_flag: int = 0) -> TopicConfig:
@@ -103,6 +116,7 @@ class TopicTable:
         """Called with each topic that a send has created."""
         self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
         self.table: dict[str, TopicConfig] = {}
+        self.copied: Copied | None = None
         self.mappings: dict[str, QueueMapping] = {}
         """Those of the static topics. A mapping is copied and deleted with its topic's entry, and shares the table's version."""
         self.had_mappings = False
@@ -162,6 +176,8 @@ class TopicTable:
         entry would hide their messages."""
         if topic not in self.table and (check_topic(topic) is not None or topic == COMPACTED_TOPIC):
             return None
+        if self.copied is not None and topic not in self.table:
+            self.copied.hidden.append(topic)
         exact = topic.startswith((RETRY_PREFIX, DLQ_PREFIX)) or self._config.enable_controller_mode
         return self.create(topic, queue_count if exact else max(queue_count, self._config.default_topic_queue_nums))
 
@@ -214,7 +230,7 @@ class TopicTable:
         if data is not None:
             found = decode_body(data, _File)
             self.table.update(found.topic_config_table)
-            self.version = found.data_version
+            self.version, self.copied = found.data_version, found.trmq_copied or None
             if not self._config.auto_create_topic_enable:
                 self.table.pop(AUTO_CREATE_TOPIC, None)
 
@@ -228,7 +244,7 @@ class TopicTable:
             if config.read_queue_nums < count:
                 self.table[name] = msgspec.structs.replace(config, read_queue_nums=count, write_queue_nums=count)
 
-    def replace(self, found: TopicConfigSerializeWrapper) -> Iterator[None]:
+    def replace(self, found: TopicConfigSerializeWrapper, copied: Copied | None = None) -> Iterator[None]:
         """Replace a slave's table with its master's. It is compared in steps and swapped in one, so readers never see a partial table
         (P-META-2)."""
         own = {topic.topic_name: topic for topic in system_topics(self._config)}
@@ -243,18 +259,18 @@ class TopicTable:
                 yield
         self.table, self.mappings = table, {name: mapping for name, mapping in mappings.items() if name in table}
         self.had_mappings |= bool(mappings)
-        self.version = found.data_version
+        self.version, self.copied = found.data_version, copied
         self._changed(list(changed))
 
     def take_over(self, epoch: int | None = None) -> None:
         """Raise the state version at a promotion. An elected master uses its `epoch`, as Apache's does."""
-        self.version = newer_state(self.version, self._now_ms())
+        self.version, self.copied = newer_state(self.version, self._now_ms()), None
         if epoch is not None:
             self.version = msgspec.structs.replace(self.version, state_version=epoch)
 
     def encode(self) -> Iterator[bytes]:
         """The file's text in pieces, in Apache's shape."""
-        return body_pieces(_File(self.version, self.table))
+        return body_pieces(_File(self.version, self.table, self.copied or msgspec.UNSET))
 
     def encode_mappings(self) -> Iterator[bytes]:
         return body_pieces(MappingFile(self.version, dict(self.mappings)), quoted_keys=True)

@@ -180,7 +180,7 @@ def all_topics(broker: BrokerState, conn: Connection, command: Command) -> Steps
     found = dict(table) if len(names) == len(table) else {name: table[name] for name in names}
     body = TopicConfigSerializeWrapper(data_version=version, topic_config_table=found)
     if WITH_DELETED in command.ext:
-        body = TopicsAndDeleted(data_version=version, topic_config_table=found, deleted_topics=broker.deleted.table)
+        body = TopicsAndDeleted(data_version=version, topic_config_table=found, deleted_topics=broker.deleted.table, notes_removals=True)
     if static := {name: mapping for name, mapping in broker.topics.mappings.items() if name in found}:
         body.topic_queue_mapping_detail_map, body.mapping_data_version = static, version
     text = yield from encode_in_steps(body, quoted_keys=True)

@@ -1,7 +1,7 @@
 """With popConsumerKVServiceEnable, Apache's broker keeps its popped messages in a database, and the consumer offsets pass them.
 
 A takeover of that store moves each group back to its first message without an ack, which is where trmq keeps the offset. The later
-messages of that queue come again too. A slave cannot get that database, so it follows no such master (`apache_master`).
+messages of that queue come again too. A slave cannot get that database, so it warns of such a master (`apache_master`).
 
 Source: ref:features#3; `PopConsumerRecord#getKeyBytes`.
 """
@@ -28,17 +28,20 @@ logger = logging.getLogger("trmq.broker")
 
 FOLDER = "kvStore"
 PATH = "trmq/pop-database"
-"""Names the state of the database that the offsets include. Each start of Apache's broker gives the database a new manifest."""
+"""Names the state of the database that the offsets include. Each start of Apache's broker gives the database a new manifest.
+The file is empty during a move."""
 DEADLINE_BYTES, KEY_END = 8, struct.Struct(">xixq")
 EXPORT = "run `mqadmin updateBrokerConfig -k popConsumerKVServiceEnable -v false` and then `mqadmin exportPopRecord`"
 
 
-async def take_over_pops(store: Store, offsets: OffsetTable, metadata: Metadata) -> None:
+async def take_over_pops(store: Store, offsets: OffsetTable, metadata: Metadata, *, from_apache: bool) -> None:
     """Call this when the offsets are loaded. Raises `StoreMismatch` if the database has an unknown form."""
-    disk = store.disk
+    disk, known = store.disk, read_file(store.disk, PATH)
     state = b"".join(read_file(disk, f"{FOLDER}/{name}") or b"" for name in ("CURRENT", "IDENTITY"))
-    if not state or state == read_file(disk, PATH):
+    if not state or state == known or not (from_apache or known == b""):
         return
+    with suppress(DiskFull):  # the next start no longer sees that Apache's broker ran last
+        await replace_file(disk, PATH, b"")
     try:
         moved = await finished(_move_back(store, offsets))
     except UnknownForm as error:

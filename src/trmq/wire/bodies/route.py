@@ -113,6 +113,8 @@ class TopicsAndDeleted(TopicConfigSerializeWrapper):
     """Body of 21 for a trmq slave. `deleted_topics` has the log's end offset at each topic's deletion."""
 
     deleted_topics: dict[str, int] = field(default_factory=dict)
+    notes_removals: bool = False
+    """Whether `deleted_topics` also names removed queues."""
 
 
 class TopicConfigAndQueueMapping(TopicConfig):
