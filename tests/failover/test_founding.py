@@ -1,4 +1,4 @@
-"""A new controller does not know which broker was the last master. The order of the starts must not decide."""
+"""A new controller does not know which broker was the last master. After a crash it waits for the other stores, but not for ever."""
 
 from __future__ import annotations
 
@@ -6,8 +6,10 @@ import pytest
 import trio
 
 from controller.rig import start_controller
-from failover.group import MODES, OK, Group, group
+from failover.group import MODES, OK, Group, group, until
 from failover.test_candidates import masters, whole
+from failover.test_moves import stop_all
+from trmq.raft.election import COMPARE_S
 
 pytestmark = pytest.mark.slow
 
@@ -42,7 +44,7 @@ async def test_a_broker_that_starts_before_the_last_master_is_not_elected(autoju
         name = "empty" if first == "empty" else earlier
         for _ in range(2):
             await made.start(name)
-            await trio.sleep(60)
+            await trio.sleep(COMPARE_S - 5)
             assert (masters(made), "trmq ha elect" in made[name].failover.problem) == ([], True)
             made.crash(name)
         for name in dict.fromkeys(("empty", earlier, *made.others(last), last)):
@@ -111,3 +113,51 @@ async def test_a_group_without_missing_records_starts_at_once(autojump_clock, be
         for name in "021" if before == "idle pair" else "0":
             await made.start(name)
         assert len(masters(made)) == 1
+
+
+@pytest.mark.parametrize("order", ["0", "10"])
+@pytest.mark.parametrize("clean", [True, False])
+async def test_the_last_master_is_elected_without_the_other_stores(autojump_clock, order, clean, seed):
+    """The slave "gone" never comes."""
+    async with group("controller", 2, seed, start=False) as made:
+        await made.lab.start_broker("0", broker_name="a", broker_role="SYNC_MASTER")
+        for id, name in enumerate(("1", "gone"), 1):
+            await made.lab.start_broker(name, broker_name="a", broker_role="SLAVE", broker_id=id)
+        await trio.sleep(2)
+        assert await made.send("0", b"1") == [OK]
+        made.crash("gone")
+        if clean:
+            await stop_all(made, "0")
+        else:
+            made.crash("0")
+            made.crash("1")
+        for name in order:
+            await made.start(name)
+            await trio.sleep(2)
+        assert masters(made) == (["0"] if clean else [])
+        await until(lambda: masters(made) == ["0"], COMPARE_S + 10)
+        await made.start("new")
+        await trio.sleep(5)
+        assert await made.read("0") == [b"1"]
+
+
+@pytest.mark.parametrize("before", ["name", "learner", "idle pair"])
+async def test_new_stores_begin_a_group_whose_name_is_known(autojump_clock, before, seed):
+    async with group("controller", 2, seed, start=False) as made:
+        if before == "idle pair":
+            for name in "01":
+                await made.start(name)
+            await stop_all(made, await made.master())
+            made.controller = await start_controller(made.world, made.lab.nursery, "n1")
+        else:
+            await (made.start("old", async_learner=True) if before == "learner" else made.lab.start_broker("old", broker_name="a"))
+            await trio.sleep(3)
+            made["old"].stop()
+            await trio.sleep(5)
+            made.crash("old")
+        if before == "learner":
+            await made.start("old", async_learner=True)
+        for name in "xy":
+            await made.start(name)
+        await trio.sleep(COMPARE_S + 10)
+        assert [await made.send(name, b"1") for name in masters(made)] == [[OK]]

@@ -8,6 +8,7 @@ import trio
 from controller.rig import start_controller
 from failover.group import MODES, OK, Group, group
 from failover.test_returning import FILLER, SMALL
+from trmq.raft.election import COMPARE_S
 
 
 async def stop_all(made: Group, master: str) -> None:
@@ -114,15 +115,14 @@ async def leave_one_behind(made: Group) -> tuple[str, str]:
 @pytest.mark.parametrize("second", ["nobody", "empty"])
 async def test_a_new_controller_does_not_elect_the_shorter_log_that_starts_first(autojump_clock, mode, second, seed):
     async with group(mode, seed=seed) as made:
-        _, short = await leave_one_behind(made)
+        master, short = await leave_one_behind(made)
         await made.start(short)
         if second == "empty":
             await made.start("empty")
         await trio.sleep(60)
         assert "trmq ha elect" in made[short].failover.problem
-        for name in made.others(short):
-            await made.start(name)
-        assert await made.read(await made.master(within=30)) == [b"1", b"2"]
+        await made.start(master)
+        assert await made.read(await made.master(within=COMPARE_S + 10)) == [b"1", b"2"]
 
 
 async def begin_with_the_last_file(made: Group) -> None:

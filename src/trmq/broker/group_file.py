@@ -5,7 +5,7 @@
 * `lacksFrom`: the group's log begins at this offset, and this one later, because it began with its master's last file. Retention has not
   deleted the records between. So as an elected master, this broker serves no client, and hands over to one that has them.
 * `compared`: the start of this log was compared with the group's. Without `lacksFrom`, only the group's retention has moved it since.
-* `slaves`: the most slaves that this broker had at once, and at least 1 if it was one. A new controller waits for as many other logs.
+* `slaves`: the most slaves that this broker had at once, and at least 1 if it was one. A new controller waits a while for their logs.
 """
 
 from __future__ import annotations

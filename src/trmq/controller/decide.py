@@ -10,6 +10,7 @@ from typing import NamedTuple
 import attrs
 from msgspec.structs import replace
 
+from trmq.raft.election import COMPARE_S
 from trmq.wire.bodies import Body
 from trmq.wire.bodies.controller import BrokerReplicasInfo, ElectedMaster, ReplicaIdentity, ReplicasInfo, SyncStateSet
 from trmq.wire.bodies.route import MemberGroup
@@ -142,8 +143,8 @@ class Rules:
             return _unregistered(name, id)
         elector = self.elector(group, now)
         if not group.master_epoch:
-            if id != -1 and not request.designate_elect and (count := elector.missing(request.trmq_awaits or 0)):
-                remedy = "start them; if they are lost, choose the broker with the newest log with `trmq ha elect ADDRESS`"
+            if id != -1 and not request.designate_elect and (count := elector.missing(request.trmq_awaits)):
+                remedy = f"start them within {COMPARE_S:g} s, or choose the broker with the newest log with `trmq ha elect ADDRESS`"
                 waits = f"{name} ran before this controller knew it, and {count} of its stores have not reported their logs"
                 return refusal(Code.CONTROLLER_ELECT_MASTER_FAILED, f"{waits}: {remedy}")
             winner = elector.best(group.members) if id == -1 else id if request.designate_elect else elector.founder(id)

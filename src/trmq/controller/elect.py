@@ -109,10 +109,11 @@ class Elector:
             heard = {id: one for id, one in heard.items() if start[id] == min(start.values())}
         return min(heard, key=lambda id: (-heard[id].epoch, -heard[id].max_offset, start[id], heard[id].priority, id), default=None)
 
-    def missing(self, awaits: int) -> int:
+    def missing(self, awaits: int | None) -> int:
         """How many stores of a group that is older than this controller have not reported. Any of them may be the last master's."""
         heard = self._heard(self.group.members).values()
-        return max(0, max([awaits, *(one.awaits for one in heard)]) - sum(one.was_member for one in heard))
+        stores = 0 if awaits == 0 else max([awaits or 0, *(one.awaits for one in heard)])
+        return max(0, stores - sum(one.was_member for one in heard))
 
     def founder(self, asker: int) -> int | None:
         """The first master: the broker that asks, unless a trmq broker reports a better log.

@@ -23,6 +23,7 @@ from typing import Protocol
 import trio
 
 from trmq.broker.cluster_lookup import has_run, is_master
+from trmq.broker.identity import CLEAN
 from trmq.broker.state import BrokerState
 from trmq.config import BrokerConfig
 from trmq.durable_file import remove_file
@@ -94,6 +95,8 @@ class ControllerTalk(ABC):
         """A former slave does not ask for the group's first election. A new controller cannot know whether it has kept up."""
         self._awaits, self._was_member = 0, False
         """How many stores the first election waits for, and whether this is one of them."""
+        self._awaits_until = -math.inf
+        """From then on this broker waits for no store, whatever the others know: a store may never come."""
 
     @abstractmethod
     def _store_id(self) -> str: ...
@@ -114,6 +117,10 @@ class ControllerTalk(ABC):
         if problem != self._failover.problem:
             logger.warning("%s", problem)
         self._failover.problem = problem
+
+    def _awaited(self) -> int | None:
+        """`ElectMaster.trmq_awaits`."""
+        return (self._awaits or None) if self._clock() < self._awaits_until else 0
 
     # --- heartbeats
 
@@ -138,7 +145,7 @@ class ControllerTalk(ABC):
             trmq_known_epoch=max(epoch, failover.mandate.epoch),
             trmq_all_ack=config.all_ack_in_sync_state_set,
             trmq_has_room=None if declines and not failover.lacks_room else not failover.lacks_room,
-            trmq_awaits=self._awaits or None,
+            trmq_awaits=self._awaited() or None,
             trmq_was_member=self._was_member or None,
         )
         await self._controller.tell(address, RequestCode.BROKER_HEARTBEAT, fields)
@@ -219,7 +226,7 @@ class ControllerTalk(ABC):
             if answer.code:
                 raise RemoteProtocolError(
                     f"it does not know the id {fields.broker_id}: stop this broker, and remove {PATH} from its store; if the controller "
-                    "has lost its log, do that for all brokers of the group, and start all of them"
+                    "has lost its log, do that for all brokers of the group, and start the last master first"
                 )
             self._registered, self._id_taken_since = True, math.inf
         if not self._beats and self._failover.lost_tail.former is None:
@@ -237,7 +244,7 @@ class ControllerTalk(ABC):
 
         The first one goes to the broker that asks, unless trmq's controller hears of a better log, or waits for one."""
         if self._beats and not self._config.async_learner:
-            fields = ElectMaster(*self._group, self._failover.own_id, invoke_time=self._broker.now_ms(), trmq_awaits=self._awaits or None)
+            fields = ElectMaster(*self._group, self._failover.own_id, invoke_time=self._broker.now_ms(), trmq_awaits=self._awaited())
             lost = (ResponseCode.CONTROLLER_ELECT_MASTER_FAILED, ResponseCode.CONTROLLER_MASTER_NOT_AVAILABLE)
             also = (ResponseCode.CONTROLLER_MASTER_STILL_EXIST, *lost)
             if (answer := await self._controller.ask(RequestCode.CONTROLLER_ELECT_MASTER, fields, also=also)).code in lost:
@@ -322,7 +329,8 @@ class ControllerLink(ControllerTalk):
         await remove_file(disk, CLAIM_PATH)  # a kill may have left it, and it would bring this id back to an emptied store
         self._was_slave = broker.identity.role == "SLAVE" and broker.store.max_phy > 0
         self._was_member = broker.store.max_phy > 0 or not broker.group_file.is_empty
-        self._awaits = await self._former_stores()
+        if not (broker.identity.was_master and broker.last_stop in CLEAN):
+            self._awaits, self._awaits_until = await self._former_stores(), self._clock() + COMPARE_S
         return found
 
     async def _former_stores(self) -> int:

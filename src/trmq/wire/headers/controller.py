@@ -32,7 +32,7 @@ class AlterSyncStateSetResponse(Header):
 class ElectMaster(Header):
     """1002. With `designate_elect`, only `broker_id` may win. Without it, `broker_id` is the broker that asks, or -1.
 
-    `trmqAwaits` is as in the heartbeat, which may come later."""
+    `trmqAwaits` is as in the heartbeat, which may come later. With 0, the first election waits for no store, whatever others report."""
 
     cluster_name: str = ""
     broker_name: str = ""
