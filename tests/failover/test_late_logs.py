@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 import trio
 
@@ -10,6 +12,7 @@ from failover.test_candidates import masters
 from failover.test_moves import begin_with_the_last_file, move
 from failover.test_returning import FILLER, SMALL, expire
 from trmq.cli.ha import survey
+from trmq.errors import ConnectionLost
 from trmq.wire.codes import ResponseCode
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", MODES)]
@@ -116,14 +119,90 @@ async def test_slaves_copy_again_one_at_a_time(autojump_clock, mode, seed):
         assert 0 not in holders
 
 
-async def test_the_only_slave_keeps_its_log(autojump_clock, caplog, mode, seed):
+async def test_the_only_slave_copies_again_and_keeps_a_tail_file(autojump_clock, caplog, mode, seed):
     async with group(mode, 2, seed, start=False, **SMALL) as made:
         await begin_with_the_last_file(made)
-        start = made["1"].store.min_phy
+        await move(made, "0", mode)
+        await trio.sleep(45)
+        assert (made["1"].store.min_phy, made.log("1")) == (0, made.log("0"))
+        assert "the messages of its former log are kept in" in caplog.text
+        if mode == "controller":  # one of two voters is no majority
+            made.crash("0")
+            await made.start("new")
+            await trio.sleep(30)
+            assert await made.send("1", b"new") == [OK]
+
+
+async def test_the_only_slave_keeps_its_log_without_room_for_both(autojump_clock, caplog, mode, seed):
+    async with group(mode, 2, seed, start=False, **SMALL) as made:
+        await begin_with_the_last_file(made)
+        await made.send("0", *FILLER * 8)
+        await trio.sleep(2)
+        start, disk = made["1"].store.min_phy, made["1"].host.disk
+        disk.capacity = int((disk.used + made["0"].store.max_phy * 0.7) / 0.85)
         await move(made, "0", mode)
         await trio.sleep(120)
         assert made["1"].store.min_phy == start > 0
-        assert "when another slave has its records" in caplog.text
+        assert "both logs if no other slave" in caplog.text
+
+
+async def test_a_slave_notices_that_the_master_has_deleted_the_older_records(autojump_clock, mode, seed):
+    async with group(mode, seed=seed, start=False, **SMALL) as made:
+        await begin_with_the_last_file(made)
+        fill(made, "1", "2")
+        await move(made, "0", mode)
+        await trio.sleep(5)
+        assert all(made[name].group_file.lack for name in "12")
+        await expire(made["0"])
+        await trio.sleep(70)
+        for name in "012":
+            made.crash(name)
+        for name in "12":
+            await made.start(name)
+        assert await made.send(await made.master(within=60), b"new") == [OK]
+
+
+@pytest.mark.parametrize("usage", [0.87, 0.92])
+async def test_a_whole_log_on_a_full_disk_takes_over(autojump_clock, mode, usage, seed):
+    async with group(mode, seed=seed, start=False, **SMALL) as made:
+        await made.lab.start_broker("0", broker_name="a", **SMALL)
+        disk = made["0"].host.disk
+        await lose_the_older_records(made)
+        disk.capacity = int(disk.used / usage)
+        await made.start("0")
+        await trio.sleep(120)
+        assert masters(made) == ["0"]
+        assert await made.send("0", b"on") == [OK]
+
+
+async def test_a_full_master_does_not_wait_for_a_slave_that_cannot_take_over(autojump_clock, mode, seed):
+    async with group(mode, 2, seed, start=False, **SMALL) as made:
+        await made.lab.start_broker("0", broker_name="a", **SMALL)
+        await made.send("0", *FILLER * 20)
+        await made.lab.start_broker("1", broker_name="a", broker_role="SLAVE", broker_id=1, sync_from_last_file=True, **SMALL)
+        await trio.sleep(5)
+        await move(made, "0", mode)
+        await trio.sleep(5)
+        for name in "01":
+            made[name].host.disk.capacity = int(made["0"].host.disk.used / 0.84)
+        for _ in range(120):
+            assert await made.send("0", bytes(1000)) == [OK]
+            await trio.sleep(2)
+
+
+async def test_a_late_master_that_stops_moves_no_consumer(autojump_clock, mode, seed):
+    async with group(mode, seed=seed, start=False, **SMALL) as made:
+        await made.lab.start_broker("0", broker_name="a", **SMALL)
+        client = await made.client(winner := await lose_the_older_records(made))
+        broker, codes = made[winner], set()
+        end = broker.store.max_phy
+        made.cut("1" if winner == "2" else "2", f"broker-{winner}")
+        broker.stop()
+        with suppress(ConnectionLost), trio.move_on_after(1):
+            while True:
+                codes.add((await client.pull(suspend_timeout_millis=0)).code)
+                await trio.sleep(0.01)
+        assert (codes, broker.store.max_phy) == ({ResponseCode.SYSTEM_BUSY}, end)
 
 
 async def test_older_records_that_end_before_the_winners_log_are_kept(autojump_clock, mode, seed):

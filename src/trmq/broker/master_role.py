@@ -128,6 +128,9 @@ class MasterRole:
         broker = self._broker
         if self._replication.newer or (not self._replication.replicas.connected and not self._replication.joined):
             return
+        if broker.group_file.lacks_from is not None:  # it refuses clients already, and must pass no table on (`late_log`)
+            await self._log_copied(trio.current_time() + HAND_OVER_S)
+            return
         broker.handlers = handlers(while_leaving)
         broker.compaction.stop()
         for work in broker.master_work:

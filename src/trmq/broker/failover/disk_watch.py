@@ -5,7 +5,7 @@ hangs in a write or a flush            resigns
 refuses writes                         offers its role: the elector hands it to a broker with room, if there is one
 still fails the read that stopped it   offers its role, and takes no transfer until that file is gone
 is so full that unexpired files go     offers its role if a slave has more room, because all would delete these files
-lacks the group's older records        offers its role, and takes no transfer (`late_log`)
+lacks the group's older records        offers its role, and takes no transfer (`late_log`); even a slave with a full disk takes over
 """
 
 from __future__ import annotations
@@ -66,7 +66,10 @@ class DiskWatch:
     def _is_unfit(self) -> bool:
         if self._unreadable is not None or trio.current_time() < self._unfit_until or self._broker.group_file.lacks_from is not None:
             return True
-        return self._service.cleaner.level is Pressure.FORCE and (self._broker.is_slave or self._offered_at is not None)
+        if self._failover.late_epoch == self._failover.mandate.epoch:
+            return False
+        must_force = self._service.cleaner.level is Pressure.FORCE and (self._broker.is_slave or self._offered_at is not None)
+        return must_force or self._store.refuse_writes is not None
 
     async def _may_force(self) -> bool:
         if (rule := self._failover.serving.rule) is None:
@@ -81,7 +84,7 @@ class DiskWatch:
         return not rule.over and trio.current_time() >= self._began[1] + JOIN_S
 
     async def _has_emptier_slave(self) -> bool:
-        """A connected slave that does not answer may be one."""
+        """A connected slave that does not answer may be one. One that lacks older records never takes over."""
         config, master = self._store.config, self._broker.replication.master
         if master is None:
             return False
@@ -91,7 +94,8 @@ class DiskWatch:
                 continue
             try:
                 answer = await self._broker.remoting.request(slave.address, RequestCode.GET_BROKER_RUNTIME_INFO, timeout=ASK_S)
-                if float(decode_body(answer.body, KVTable).table["commitLogDiskRatio"]) < limit:
+                table = decode_body(answer.body, KVTable).table
+                if "trmqLacksFrom" not in table and float(table["commitLogDiskRatio"]) < limit:
                     return True
             except (TrmqError, OSError, KeyError, ValueError):
                 return True

@@ -78,8 +78,10 @@ class Failover:
         self.lost_tail = lost_tail
         self.on_loss: Callable[[], None] = lambda: None
         """Tells the elector at once that `lost_tail` has changed."""
-        self.unfit: Callable[[], bool] = lambda: False
+        self.unfit: Callable[[], bool] = lambda: store.refuse_writes is not None
         """`DiskWatch` sets it."""
+        self.late_epoch = -1
+        """The last epoch whose master has told this slave that it lacks older records, and so serves no client."""
         self.problem = "no election yet"
         self.stopping = False
         """The broker has handed over, and will stop when its producers have moved."""
@@ -130,7 +132,7 @@ class Failover:
     @property
     def lacks_room(self) -> bool:
         """Whether the disk is so full or so slow, or the log begins so late, that another broker should be the master."""
-        return self._store.refuse_writes is not None or self.unfit()
+        return self.unfit()
 
     @property
     def begins(self) -> int:
