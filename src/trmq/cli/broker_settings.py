@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 import attrs
 
@@ -40,7 +41,8 @@ def _with_old_sizes(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
         if loaded.origins[key] != setting.origin or getattr(config, attribute.name) == attribute.default:
             continue
         if any(file.stat().st_size == attribute.default for file in _files_of(config, key)[:1]):
-            config, origins = attrs.evolve(config, **{attribute.name: attribute.default}), {**loaded.origins, key: "default"}
+            default: dict[str, Any] = {attribute.name: attribute.default}
+            config, origins = attrs.evolve(config, **default), {**loaded.origins, key: "default"}
             loaded = attrs.evolve(loaded, config=config, origins=origins, unneeded=(*loaded.unneeded, setting.key))
         else:
             warning = f"{setting.origin}: {setting.key} counts here, but Apache ignores it: write {key} on all brokers, or on none"
