@@ -22,6 +22,7 @@ from broker.test_slave_role import as_apaches
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig
 from trmq.errors import StoreMismatch
+from trmq.log.config_file import persist
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import encode_response
@@ -126,3 +127,13 @@ async def test_a_slave_warns_of_a_master_that_uses_the_database_and_follows_it(
         await trio.sleep(60)
         assert (slave.offsets.query("g", "T", 0), slave.replication.link_is_up) == (3, True)
         assert sum("popConsumerKVServiceEnable" in line and "exportPopRecord" in line for line in caplog.messages) == warnings
+
+
+async def test_a_first_start_that_is_refused_for_another_reason_does_not_forget_the_pops(autojump_clock: MockClock) -> None:
+    world, path = await left_by_apache(recorded()), "config/subscriptionGroup.json"
+    await persist(world.host("broker").disk, path, b'{"subscriptionGroupTable":3}')
+    with pytest.raises(StoreMismatch, match="subscriptionGroup"):
+        await Broker(world.host("broker"), BrokerConfig(**CONFIG)).run()
+    await persist(world.host("broker").disk, path, b"{}")
+    async with running(world) as lab:
+        assert lab.broker.offsets.query("g", "T", 0) == 970

@@ -33,7 +33,7 @@ from .deletion import remove_deleted_queues
 from .epoch_file import open_epoch
 from .parting import doubt_as_master
 from .pop import modes
-from .pop.apache_database import take_over_pops
+from .pop.apache_database import expect_pops, take_over_pops
 from .removed_queues import inferred_removals, unlisted_queues
 from .state import BrokerState
 from .topic_removal import end_with_log
@@ -48,6 +48,8 @@ async def load_tables(broker: BrokerState) -> None:
     """Load the tables that trmq or Apache left in config/."""
     had_topics, how = load_json_text(broker.host.disk, topics.PATH) is not None, broker.last_stop
     from_apache = how.startswith("apache") or not broker.identity.role  # the role is saved after the tables of the first start
+    if from_apache:
+        await expect_pops(broker.host.disk)
     _read_files(broker)
     if had_topics and (from_apache or not broker.identity.notes_removals):
         for name in await inferred_removals(broker, broker.topics.table, broker.topics.version.timestamp):

@@ -18,6 +18,7 @@ from trmq.broker.offsets import OffsetTable
 from trmq.broker.turns import finished
 from trmq.durable_file import read_file, replace_file
 from trmq.errors import DiskFull, StoreMismatch
+from trmq.host import Disk
 from trmq.log import Store
 from trmq.wire.fastjson import Steps
 
@@ -29,19 +30,24 @@ logger = logging.getLogger("trmq.broker")
 FOLDER = "kvStore"
 PATH = "trmq/pop-database"
 """Names the state of the database that the offsets include. Each start of Apache's broker gives the database a new manifest.
-The file is empty during a move."""
+The file is empty before the first move."""
 DEADLINE_BYTES, KEY_END = 8, struct.Struct(">xixq")
 EXPORT = "run `mqadmin updateBrokerConfig -k popConsumerKVServiceEnable -v false` and then `mqadmin exportPopRecord`"
+
+
+async def expect_pops(disk: Disk) -> None:
+    """Call this first if Apache's broker ran last. If this start fails, the next one no longer sees that."""
+    if disk.is_folder(FOLDER) and not disk.exists(PATH):
+        with suppress(DiskFull):
+            await replace_file(disk, PATH, b"")
 
 
 async def take_over_pops(store: Store, offsets: OffsetTable, metadata: Metadata, *, from_apache: bool) -> None:
     """Call this when the offsets are loaded. Raises `StoreMismatch` if the database has an unknown form."""
     disk, known = store.disk, read_file(store.disk, PATH)
     state = b"".join(read_file(disk, f"{FOLDER}/{name}") or b"" for name in ("CURRENT", "IDENTITY"))
-    if not state or state == known or not (from_apache or known == b""):
+    if not state or state == known or (known is None and not from_apache):
         return
-    with suppress(DiskFull):  # the next start no longer sees that Apache's broker ran last
-        await replace_file(disk, PATH, b"")
     try:
         moved = await finished(_move_back(store, offsets))
     except UnknownForm as error:
