@@ -119,31 +119,15 @@ async def test_slaves_copy_again_one_at_a_time(autojump_clock, mode, seed):
         assert 0 not in holders
 
 
-async def test_the_only_slave_copies_again_and_keeps_a_tail_file(autojump_clock, caplog, mode, seed):
+async def test_the_only_slave_keeps_its_log(autojump_clock, caplog, mode, seed):
+    """It has the only other copy of the acknowledged messages."""
     async with group(mode, 2, seed, start=False, **SMALL) as made:
         await begin_with_the_last_file(made)
-        await move(made, "0", mode)
-        await trio.sleep(45)
-        assert (made["1"].store.min_phy, made.log("1")) == (0, made.log("0"))
-        assert "the messages of its former log are kept in" in caplog.text
-        if mode == "controller":  # one of two voters is no majority
-            made.crash("0")
-            await made.start("new")
-            await trio.sleep(30)
-            assert await made.send("1", b"new") == [OK]
-
-
-async def test_the_only_slave_keeps_its_log_without_room_for_both(autojump_clock, caplog, mode, seed):
-    async with group(mode, 2, seed, start=False, **SMALL) as made:
-        await begin_with_the_last_file(made)
-        await made.send("0", *FILLER * 8)
-        await trio.sleep(2)
-        start, disk = made["1"].store.min_phy, made["1"].host.disk
-        disk.capacity = int((disk.used + made["0"].store.max_phy * 0.7) / 0.85)
+        start = made["1"].store.min_phy
         await move(made, "0", mode)
         await trio.sleep(120)
         assert made["1"].store.min_phy == start > 0
-        assert "both logs if no other slave" in caplog.text
+        assert "when another slave has its records" in caplog.text
 
 
 async def test_a_slave_notices_that_the_master_has_deleted_the_older_records(autojump_clock, mode, seed):

@@ -239,7 +239,8 @@ Some settings and choices accept a loss:
 * **A start at the last offset** also applies to a broker that gets a topic while the group is offline, once its queue no longer has its
   first message or is 4 GiB behind the log's end. Only [trmq's `Consumer`](client.md) on trmq's brokers reads that backlog.
 * **Apache's brokers keep their own limits** in a mixed group. A promoted one may
-  [hide new queues](operations.md#queues-that-a-table-lacks), and no slave copies its [database of popped messages](how-to/pop.md).
+  [hide new queues](operations.md#queues-that-a-table-lacks), also from a trmq broker that takes over its store. No slave copies its
+  [database of popped messages](how-to/pop.md).
 
 ## How to read the tables
 

@@ -172,21 +172,19 @@ def answer_join(
     token = sessions.admit(identity_of(join), ip) if verdict == "follow" else 0
     if token:
         sessions.slave_begins_at(join.min_offset)
-    answer = JoinResponse(verdict, token, log.min_phy, log.max_phy, log_id=log_id, lacks_from=lacks_from)
-    if token:
-        _decide_copy(sessions, join, answer)
-    return answer
+    may_copy = bool(token) and _may_copy(sessions, join) and lacks_from is None
+    return JoinResponse(verdict, token, log.min_phy, log.max_phy, log_id=log_id, lacks_from=lacks_from, may_copy=may_copy or None)
 
 
-def _decide_copy(sessions: MasterSessions, join: Join, answer: JoinResponse) -> None:
-    """Say whether this slave may drop its log. It then vouches for no other slave until it joins again."""
+def _may_copy(sessions: MasterSessions, join: Join) -> bool:
+    """Whether this slave may drop its log. It then vouches for no other slave until it joins again."""
     admitted = {slave.broker_id for slave in sessions.admitted()} - {join.broker_id}
     sessions.begins = {one: start for one, start in sessions.begins.items() if one in admitted}
-    if join.wants_copy and sessions.log.min_phy < join.min_offset and answer.lacks_from is None:
-        holders, acks = sessions.holders(join.min_offset), sessions.replicas.identified
-        answer.may_copy, answer.alone = any(acks.get(one, -1) >= join.max_offset for one in holders) or None, not holders or None
-    if not answer.may_copy and (join.max_offset or not join.sync_from_last_file):
+    if join.wants_copy and sessions.log.min_phy < join.min_offset and sessions.has_replica(join.min_offset, join.max_offset):
+        return True
+    if join.max_offset or not join.sync_from_last_file:
         sessions.begins[join.broker_id] = join.min_offset
+    return False
 
 
 def may_follow(log: CommitLog, join: Join) -> Verdict:

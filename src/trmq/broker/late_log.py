@@ -22,8 +22,8 @@ def problem(broker: BrokerState) -> str:
     if not broker.is_slave:
         return f"{lack}, so it serves no client: start a broker that has them; {GIVE_UP}"
     return (
-        f"{lack}, so it cannot serve as the master; it copies them from a trmq master when its disk has room for them, or for "
-        f"both logs if no other slave can hold its records; to copy them now, {RESYNC}"
+        f"{lack}, so it cannot serve as the master; it copies them from a trmq master when another slave has its records, and its disk "
+        f"has room; to copy them now, {RESYNC}"
     )
 
 

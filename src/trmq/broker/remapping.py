@@ -39,7 +39,7 @@ ASK_S = 20.0
 async def mapping_confirmed(broker: BrokerState) -> None:
     """Wait until the disk and the connected slaves have the mappings. Raises `RemoteProtocolError`.
 
-    Like a send, it fails only below `minInSyncReplicas`. Apache's slaves confirm nothing, so they count as copies."""
+    It fails only below `minInSyncReplicas`. Apache's slaves confirm nothing, so they count as copies."""
     await broker.metadata.confirmed()
     replication = broker.replication
     if broker.changes is not None:

@@ -265,9 +265,10 @@ class MasterSessions:
             raise PeerRefused(TOO_MANY)
         return SlaveIdentity(handshake.broker_id, session.peer[0], "", handshake.from_last_file)
 
-    def holders(self, start: int) -> set[int]:
-        """The slaves in `begins` that have or copy the log from `start` on, and can be elected."""
-        return {one for one, begins in self.begins.items() if begins <= start} - self.learners()
+    def has_replica(self, start: int, end: int) -> bool:
+        """Whether a connected slave in `begins` has this part of the log, and can be elected."""
+        acks = self.replicas.identified
+        return any(self.begins[one] <= start and acks.get(one, -1) >= end for one in self.begins.keys() - self.learners())
 
     def learners(self) -> set[int]:
         """The ids of the connected slaves that never count."""

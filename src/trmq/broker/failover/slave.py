@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
-from math import inf
 
 import attrs
 import trio
@@ -25,7 +24,6 @@ from trmq.broker.slave_role import SlaveRole
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, ConnectionLost, DiskFull, RequestTimeout, TrmqError
 from trmq.log.follower import Follower
-from trmq.raft.election import COMPARE_S
 from trmq.remoting import Connection, parse_address
 from trmq.replica.epoch_slave import EpochSlave
 from trmq.replica.epochs import Epoch, EpochList
@@ -60,8 +58,6 @@ class ElectedJoining(Joining):
         """The offset up to which this log has the epochs of the master's. None if it has no epochs."""
         self.follows_late = trio.Event()
         """Set when this slave has followed a master although it lacks older records."""
-        self._alone_since = inf
-        """Since when the master says that no other slave could hold this one's records."""
 
     async def find(self) -> MasterAddress:
         mandate = self._failover.mandate
@@ -96,24 +92,9 @@ class ElectedJoining(Joining):
             await self._differs(told.max_offset, told.min_offset)
         if told.lacks_from is not None and self._asked is not None:
             self._failover.late_epoch = self._asked[1]
-        if (copy := self._new_copy(told)) is not None:
-            self._truncate(copy)
-        return master
-
-    def _new_copy(self, told: JoinResponse) -> NewCopyNeeded | None:
-        """The only slave keeps its former log in a tail file. It first waits for others, which may be starting or dropping their logs."""
-        store, lack, now = self._broker.store, self._broker.group_file.lack, trio.current_time()
-        self._alone_since = min(self._alone_since, now) if told.alone else inf
         if told.may_copy:
-            return NewCopyNeeded(store.max_phy, f"{lack}, and another slave has all its own")
-        if now >= self._alone_since + COMPARE_S and self._has_room(told.max_offset - told.min_offset, "", store.config.commit_log_path):
-            return NewCopyNeeded(store.min_phy, f"{lack}, and no other slave can hold its own")
-        return None
-
-    def _has_room(self, size: int, *folders: str) -> bool:
-        store = self._broker.store
-        ratio = min(store.config.disk_force_ratio, store.config.disk_warn_ratio)
-        return all(not total or total - free + size < total * ratio for total, free in map(store.disk.space, folders))
+            self._truncate(NewCopyNeeded(self._broker.store.max_phy, f"{self._broker.group_file.lack}, and another slave has all its own"))
+        return master
 
     def _request(self, since: int) -> Join:
         return replace(super()._request(since), wants_copy=self._wants_copy() or None)
@@ -123,13 +104,14 @@ class ElectedJoining(Joining):
         store, start = self._broker.store, self._broker.group_file.lacks_from
         if start is None or self._broker.config.async_learner or trio.current_time() < self._broker.rounds.truncation_failure[0]:
             return False
-        return self._has_room(store.min_phy - start, store.config.commit_log_path)
+        total, free = store.disk.space(store.config.commit_log_path)
+        return not total or total - free + store.min_phy - start < total * min(store.config.disk_force_ratio, store.config.disk_warn_ratio)
 
     async def may_copy(self) -> bool:
         """Ask while following. This slave goes on acknowledging meanwhile, so only the JOIN of the next `find` decides."""
         with suppress(TrmqError):
             if self._wants_copy() and not self.apache and not (answer := await self._ask_to_join()).code:
-                return self._new_copy(answer.header(JoinResponse)) is not None
+                return bool(answer.header(JoinResponse).may_copy)
         return False
 
     async def _elected_apache_master(self) -> MasterAddress:

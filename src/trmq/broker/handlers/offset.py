@@ -213,7 +213,7 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
 
 
 async def _when_kept(broker: BrokerState, command: Command, place: tuple[str, int], offset: int) -> bytes:
-    """Like a send, a move back fails only below `minInSyncReplicas`. Apache's slaves confirm nothing, so they count as copies."""
+    """A move back fails only below `minInSyncReplicas`. Apache's slaves confirm nothing, so they count as copies."""
     copies, replication = await keep_offsets(broker), broker.replication
     unasked = sum(slave.broker_id is None for slave in replication.slaves())
     if replication.policy.sync and 1 + copies + unasked < broker.config.min_in_sync_replicas:

@@ -33,7 +33,7 @@ class JoinResponse(Header):
     offset. `log_id` names the store in which the log began. A slave with the same id gets "outlived" if its records are deleted here.
 
     `lacks_from` is the start of the group's log, if the master's begins later. `may_copy` answers `wants_copy`: another slave has all
-    records of this one, so it may drop its log to copy the older records too. `alone` says that no other slave could hold them."""
+    records of this one, so it may drop its log to copy the older records too."""
 
     verdict: str
     token: Int64 = 0
@@ -44,7 +44,6 @@ class JoinResponse(Header):
     log_id: str = ""
     lacks_from: Int64 | None = None
     may_copy: bool | None = None
-    alone: bool | None = None
 
 
 class MetadataChanged(Header):
