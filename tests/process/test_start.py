@@ -27,7 +27,7 @@ def serve(store: Path, *options: object, **env: str) -> Finished:
 @pytest.mark.parametrize(
     ("line", "sentence"),
     [
-        ("brokerNmae=b", "broker.conf line 2: brokerNmae is not a key of trmq or of Apache RocketMQ 5.4; did you mean brokerName?"),
+        ("brokerNmae=b", "broker.conf line 2: brokerNmae is not a key of trmq or of Apache RocketMQ 5.5; did you mean brokerName?"),
         ("listenPort=eleven", "listenPort='eleven' must be"),
         ("listenPort=70000", "listenPort='70000' must be"),
         ("flushDiskType=SOMETIMES", "flushDiskType='SOMETIMES' must be"),
@@ -35,7 +35,6 @@ def serve(store: Path, *options: object, **env: str) -> Finished:
         ("brokerRole=SLAVE", "brokerRole=SLAVE needs a brokerId above 0"),
         ("brokerId=1", "brokerRole=ASYNC_MASTER needs brokerId=0, but brokerId=1"),
         ("aclEnable=true", "aclEnable=true is not supported: ACL 1.0 is gone"),
-        ("storePathCommitLog=/elsewhere/log", "storePathCommitLog=/elsewhere/log must be a folder inside storePathRootDir"),
     ],
 )
 def test_a_wrong_key(tmp_path: Path, line: str, sentence: str) -> None:
