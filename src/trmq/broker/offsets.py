@@ -207,11 +207,12 @@ class OffsetTable:
             topic, _, group = key.rpartition("@")
             idle = group not in living and key not in self.resets
             if idle and all(offset <= begin_of((topic, queue_id)) for queue_id, offset in queues.items()):
-                for queue_id in list(queues)[1:]:
-                    del queues[queue_id]
+                if spare := list(queues)[1:]:
                     self.provisional.pop(key, None)
                     self.began.pop(key, None)  # the group continues with all remaining messages, even those older than itself
-                    forgotten += 1
+                for queue_id in spare:
+                    del queues[queue_id]
+                forgotten += len(spare)
             if looks >= LARGE_QUEUES:
                 looks = 0
                 yield
