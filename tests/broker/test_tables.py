@@ -14,6 +14,7 @@ from broker.harness import running
 from trmq.broker.groups import GroupTable
 from trmq.broker.offset_keys import of_group, of_topic
 from trmq.broker.offsets import OffsetTable
+from trmq.broker.topic_file import TopicFile
 from trmq.broker.topics import TopicTable
 from trmq.config import BrokerConfig
 from trmq.wire.bodies import decode_table
@@ -117,14 +118,14 @@ def test_order_topics_are_only_ever_added() -> None:
 def test_topics_json_has_apaches_shape_and_comes_back() -> None:
     table, _ = topic_table()
     table.update(TopicConfig(topic_name="T", read_queue_nums=4, write_queue_nums=4))
-    text = b"".join(table.encode())
+    text = b"".join(TopicFile(table).encode_table())
     assert text.startswith(b'{"dataVersion":{"counter":1,"stateVersion":0,"timestamp":1700000000000},"topicConfigTable":{')
     assert (
         b'"T":{"attributes":{},"order":false,"perm":6,"readQueueNums":4,"topicFilterType":"SINGLE_TAG","topicName":"T",'
         b'"topicSysFlag":0,"writeQueueNums":4}'
     ) in text
     again, _ = topic_table()
-    again.load(text)
+    TopicFile(again).load_table(text)
     assert again.table == table.table
     assert again.version == table.version
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import io
+import json
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
@@ -60,6 +61,33 @@ async def test_a_dead_broker_ends_produce_and_the_missing_lines_are_told(
         assert not failure.value.unknown
     told = capsys.readouterr()
     assert len(told.out.splitlines()) == (0 if quiet else 5)
+
+
+@pytest.mark.parametrize("crash", [False, True])
+async def test_each_queue_has_its_lines_in_order_and_a_dead_broker_is_passed_over(
+    crash: bool, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def numbers() -> AsyncIterator[bytes]:
+        for number in range(700):
+            if crash and number == 300:
+                await trio.sleep(1)
+                lab.crash("b")
+            keyed = {} if crash or number % 5 else {"sharding_key": f"k{number % 30}"}
+            yield json.dumps({"body": str(number), **keyed}).encode()
+
+    given: list[Work] = []
+    monkeypatch.setattr(produce, "with_client", lambda work, namesrv: given.append(work) or 0)
+    monkeypatch.setattr(produce, "lines", numbers)
+    async with running("a", "b") as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=2)
+        produce.produce("T", jsonl=True, output=Output.jsonl)
+        await given[0](mq)
+    offsets: dict[tuple[str, int], list[int]] = {}
+    printed = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+    for place in printed[: 300 if crash else None]:
+        offsets.setdefault((place["broker"], place["queue"]), []).append(place["offset"])
+    assert (len(printed), len(offsets)) == (700, 4)
+    assert all(found == list(range(len(found))) for found in offsets.values())
 
 
 async def lines(lab: ClusterRig) -> AsyncIterator[bytes]:

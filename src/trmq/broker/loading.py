@@ -31,6 +31,7 @@ from . import delay, groups, mappings, offsets, topics
 from .access import users
 from .deletion import remove_deleted_queues
 from .epoch_file import open_epoch
+from .old_deletions import unnoted_deletions
 from .parting import doubt_as_master
 from .pop import modes
 from .pop.apache_database import expect_pops, take_over_pops
@@ -54,6 +55,8 @@ async def load_tables(broker: BrokerState) -> None:
     if had_topics and (from_apache or not broker.identity.notes_removals):
         for name in await inferred_removals(broker, broker.topics.table, broker.topics.version.timestamp):
             broker.deleted.note(name, broker.store.max_phy)
+    if had_topics and not from_apache and not broker.identity.offsets_follow_log:
+        await _note_old_deletions(broker)
     await _fit_topics(broker, adopt=not had_topics or how not in ("clean", "new"))
     await _lower_offsets(broker, only_missing=how == "trmq" and broker.identity.offsets_follow_log)
     await take_over_pops(broker.store, broker.offsets, broker.metadata, from_apache=from_apache)
@@ -76,7 +79,8 @@ async def refit_tables(broker: BrokerState) -> None:
 def _read_files(broker: BrokerState) -> None:
     disk = broker.host.disk
     tables: dict[str, Callable[[bytes | None], None]] = {
-        topics.PATH: broker.topics.load,
+        topics.PATH: broker.topic_file.load_table,
+        broker.topic_file.path: broker.topic_file.load,
         mappings.PATH: broker.topics.load_mappings,
         groups.PATH: broker.groups.load,
         offsets.PATH: broker.offsets.load,
@@ -91,6 +95,12 @@ def _read_files(broker: BrokerState) -> None:
             remedy = "restore it from a replica or a backup, or move it and its .bak away to start without it"
             raise StoreMismatch(f"{path} in the store cannot be used: {error}; {remedy}") from None
     broker.deleted.table = read_deleted_topics(disk)
+
+
+async def _note_old_deletions(broker: BrokerState) -> None:
+    for topic in await finished(unnoted_deletions(broker.store, broker.topics)):
+        logger.info("topic %s was deleted: its messages stay out of the queues", topic)
+        broker.deleted.note(topic, broker.store.max_phy)
 
 
 async def _fit_topics(broker: BrokerState, *, adopt: bool) -> None:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Iterable
+from typing import Protocol
 
 import trio
 
@@ -33,6 +34,16 @@ SAVED_S = 2.0
 CONFIRMED_S = 15.0
 
 
+class Supplement(Protocol):
+    """A small file with the changes since a table was encoded last."""
+
+    path: str
+
+    def suffices(self) -> bool: ...
+
+    def encode(self) -> Iterable[bytes]: ...
+
+
 class Metadata:
     """Writes the registered tables to their files. `flush_log` makes the whole log durable."""
 
@@ -40,6 +51,9 @@ class Metadata:
         self._disk = disk
         self._flush_log = flush_log
         self._encoders: dict[str, Callable[[], Iterable[bytes]]] = {}
+        self._supplements: dict[str, Supplement] = {}
+        self._as_encoded: set[str] = set()
+        """The tables whose last encoding is durable. Only they can have a supplement."""
         self._dirty: dict[str, None] = {}
         self._marked = Signal()
         self._writing = trio.Lock()
@@ -54,9 +68,13 @@ class Metadata:
         self.on_mark: Callable[[str], None] | None = None
         """Called with each marked path. A master uses it to notify its slaves."""
 
-    def register(self, path: str, encode: Callable[[], Iterable[bytes]], *, after_all: bool = False) -> None:
+    def register(
+        self, path: str, encode: Callable[[], Iterable[bytes]], *, after_all: bool = False, supplement: Supplement | None = None
+    ) -> None:
         """Set the encoder of a file. With `after_all`, the file is written last, and only if all other tables fitted on the disk."""
         self._encoders[path] = encode
+        if supplement is not None:
+            self._supplements[path] = supplement
         if after_all:
             self._after.add(path)
 
@@ -117,7 +135,7 @@ class Metadata:
                     continue
                 self._dirty.pop(path, None)
                 try:
-                    await self._write(path)
+                    await self._write_table(path, everything=everything)
                 except DiskFull as error:
                     self._dirty[path] = None
                     full = error
@@ -143,23 +161,32 @@ class Metadata:
         except DiskFull as error:
             logger.warning("stopped without saving the last changes of a table in config/: %s", error)
 
-    async def _write(self, path: str) -> None:
-        """Write one table. On a full disk, delete its `.bak` and try again, so that consumer offsets can still be saved."""
+    async def _write_table(self, path: str, *, everything: bool) -> None:
+        supplement = self._supplements.get(path)
+        if supplement is not None and not everything and path in self._as_encoded and supplement.suffices():
+            await self._write(supplement.path, supplement.encode)
+            return
+        self._as_encoded.discard(path)
+        await self._write(path, lambda: self._encoders[path]())
+        self._as_encoded.add(path)
+
+    async def _write(self, path: str, encode: Callable[[], Iterable[bytes]]) -> None:
+        """Write one file. On a full disk, delete its `.bak` and try again, so that consumer offsets can still be saved."""
         try:
-            await self._replace(path)
+            await self._replace(path, encode)
         except DiskFull:
             if path not in self.whole or not self._disk.exists(path):  # the `.bak` is the only valid copy
                 raise
             await self._disk.sync_directory(path.rpartition("/")[0])  # the renames of a killed process may not be durable yet
             self._disk.remove(f"{path}.bak")
-            await self._replace(path)
+            await self._replace(path, encode)
         self.whole.add(path)
 
-    async def _replace(self, path: str) -> None:
+    async def _replace(self, path: str, encode: Callable[[], Iterable[bytes]]) -> None:
         await self._disk.ready()
         fresh = Replacement(self._disk, path, backup=True)
         try:
-            for piece in gathered(self._encoders[path]()):
+            for piece in gathered(encode()):
                 fresh.write(piece)
                 await trio.lowlevel.checkpoint()
             await self._log_is_durable()

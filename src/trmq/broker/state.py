@@ -88,6 +88,7 @@ from .settings import store_config
 from .spare_offsets import make_room
 from .stats import BrokerStats
 from .timers.service import TimerService
+from .topic_file import TopicFile
 from .topics import TopicTable
 from .transactions.service import Transactions
 from .transitions import Transitions
@@ -150,7 +151,8 @@ class BrokerState:
         self.metadata.register(modes.PATH, self.modes.encode)
         self.users = users.UserTable(config, self._users_changed)
         self.guard = Guard(self.host, config, self.users)
-        self.metadata.register(topics.PATH, self.topics.encode)
+        self.topic_file = TopicFile(self.topics)
+        self.metadata.register(topics.PATH, self.topic_file.encode_table, supplement=self.topic_file)
         self.metadata.register(groups.PATH, self.groups.encode)
         self.metadata.register(offsets.PATH, self.offsets.encode)
         self.metadata.register(delay.PATH, lambda: self.delay.encode())

@@ -10,7 +10,7 @@ Source: ref:protocol#7, ref:name-server#2; `TopicConfigManager`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 import msgspec
 
@@ -58,15 +58,6 @@ class Copied(Body):
     """The log below this offset may be from another master."""
     hidden: list[str] = msgspec.field(default_factory=list)
     """The topics that have messages, but that the master does not list."""
-
-
-class _File(Body):
-    """The text of topics.json."""
-
-    data_version: DataVersion = DataVersion()
-    topic_config_table: dict[str, TopicConfig] = msgspec.field(default_factory=dict)
-    trmq_copied: Copied | msgspec.UnsetType = msgspec.UNSET
-    """Apache ignores it. It is in this file because it must match the table after a crash."""
 
 
 def queues(name: str, count: int, perm: int = READ | WRITE, sys_flag: int = 0) -> TopicConfig:
@@ -122,6 +113,8 @@ class TopicTable:
         self.had_mappings = False
         """Only then is their file written."""
         self.system: frozenset[str] = frozenset()
+        self.touched: set[str] = set()
+        """The topics that have changed since `TopicFile` last emptied this set."""
         self._add_system_topics()
 
     def get(self, topic: str) -> TopicConfig | None:
@@ -225,14 +218,14 @@ class TopicTable:
         static = {name: mapping.info() for name, mapping in self.mappings.items() if name in table}
         return TopicConfigSerializeWrapper(topic_config_table=table, data_version=self.version, topic_queue_mapping_info_map=static)
 
-    def load(self, data: bytes | None) -> None:
-        """Load the file's text (None if there is no file). Raises `RemoteProtocolError` if it is invalid."""
-        if data is not None:
-            found = decode_body(data, _File)
-            self.table.update(found.topic_config_table)
-            self.version, self.copied = found.data_version, found.trmq_copied or None
-            if not self._config.auto_create_topic_enable:
-                self.table.pop(AUTO_CREATE_TOPIC, None)
+    def load(self, found: Mapping[str, TopicConfig | None], version: DataVersion, copied: Copied | None) -> None:
+        """Take the entries of a file. None stands for a deleted topic."""
+        for name, config in found.items():
+            if config is None or (name == AUTO_CREATE_TOPIC and not self._config.auto_create_topic_enable):
+                self.table.pop(name, None)
+            else:
+                self.table[name] = config
+        self.version, self.copied = version, copied
 
     def load_mappings(self, data: bytes | None) -> None:
         """Load their file after `load`. A crash may have come between the two writes, so each topic gets the queues of its mapping."""
@@ -257,6 +250,7 @@ class TopicTable:
                 changed[name] = None
             if not number % LOOKS_A_STEP:
                 yield
+        self.touched.update(changed, self.table.keys() - table.keys())
         self.table, self.mappings = table, {name: mapping for name, mapping in mappings.items() if name in table}
         self.had_mappings |= bool(mappings)
         self.version, self.copied = found.data_version, copied
@@ -267,10 +261,6 @@ class TopicTable:
         self.version, self.copied = newer_state(self.version, self._now_ms()), None
         if epoch is not None:
             self.version = msgspec.structs.replace(self.version, state_version=epoch)
-
-    def encode(self) -> Iterator[bytes]:
-        """The file's text in pieces, in Apache's shape."""
-        return body_pieces(_File(self.version, self.table, self.copied or msgspec.UNSET))
 
     def encode_mappings(self) -> Iterator[bytes]:
         return body_pieces(MappingFile(self.version, dict(self.mappings)), quoted_keys=True)
@@ -287,6 +277,7 @@ class TopicTable:
             for name in names:
                 self.on_entry(name)
 
-    def _next(self, touched: Iterable[str]) -> None:
+    def _next(self, touched: Collection[str]) -> None:
         self.version = next_version(self.version, self._now_ms())
+        self.touched.update(touched)
         self._changed(touched)

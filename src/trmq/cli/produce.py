@@ -7,15 +7,20 @@ delay_level, delay, deliver_at, sharding_key. `consume -o jsonl | produce --json
 from __future__ import annotations
 
 import json
+import random
 import sys
-from collections.abc import Callable, Iterable
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
+from itertools import count
 
 import trio
 
 from trmq.client import Client, Message, Producer, SendResult, SendStatus
-from trmq.client.key_order import KeyOrder, KeyTurn
+from trmq.client.outbox import PendingSend
 from trmq.errors import MessageIllegal, SendFailed, TrmqError
+from trmq.message import MessageQueue
 
 from .input_lines import Line, lines, parse
 from .options import Format, NameServer
@@ -23,6 +28,7 @@ from .output import Output, end_output
 from .session import with_client
 
 IN_FLIGHT = 256
+Numbered = tuple[int, Message]
 
 
 def produce(
@@ -40,6 +46,7 @@ def produce(
 ) -> int:
     """Send each line of standard input as a message, and print its id, broker, queue and offset.
 
+    Each queue stores its lines in the order of the input.
     Empty lines are skipped. Input with a byte order mark, such as UTF-16, is sent as UTF-8.
     If a send fails, the command stops reading, waits for the sends in flight, and lists the lines that were not sent.
 
@@ -67,8 +74,8 @@ def produce(
     async def work(mq: Client) -> int | None:
         try:
             async with mq.producer(group=group) as producer:
-                sender = LineSender(sent, None if quiet else output, jsonl)
-                problem = await sender.send_all(producer, partial(parse, producer, topic, jsonl=jsonl, given=given))
+                sender = LineSender(producer, sent, None if quiet else output, jsonl)
+                problem = await sender.send_all(partial(parse, producer, topic, jsonl=jsonl, given=given))
         finally:
             if sent.problem is None and (sent.missing or sent.unsure):  # Ctrl-C
                 print(f"trmq: {sent.report(topic)}", file=sys.stderr)
@@ -85,18 +92,23 @@ def produce(
 
 
 class LineSender:
-    """Sends up to `IN_FLIGHT` lines at a time, in order per sharding key. Prints each result unless `output` is None."""
+    """Sends the lines in rounds, so that each queue stores them in the order of the input. Prints each result unless `output` is None.
 
-    def __init__(self, sent: LineTracker, output: Output | None, jsonl: bool = False) -> None:
-        self._sent, self._output, self._jsonl = sent, output, jsonl
-        self._in_flight = trio.CapacityLimiter(IN_FLIGHT)
+    A round has the lines that are waiting, and at most one for each sharding key. So no line overtakes a failed one with its key."""
 
-    async def send_all(self, producer: Producer, to_message: Callable[[bytes, int], Message]) -> MessageIllegal | None:
+    def __init__(self, producer: Producer, sent: LineTracker, output: Output | None, jsonl: bool = False) -> None:
+        self._producer, self._sent, self._output, self._jsonl = producer, sent, output, jsonl
+        self._failed_brokers: set[str] = set()
+        self._turn = count(random.getrandbits(16))
+
+    async def send_all(self, to_message: Callable[[bytes, int], Message]) -> MessageIllegal | None:
         """Send standard input. At an invalid line, finish the earlier sends and return the line's error."""
-        sent, order = self._sent, KeyOrder()
+        sent = self._sent
+        reader, waiting = trio.open_memory_channel[Numbered](IN_FLIGHT)
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._send_rounds, waiting)
             try:
-                with sent.reading:
+                with reader, sent.reading:
                     async for line in lines():
                         number = sent.last + 1
                         if not (line.strip() if self._jsonl else line):  # no message has an empty body
@@ -104,30 +116,74 @@ class LineSender:
                             continue
                         message = to_message(line, number)
                         sent.read(number)
-                        await self._in_flight.acquire_on_behalf_of(message)
-                        nursery.start_soon(self._send, producer, message, number, order.turn(message.sharding_key))
+                        await _put(reader, (number, message))
                     sent.whole = True
             except MessageIllegal as error:
                 return error
         return None
 
-    async def _send(self, producer: Producer, message: Message, number: int, in_turn: KeyTurn) -> None:
-        """Send one message. No send starts after a failure, so the report of sent lines is exact."""
-        sent = self._sent
+    async def _send_rounds(self, waiting: trio.MemoryReceiveChannel[Numbered]) -> None:
+        """No round starts after a failure, so the report of sent lines is exact."""
+        ready: deque[Numbered] = deque()
+        while self._sent.problem is None and (ready or await _take(waiting, ready)):
+            queues = await self._queues(ready[0][1].topic)
+            keys, begun = set[str | None](), list[tuple[int, Message, MessageQueue | None, PendingSend]]()
+            while ready and (queues or not begun) and ((key := ready[0][1].sharding_key) is None or key not in keys):
+                number, message = ready.popleft()
+                keys.add(key)
+                queue = queues[next(self._turn) % len(queues)] if queues and key is None else None
+                self._sent.begin(number)
+                begun.append((number, message, queue, await self._producer.enqueue(message, queue=queue)))
+            for number, message, queue, pending in begun:
+                try:
+                    result = await self._result(message, queue, pending, queues)
+                except TrmqError as error:
+                    self._sent.failed(number, error)
+                    continue
+                self._sent.arrived(number)
+                if self._output is not None:
+                    print_result(result, self._output, self._sent)
+
+    async def _queues(self, topic: str) -> Sequence[MessageQueue]:
+        """Without queues a round has one line, whose send looks for the route and reports what is wrong. So has the first round."""
+        with suppress(TrmqError):
+            queues = await self._producer.queues(topic) if self._sent.count else ()
+            return [queue for queue in queues if queue.broker_name not in self._failed_brokers] or queues
+        return ()
+
+    async def _result(
+        self, message: Message, queue: MessageQueue | None, pending: PendingSend, queues: Sequence[MessageQueue]
+    ) -> SendResult:
+        """A line that its broker did not take goes to another broker, behind the later lines of this round."""
         try:
-            async with in_turn:
-                if sent.problem is not None:
-                    return
-                sent.begin(number)
-                result = await producer.send(message)
-        except TrmqError as error:
-            sent.failed(number, error)
-            return
-        finally:
-            self._in_flight.release_on_behalf_of(message)
-        sent.arrived(number)
-        if self._output is not None:
-            print_result(result, self._output, sent)
+            return await pending.result()
+        except SendFailed as first:
+            if queue is None or self._sent.problem is not None:
+                raise
+            self._failed_brokers.add(queue.broker_name)
+            if not (others := [other for other in queues if other.broker_name not in self._failed_brokers]):
+                raise
+            try:
+                return await self._producer.send(message, queue=others[next(self._turn) % len(others)])
+            except TrmqError as second:
+                raise (first if first.unknown else second) from None
+
+
+async def _put(channel: trio.MemorySendChannel[Numbered], line: Numbered) -> None:
+    """Yields only when the channel is full, so that a round gets many lines."""
+    try:
+        channel.send_nowait(line)
+    except trio.WouldBlock:
+        await channel.send(line)
+
+
+async def _take(channel: trio.MemoryReceiveChannel[Numbered], ready: deque[Numbered]) -> bool:
+    """Wait for a line, and take all that are waiting. False at the end of the input."""
+    with suppress(trio.EndOfChannel, trio.WouldBlock):
+        ready.append(await channel.receive())
+        while True:
+            ready.append(channel.receive_nowait())
+    return bool(ready)
 
 
 def print_result(result: SendResult, output: Output, sent: LineTracker) -> None:

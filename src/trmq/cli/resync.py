@@ -23,6 +23,7 @@ from typing import Any
 import attrs
 import trio
 
+from trmq.broker.topic_file import CHANGES_PATH
 from trmq.config import updates
 from trmq.errors import ConfigError, StoreLocked
 from trmq.real_host import RealDisk
@@ -33,7 +34,7 @@ from .store_folder import must_be_store
 
 ROLE = "trmq/role.json"
 TAILS = "trmq/tail-*.log"
-STAY = (ROLE, updates.PATH, TAILS)
+STAY = (ROLE, CHANGES_PATH, updates.PATH, TAILS)
 PARTS = ("brokerIdentity", "trmq", "epochFileCheckpoint", "consumequeue", "batchconsumequeue", "index", "checkpoint", "abort")
 """These move first, in this order. The commit log follows. Without its id and its vote, a broker is not elected before it has a log."""
 MOUNT_ERRORS = (errno.EBUSY, errno.EXDEV, errno.EACCES, errno.EROFS)

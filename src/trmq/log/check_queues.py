@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from trmq.errors import StoreMismatch
 from trmq.host import Disk, File
 from trmq.inner_batch import inner_count
 from trmq.log.batch_queues import BATCH_FOLDER
+from trmq.log.deleted_topics import PATH as DELETED_PATH
+from trmq.log.deleted_topics import read_deleted_topics
 from trmq.log.dispatch import INNER_TAGS, TIMED_TOPICS, UNQUEUED
 from trmq.log.index_files import UNIT, UNIT_SIZE
 from trmq.log.queue_ends import REMEDY, topic_names
@@ -80,10 +83,20 @@ class _Queue:
         self.suspects: list[tuple[int, tuple[int, ...], tuple[int, ...]]] = []  # units whose log offset is too high
 
 
+def _deletions(disk: Disk, report: CheckReport) -> dict[bytes, int]:
+    """Topic -> the log offset below which its records have no units."""
+    try:
+        return {topic.encode(): end for topic, end in read_deleted_topics(disk).items()}
+    except StoreMismatch as error:
+        report.add("error", "config", DELETED_PATH, None, str(error))
+        return {}
+
+
 class QueueCheck:
     """Call `record` for every record in log order, then `finish`."""
 
     def __init__(self, disk: Disk, report: CheckReport, topics: set[str] | None, *, clean: bool, min_phy: int) -> None:
+        self._deleted = _deletions(disk, report)
         self._disk = disk
         self._report = report
         self._topics = topics
@@ -98,7 +111,7 @@ class QueueCheck:
         self, phy: int, size: int, topic: bytes, queue_id: int, queue_offset: int, sys_flag: int, store_ms: int, properties: bytes
     ) -> None:
         """Expect the record's units, if it has any."""
-        if sys_flag & TRANSACTION_MASK in UNQUEUED:
+        if sys_flag & TRANSACTION_MASK in UNQUEUED or phy < self._deleted.get(topic, 0):
             return
         queue = self._queues.get((topic, queue_id))
         if queue is None:
@@ -209,19 +222,19 @@ class QueueCheck:
                 count += 1
                 known = self._queues.get((topic.encode(), int(name)))
                 files = known.files if known else QueueFiles(self._disk, f"consumequeue/{topic}/{name}", self._handles)
-                self._check_end(files, known, max_phy)
+                self._check_end(files, known, max(self._min_phy, self._deleted.get(topic.encode(), 0)), max_phy)
         for file in self._handles.values():
             file.close()
         self._handles.clear()
         self._report.facts.update(queues=count, units=self._units)
 
-    def _check_end(self, files: QueueFiles, known: _Queue | None, max_phy: int) -> None:
+    def _check_end(self, files: QueueFiles, known: _Queue | None, min_phy: int, max_phy: int) -> None:
         end = files.end()
         if known is None or end > known.next:
             unit = end - 1 if known is None else known.next
             raw = files.read(unit, 1) if end > 0 and files.starts and end > files.starts[0] else bytes(UNIT_SIZE)
             phy, size, _ = UNIT.unpack(raw)
-            if raw == DUMMY or not size or phy < self._min_phy:
+            if raw == DUMMY or not size or phy < min_phy:
                 return
             at = unit % files.per_file * UNIT_SIZE
             if phy >= max_phy and not self._clean:

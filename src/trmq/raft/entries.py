@@ -27,7 +27,7 @@ class Snapshot(msgspec.Struct, frozen=True):
     members: tuple[str, ...] | None = None
 
 
-class Append(Message, frozen=True):
+class Append(Message, tag="Append", frozen=True):
     """The entries that follow the position `after` in the leader's log."""
 
     after: Position
@@ -35,11 +35,11 @@ class Append(Message, frozen=True):
     commit: int
 
 
-class Install(Message, frozen=True):
+class Install(Message, tag="Install", frozen=True):
     snapshot: Snapshot
 
 
-class AppendAnswer(Message, frozen=True):
+class AppendAnswer(Message, tag="AppendAnswer", frozen=True):
     """If `accepted`, the follower has the leader's log up to `index`. If not, the leader must go back to `index`."""
 
     accepted: bool

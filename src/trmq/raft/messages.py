@@ -22,27 +22,27 @@ class Vote(msgspec.Struct, frozen=True):
     floor: Position | None = None
 
 
-class Message(msgspec.Struct, frozen=True, tag=True):
-    """The base of all messages. `term` is the sender's."""
+class Message(msgspec.Struct, frozen=True):
+    """The base of all messages. `term` is the sender's. Tags and field names go over the wire."""
 
     sender: str
     to: str
     term: int
 
 
-class Survey(Message, frozen=True):
+class Survey(Message, tag="Survey", frozen=True):
     """A member without saved state asks for the term and the position. The answer repeats the random `token`, so an old one is ignored."""
 
     token: int
     in_return: bool = False
 
 
-class SurveyAnswer(Message, frozen=True):
+class SurveyAnswer(Message, tag="SurveyAnswer", frozen=True):
     token: int
     position: Position
 
 
-class VoteRequest(Message, frozen=True):
+class VoteRequest(Message, tag="VoteRequest", frozen=True):
     """With `pre`, it only asks whether the receiver would vote in `for_term`, and changes no state. With `transfer`, the leader has asked
     the sender to take over. `begins` is the start of the sender's log."""
 
@@ -54,7 +54,7 @@ class VoteRequest(Message, frozen=True):
     begins: int = 0
 
 
-class VoteAnswer(Message, frozen=True):
+class VoteAnswer(Message, tag="VoteAnswer", frozen=True):
     """`intact` and `rebooted` repeat those of the sender's `Election`."""
 
     token: int
@@ -63,14 +63,14 @@ class VoteAnswer(Message, frozen=True):
     rebooted: bool = False
 
 
-class Heartbeat(Message, frozen=True):
+class Heartbeat(Message, tag="Heartbeat", frozen=True):
     """`beat` counts the leader's heartbeats, and `sent` is the time on its clock. The answer repeats both."""
 
     beat: int
     sent: float
 
 
-class HeartbeatAnswer(Message, frozen=True):
+class HeartbeatAnswer(Message, tag="HeartbeatAnswer", frozen=True):
     """`eligible` says whether the follower could take over. `begins` is the start of its log."""
 
     beat: int
@@ -80,7 +80,7 @@ class HeartbeatAnswer(Message, frozen=True):
     begins: int = 0
 
 
-class TakeOver(Message, frozen=True):
+class TakeOver(Message, tag="TakeOver", frozen=True):
     """The leader asks a follower to start an election at once."""
 
 

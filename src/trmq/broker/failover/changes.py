@@ -2,6 +2,7 @@
 
 An elected master writes each change of a topic, a group, an offset or the delay progress into queue 0 of the group's member topic. Apache's
 brokers have that system topic too, and copy its records like any others. The body of a record is a JSON list of changes.
+Each is a list of its tag and its fields. So a tag never changes, and a new field comes last, with a default.
 
 A change states the present value of one entry. So a broker may apply a change twice, or to a table that is newer than the change. Its
 tables are right when it has applied all later changes too. Upholds P-EL-12.
@@ -46,7 +47,7 @@ class Tables:
     users: users.UserTable
 
 
-class Entry(msgspec.Struct, array_like=True, tag=str.lower, frozen=True):
+class Entry(msgspec.Struct, array_like=True, frozen=True):
     """The value of one entry of a table. None stands for an entry that is gone."""
 
     name: str
@@ -59,7 +60,7 @@ class Entry(msgspec.Struct, array_like=True, tag=str.lower, frozen=True):
         raise NotImplementedError
 
 
-class Topic(Entry, frozen=True):
+class Topic(Entry, tag="topic", frozen=True):
     config: TopicConfig | None
     mapping: QueueMapping | None = None
 
@@ -75,7 +76,7 @@ class Topic(Entry, frozen=True):
             tables.topics.update(self.config, self.mapping)
 
 
-class Group(Entry, frozen=True):
+class Group(Entry, tag="group", frozen=True):
     config: SubscriptionGroupConfig | None
 
     @classmethod
@@ -89,7 +90,7 @@ class Group(Entry, frozen=True):
             tables.groups.update(self.config)
 
 
-class Forbidden(Entry, frozen=True):
+class Forbidden(Entry, tag="forbidden", frozen=True):
     """Whether the group `name` must not read `topic`."""
 
     topic: str
@@ -104,7 +105,7 @@ class Forbidden(Entry, frozen=True):
             tables.groups.forbid_reading(self.name, self.topic, self.forbidden)
 
 
-class Offset(Entry, frozen=True):
+class Offset(Entry, tag="offset", frozen=True):
     """`name` is `topic@group`. With `reset`, no consumer has pulled from the offset since an operator set it."""
 
     queue_id: int
@@ -127,7 +128,7 @@ class Offset(Entry, frozen=True):
         offsets.dirty = True
 
 
-class Began(Entry, frozen=True):
+class Began(Entry, tag="began", frozen=True):
     """Since when (ms) a group consumes a topic. `name` is `topic@group`."""
 
     ms: int | None
@@ -142,7 +143,7 @@ class Began(Entry, frozen=True):
             tables.offsets.dirty = True
 
 
-class Delay(Entry, frozen=True):
+class Delay(Entry, tag="delay", frozen=True):
     """The progress of all delay levels, as the text of their file."""
 
     text: str
@@ -155,7 +156,7 @@ class Delay(Entry, frozen=True):
         tables.delay.replace(self.text.encode())
 
 
-class Mode(Entry, frozen=True):
+class Mode(Entry, tag="mode", frozen=True):
     """Whether a group pulls or pops the topic `name`."""
 
     mode: SetMessageRequestModeRequestBody
@@ -168,7 +169,7 @@ class Mode(Entry, frozen=True):
         tables.modes.set(self.mode)
 
 
-class User(Entry, frozen=True):
+class User(Entry, tag="user", frozen=True):
     """A user with its policies. The password is sealed."""
 
     user: users.User | None
@@ -181,7 +182,7 @@ class User(Entry, frozen=True):
         tables.users.put(self.name, self.user)
 
 
-class Deletion(msgspec.Struct, array_like=True, tag=str.lower, frozen=True):
+class Deletion(msgspec.Struct, array_like=True, tag="deletion", frozen=True):
     """A topic lost its queues and offsets, or a group its offsets, when the log ended at `end`. `DeletedTopics` explains the name.
 
     This change is no value of an entry. It must come before the later changes of those offsets."""
