@@ -80,7 +80,7 @@ nav:
       - testing-with-the-simulator.md
       - operations.md
   - Python API: [api/client.md, api/send.md, api/consume.md, api/typed.md, api/admin.md, api/testing.md, api/errors.md]
-  - Reference: [configuration.md, mqadmin.md, spec.md, guarantees.md, benchmarks.md, known-defects.md, changelog.md]
+  - Reference: [configuration.md, mqadmin.md, spec.md, guarantees.md, benchmarks.md, known-defects.md, compatibility.md, changelog.md]
   - Explanations:
       - client.md
       - failover.md

@@ -21,7 +21,7 @@ import trio
 import trmq
 import trmq.sync
 import trmq.testing
-from process.server import wait_until
+from process.server import Server, wait_until
 from trmq.client.access import Access
 from trmq.client.admin import Admin
 from trmq.client.elections import Elections
@@ -29,6 +29,7 @@ from trmq.client.elections import Elections
 ROOT = Path(__file__).parent.parent
 SOURCE, DOCS = ROOT / "src", ROOT / "docs"
 BLOCK = re.compile(r"(?ms)^```(.*?)\n(.*?)^```")
+FEW_OPEN_FILES = ["sh", "-c", 'ulimit -n 256 && exec "$@"', "sh"]
 OFFLINE = """
 import sys
 from mkdocs.__main__ import cli
@@ -130,16 +131,19 @@ def test_every_public_method_has_a_docstring_and_is_in_the_reference() -> None:
 
 
 @pytest.mark.slow
-def test_the_programs_of_the_tutorial_print_what_it_shows(tmp_path: Path) -> None:
+def test_the_programs_of_the_tutorial_print_what_it_shows_with_256_open_files(tmp_path: Path, request: pytest.FixtureRequest) -> None:
     blocks = BLOCK.findall((DOCS / "tutorial.md").read_text())
     programs = [(kind.split('"')[1], code, blocks[at + 1 :]) for at, (kind, code) in enumerate(blocks) if kind.startswith("python")]
     environment = dict(os.environ, PYTHONPATH=str(SOURCE), PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
     assert len(programs) == 5
-    with trmq.testing.broker() as broker, trmq.sync.connect(broker.namesrv) as mq:
+    broker = Server(tmp_path / "broker").start(under=FEW_OPEN_FILES)
+    request.addfinalizer(broker.end)
+    with trmq.sync.connect(broker.name_server) as mq:
         for name, code, later in programs:
-            (tmp_path / name).write_text(code.replace("127.0.0.1:9876", broker.namesrv).replace("timeout=2", "timeout=5"))
+            (tmp_path / name).write_text(code.replace("127.0.0.1:9876", broker.name_server).replace("timeout=2", "timeout=5"))
             runner = ["-m", "pytest", "-p", "trmq.pytest_plugin"] if name.startswith("test_") else []
-            done = subprocess.run([sys.executable, *runner, name], cwd=tmp_path, env=environment, capture_output=True, text=True)
+            program = [*FEW_OPEN_FILES, sys.executable, *runner, name]
+            done = subprocess.run(program, cwd=tmp_path, env=environment, capture_output=True, text=True)
             assert done.returncode == 0, done.stdout + done.stderr
             assert runner or (done.stdout, done.stderr) == (later[0][1], "")
             wait_until(lambda: "orders" in mq.admin.topics(), "the topic of the first send has a route")
@@ -187,3 +191,12 @@ def test_the_site_builds_without_a_warning_and_without_the_network(tmp_path: Pat
     home = (tmp_path / "index.html").read_text(encoding="utf-8")
     assert 'href="tutorial.html"' in home
     assert not re.search(r'<(?:script|link|img)[^>]* (?:src|href)="(?:https?:)?//', home)
+
+
+def test_examples_name_only_loopback_addresses_and_install_from_the_clone() -> None:
+    pages = [*ROOT.glob("README*.md"), *DOCS.glob("*.md"), *DOCS.glob("how-to/*.md"), *DOCS.glob("zh/*.md")]
+    pages += [*ROOT.glob("examples/*.md"), *ROOT.glob("integrations/*/README.md"), *SOURCE.glob("trmq/cli/*.py")]
+    elsewhere = re.compile(r"(?<![\d.])(?!127\.|0\.0\.0\.0)\d{1,3}(?:\.\d{1,3}){3}(?!\.?\d)")
+    from_an_index = re.compile(r"pip install[^`\n]*? ['\"]?(?:\w+-)?trmq(?:\[|['\"]?(?:\s|`|$))", re.MULTILINE)
+    assert [(page.name, found) for page in pages for found in elsewhere.findall(page.read_text())] == []
+    assert [page.name for page in [*pages, *SOURCE.rglob("*.py")] if from_an_index.search(page.read_text())] == []

@@ -214,7 +214,7 @@ def test_help_works_without_extras(site: Path, line: str, text: str) -> None:
 def test_other_commands_say_what_to_install(site: Path, command: str) -> None:
     done = run(python(site, MAIN, command))
     assert done.code == 2
-    assert ("pip install . ./lab" if command == "sim" else "pip install 'trmq[cli]'") in done.sentence
+    assert ("pip install . ./lab" if command == "sim" else "pip install '.[cli]'") in done.sentence
 
 
 @pytest.mark.parametrize("line", ["--help", "spec show P-ACK-8", "verify --help"])

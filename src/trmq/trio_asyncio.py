@@ -1,4 +1,4 @@
-"""Handlers for libraries that need asyncio, such as a database driver, in a Trio program. Install `trmq[trio-asyncio]`.
+"""Handlers for libraries that need asyncio, such as a database driver, in a Trio program. Needs the extra [trio-asyncio].
 
 Importing this module imports `trio_asyncio`, which changes asyncio for the whole process: `asyncio.run` then runs on Trio, and `trmq.aio`
 cannot be used in it. So nothing else in trmq imports this module.
@@ -22,7 +22,7 @@ from .faces.calls import Call, give_back
 try:
     import trio_asyncio  # type: ignore[import-untyped]
 except ModuleNotFoundError as error:
-    raise ConfigError("trmq.trio_asyncio needs the package trio-asyncio: pip install 'trmq[trio-asyncio]'") from error
+    raise ConfigError("trmq.trio_asyncio needs the package trio-asyncio: run `pip install '.[trio-asyncio]'` in trmq's clone") from error
 except AttributeError as error:  # trio-asyncio 0.16 uses classes that Python 3.14 has removed
     raise ConfigError(
         "this version of trio-asyncio does not work with this Python: upgrade it, use Python 3.13, or use trmq.aio"

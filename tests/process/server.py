@@ -12,7 +12,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -190,8 +190,8 @@ class Server:
         assert self.process is not None
         return self.process.pid
 
-    def start(self, *, stderr: int | None = None) -> Server:
-        """`stderr`: a file descriptor for standard error, instead of the file that `errors` reads."""
+    def start(self, *, stderr: int | None = None, under: Sequence[str] = ()) -> Server:
+        """`stderr`: a file descriptor for standard error, instead of the file that `errors` reads. `under` runs the command."""
         command = [
             sys.executable,
             "-m",
@@ -208,7 +208,7 @@ class Server:
         ]
         with open(self.folder / "stderr", "ab") as errors:
             self.process = subprocess.Popen(
-                [*command, *self.options],
+                [*under, *command, *self.options],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=stderr or errors,

@@ -92,4 +92,4 @@ def _check_available(command: str) -> None:
     if command == "sim" and not find_spec("trmq_lab"):
         raise ConfigError("`trmq sim` needs the package trmq-lab: run `pip install . ./lab` in a clone of trmq's repository")
     if not _has_cli_extra():
-        raise ConfigError(f"`trmq {command}` needs the extra [cli]: run `pip install 'trmq[cli]'`")
+        raise ConfigError(f"`trmq {command}` needs the extra [cli]: run `pip install '.[cli]'` in trmq's clone")

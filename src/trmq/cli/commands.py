@@ -128,5 +128,5 @@ def plain_help() -> str:
     """The text of `trmq --help` without the extra [cli]."""
     helps = {verb: text for verb, (_, text) in VERBS.items()} | NOUN_HELP
     lines = "\n".join(f"  {name:<11}{text}" for name, text in helps.items())
-    note = "All commands except serve, namesrv, controller and testserver need the extra [cli]: pip install 'trmq[cli]'"
+    note = "All commands except serve, namesrv, controller and testserver need the extra [cli]: pip install '.[cli]' in trmq's clone"
     return f"Usage: trmq COMMAND\n\n{SUMMARY}\n\n{lines}\n\n{note}\n\n{EPILOGUE}"

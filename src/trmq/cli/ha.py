@@ -86,7 +86,7 @@ def status_ha(
 def promote_ha(address: str, /, *, role: Literal["sync_master", "async_master"] = "sync_master", namesrv: NameServer = None) -> int:
     """Make a running slave the master of its group. It refuses while the old master still answers as the master.
 
-    Example: trmq ha promote 10.0.0.4:10911
+    Example: trmq ha promote 127.0.0.4:10911
 
     Parameters
     ----------
@@ -101,7 +101,7 @@ def promote_ha(address: str, /, *, role: Literal["sync_master", "async_master"] 
 def demote_ha(address: str, /, *, broker_id: int, namesrv: NameServer = None) -> int:
     """Make a running master a slave. It first lets its slaves copy what they lack.
 
-    Example: trmq ha demote 10.0.0.3:10911 --broker-id 2
+    Example: trmq ha demote 127.0.0.3:10911 --broker-id 2
 
     Parameters
     ----------
@@ -116,7 +116,7 @@ def demote_ha(address: str, /, *, broker_id: int, namesrv: NameServer = None) ->
 def transfer_ha(address: str, /, *, namesrv: NameServer = None) -> int:
     """Let an elected master hand its role to one of its slaves, for example before maintenance.
 
-    Example: trmq ha transfer 10.0.0.4:10911
+    Example: trmq ha transfer 127.0.0.4:10911
 
     Parameters
     ----------
@@ -139,7 +139,7 @@ def transfer_ha(address: str, /, *, namesrv: NameServer = None) -> int:
 def elect_ha(address: str, /, *, namesrv: NameServer = None) -> int:
     """Ask the controller to elect a slave of the SyncStateSet. The present master is not asked. (mqadmin electMaster)
 
-    Example: trmq ha elect 10.0.0.4:10911
+    Example: trmq ha elect 127.0.0.4:10911
 
     Parameters
     ----------
@@ -187,7 +187,7 @@ def forget_ha(broker: str, broker_id: int, /, *, namesrv: NameServer = None) -> 
 def controllers_ha(peers: str, /) -> int:
     """Add a node to trmq's running controller, or remove one. Start a new node first, with an empty folder and the new list.
 
-    Example: trmq ha controllers "n0-10.0.0.1:9878;n1-10.0.0.2:9878;n2-10.0.0.3:9878;n3-10.0.0.4:9878"
+    Example: trmq ha controllers "n0-127.0.0.1:9878;n1-127.0.0.2:9878;n2-127.0.0.3:9878;n3-127.0.0.4:9878"
 
     Parameters
     ----------

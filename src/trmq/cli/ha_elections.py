@@ -25,7 +25,7 @@ Config = Mapping[str, str]
 def voters_ha(broker: str, peers: str | None = None, /, *, namesrv: NameServer = None) -> int:
     """Add a voter to a running group, or remove one. Start a new voter first, with an empty store and the new list.
 
-    Example: trmq ha voters a "n0-10.0.0.3:40911;n1-10.0.0.4:40911;n2-10.0.0.5:40911;n3-10.0.0.6:40911"
+    Example: trmq ha voters a "n0-127.0.0.3:40911;n1-127.0.0.4:40911;n2-127.0.0.5:40911;n3-127.0.0.6:40911"
 
     Parameters
     ----------

@@ -14,7 +14,6 @@ from trmq.remoting import server_budget
 from trmq.route import NameServer
 
 from .common import folder_of, text_of
-from .controller import new_controller, say_controller
 from .garbage import settle_memory
 from .running import report_keys, run_until_signal, say_namesrv
 
@@ -28,9 +27,12 @@ def namesrv(options: Namespace) -> int:
         raise_file_limit()
         host, config = RealHost(folder_of(store)), loaded.config
         server = NameServer(host, config, origins=loaded.origins)
-        controller = new_controller(config, store) if config.enable_controller_in_namesrv else None
+        controller = None
         async with trio.open_nursery() as nursery:
-            if controller is not None:
+            if config.enable_controller_in_namesrv:
+                from .controller import new_controller, say_controller  # 1 MB
+
+                controller = new_controller(config, store)
                 budget = server_budget(host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
                 server.budget = controller.budget = budget
                 say_controller(await nursery.start(controller.run))

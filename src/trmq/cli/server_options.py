@@ -106,14 +106,16 @@ EXAMPLES = {
     "serve": """examples:
   trmq serve --store ./data
   trmq serve --store ./data --groups auto
-  trmq serve -c broker.conf -n 10.0.0.5:9876
-  trmq serve --role sync_master --broker-name a -n "10.0.0.5:9876;10.0.0.6:9876"
-  trmq serve --role slave --broker-name a --broker-id 1 -n "10.0.0.5:9876;10.0.0.6:9876"
-  trmq serve --controller 10.0.0.5:9878 --broker-name a -n 10.0.0.5:9876
-  trmq serve --voters "n0-10.0.0.1:40911;n1-10.0.0.2:40911;n2-10.0.0.3:40911" \\
-      --voter n0 --broker-name a -n 10.0.0.5:9876
+  trmq serve -c broker.conf -n 127.0.0.1:9876
 
-Other machines reach a broker only with --set brokerIP1=ITS_ADDRESS.
+beside `trmq namesrv`, and `export NAMESRV_ADDR=127.0.0.1:9876`:
+  trmq serve --broker-name a --bind 127.0.0.3 --store ./a3 --role sync_master
+  trmq serve --broker-name a --bind 127.0.0.4 --store ./a4 --role slave --broker-id 1
+  trmq serve --broker-name b --bind 127.0.0.5 --store ./b5 --controller 127.0.0.1:9878
+  trmq serve --broker-name c --bind 127.0.0.6 --store ./c6 --voter n0 \\
+      --voters "n0-127.0.0.6:40911;n1-127.0.0.7:40911;n2-127.0.0.8:40911"
+
+On real machines, replace each 127.0.0.x with the address of a machine.
 """,
 }
 

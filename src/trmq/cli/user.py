@@ -65,7 +65,7 @@ def allow_user(
 ) -> int:
     """Allow actions on a resource. This replaces the user's entry for that resource. (mqadmin createAcl)
 
-    Example: trmq user allow shop 'Topic:orders-*' Pub,Sub --ips 10.0.0.0/8
+    Example: trmq user allow shop 'Topic:orders-*' Pub,Sub --ips 127.0.0.0/8
 
     Parameters
     ----------

@@ -1,4 +1,4 @@
-"""`Seal`: hides a user's password, and binds it to that user's rights. It needs `trmq[acl]`.
+"""`Seal`: hides a user's password, and binds it to that user's rights. It needs the extra [acl].
 
 The cipher is AES-SIV (RFC 5297). It needs no nonce, so all brokers of a group make the same bytes from the same user. People choose the
 secret, so scrypt makes each guess costly for somebody who has only the store. Its salt is the access key, which the brokers share too.
@@ -20,7 +20,7 @@ try:
     from cryptography.hazmat.primitives.ciphers.aead import AESSIV
     from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 except ImportError as error:
-    raise ConfigError("a broker with innerClientAuthenticationCredentials needs the extra [acl]: run `pip install 'trmq[acl]'`") from error
+    raise ConfigError("innerClientAuthenticationCredentials needs the extra [acl]: run `pip install '.[acl]'` in trmq's clone") from error
 
 BLOCK_BYTES = 32
 """A password is filled up to a multiple of this, to hide its length."""

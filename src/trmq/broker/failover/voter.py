@@ -29,7 +29,7 @@ DECLINE_MIN_S, DECLINE_MAX_S = 10.0, 3600.0
 the preferred voter, it would otherwise depose each master that works."""
 
 
-class MasterHeartbeat(Heartbeat, frozen=True):
+class MasterHeartbeat(Heartbeat, tag="MasterHeartbeat", frozen=True):
     """The leader's heartbeat, with the address at which its followers join it."""
 
     address: str
