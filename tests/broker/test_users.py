@@ -72,7 +72,7 @@ def test_only_a_broker_with_the_inner_secret_needs_the_extra(monkeypatch: pytest
     monkeypatch.delitem(sys.modules, Seal.__module__)
     monkeypatch.setitem(sys.modules, "cryptography.exceptions", None)
     assert not users.UserTable(BrokerConfig(), lambda: None).can_seal
-    with pytest.raises(ConfigError, match=r"trmq\[acl\]"):
+    with pytest.raises(ConfigError, match=r"extra \[acl\]"):
         users.UserTable(BrokerConfig(**SECURED), lambda: None)
 
 
