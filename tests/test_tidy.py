@@ -65,6 +65,7 @@ ARROWS["client"] |= {"sql92"}
 ARROWS["cli"] |= {"testing", "plain_text"}
 ARROWS["tls"] = {"host", "errors", "config"}
 ARROWS |= {room: ARROWS[room] | {"tls"} for room in ("replica", "controller", "route", "broker", "cli", "testing", "entry", "__init__")}
+ARROWS["remoting"] |= {"tls"}
 ARROWS = {room: arrows | {"kernel"} for room, arrows in ARROWS.items()} | {"kernel": set()}
 SHELL_ROOMS = WAITING | {"remoting", "broker", "client", "sim", "verify", "cli", "real_host", "__init__", "__main__", "aio", "faces"}
 SHELL_ROOMS |= {"testing", "tls"}

@@ -199,6 +199,10 @@ class Host(Protocol):
         """Raises `OSError` when refused or unreachable."""
         ...
 
+    async def resolve(self, name: str) -> list[str]:
+        """The IP addresses that a host name has now: at least one. Raises `OSError`. The caller limits the time."""
+        ...
+
     async def listen(self, address: Address, *, key: str = "listenPort") -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
         """Port 0 picks a free one; see `bound`. Raises `ConfigError`, which names `key` as the setting for this port."""
         ...

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 import trio
 
 import trmq
+from broker import harness
 from client.lab import NAMES, running
 from failover.group import MODES, OK, group
-from trmq.config import NamesrvConfig
+from trmq.broker.service import Broker
+from trmq.config import BrokerConfig, NamesrvConfig
+from trmq.message import decode_message_id
 from trmq.route import NameServer
+from trmq.sim.world import World
 
 
 async def test_a_running_broker_moves_to_other_name_servers(autojump_clock):
@@ -38,6 +43,93 @@ async def test_a_running_broker_moves_to_other_name_servers(autojump_clock):
 async def test_names_with_dots_survive_a_failover(autojump_clock, mode):
     """Under elections the broker's name is a part of a topic in the log."""
     async with group(mode, broker_name="a.prod", broker_cluster_name="shop.eu") as brokers:
+        first = await brokers.master()
+        assert await brokers.send(first, b"one") == [OK]
+        brokers.crash(first)
+        await brokers.start(first)
+        second = await brokers.master()
+        assert await brokers.send(second, b"two") == [OK]
+        await brokers.settled()
+        assert await brokers.read(second) == await brokers.read(first) == [b"one", b"two"]
+
+
+# --- host names
+
+
+async def start_name_server(lab, name):
+    host = lab.world.host(name)
+    await lab.nursery.start(NameServer(host, NamesrvConfig(bind_address=host.ip)).run)
+    return host.ip
+
+
+async def listed_at(lab, ip):
+    async with trmq.connect(f"{ip}:9876", host=lab.world.host("operator")) as mq:
+        return len(await mq.admin.cluster())
+
+
+async def test_a_broker_registers_with_every_name_server_behind_a_name(autojump_clock):
+    async with running() as lab, lab.connect() as mq:
+        ips = one, two, three = [await start_name_server(lab, f"names-{number}") for number in range(3)]
+        lab.world.net.names["names.svc"] = [one]
+        await mq.admin.update_broker_config(lab.address("a"), {"namesrvAddr": "names.svc:9876"})
+        for behind in [one], [two], [two, three], [], [three, one, two]:
+            lab.world.net.names["names.svc"] = behind
+            for pause in 31, 150:  # also after the server has closed an idle connection that was made by name
+                await trio.sleep(pause)
+                assert [await listed_at(lab, ip) for ip in behind or ips[1:]] == [1] * len(behind or ips[1:])
+
+
+async def test_a_client_uses_every_name_server_behind_a_name(autojump_clock):
+    async with running() as lab:
+        empty = await start_name_server(lab, "restarted")
+        lab.world.net.names["names.svc"] = [empty]
+        async with lab.connect() as mq:
+            await mq.admin.create_topic("orders", queues=1)
+        async with trmq.connect("names.svc:9876", host=lab.world.host("shop")) as mq, mq.producer() as producer:
+            assert await mq.admin.cluster() == []
+            lab.world.net.names["names.svc"] = [empty, NAMES]
+            await trio.sleep(31)
+            assert (await producer.send("orders", b"paid")).offset == 0
+            assert sorted(mq.admin.name_servers.addresses) == sorted([(empty, 9876), (NAMES, 9876)])
+
+
+@pytest.mark.parametrize(
+    ("name", "port", "stored"),
+    [("a.svc", 0, ("127.0.0.8", 10911)), ("a.svc", 30911, ("127.0.0.8", 30911)), ("[::1]", 0, ("::1", 10911)), ("outside", 0, None)],
+)
+async def test_a_broker_announces_its_name_and_stores_its_address(autojump_clock, name, port, stored):
+    world = World(7)
+    world.net.names["a.svc"] = ["::8", "127.0.0.8"]
+    async with harness.running(world, broker_ip1=name, announced_port=port, announced_ha_port=port and port + 1) as rig:
+        client = await rig.client()
+        assert rig.broker.public_address == f"{name}:{port or 10911}"
+        assert rig.broker.registration.ha_address == f"{name}:{(port or 10911) + 1}"
+        assert decode_message_id((await client.send()).ext["msgId"])[0] == (stored or (world.host("broker").ip, 10911))
+        world.net.names[name] = ["::9", "127.0.0.9"]
+        await trio.sleep(31)
+        assert decode_message_id((await client.send()).ext["msgId"])[0][0] == ("::1" if ":" in name else "127.0.0.9")
+
+
+@pytest.mark.parametrize("name", ["127.0.0.1:10911", "a.svc:10911", "127.0.0.256", "a b"])
+def test_a_mistyped_own_address_is_refused(name):
+    with pytest.raises(trmq.ConfigError, match="not an IP address or a host name"):
+        Broker(World(7).host("broker"), BrokerConfig(broker_ip1=name)).check_keys()
+
+
+async def test_a_store_under_another_broker_name_is_warned_of(autojump_clock, caplog):
+    world = World(7)
+    for name in "pod-1", "pod-1", "pod-2", "pod-2":
+        async with harness.running(world, broker_name=name):
+            pass
+    assert ["set brokerName=pod-1" in text for text in caplog.messages if "belonged to" in text] == [True]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", MODES)
+async def test_a_group_of_named_brokers_fails_over(autojump_clock, monkeypatch, mode):
+    resolved = BrokerConfig.resolved
+    monkeypatch.setattr(BrokerConfig, "resolved", lambda self, name, ip: resolved(attrs.evolve(self, broker_ip1=name), name, ip))
+    async with group(mode) as brokers:
         first = await brokers.master()
         assert await brokers.send(first, b"one") == [OK]
         brokers.crash(first)

@@ -50,6 +50,7 @@ class Commits:
         self._group: list[PendingBatch | Outcome] = []
         """The group whose write the operating system holds up."""
         self._held: Held | None = None
+        self._held_at = 0.0
         self._end: LogError | None = None
         """The error that ended `run`. Later commits raise it."""
         self._at_once = 0
@@ -62,6 +63,11 @@ class Commits:
         """How many batches wait to be committed."""
         return len(self._gathered) + len(self._group)
 
+    @property
+    def held_s(self) -> float:
+        """How long the system has been blocking the present write."""
+        return 0.0 if self._held is None else trio.current_time() - self._held_at
+
     def add(self, conn: AnswerSink, answers: list[Stored], quorum: Quorum) -> Iterable[bytes]:
         """Commit a read batch, now or with the next group. Returns the answers that are ready now. The others are posted later."""
         batch = PendingBatch(conn, answers, self.now(), quorum)
@@ -72,7 +78,7 @@ class Commits:
             except DiskFull as error:
                 return self._refuse(batch, error)
             except Held as held:
-                self._held, self._group = held, [batch]
+                self._held, self._held_at, self._group = held, trio.current_time(), [batch]
             else:
                 return self.committed(batch)
         else:
@@ -153,7 +159,7 @@ class Commits:
         try:
             self._commit()
         except Held as held:
-            self._held = held
+            self._held, self._held_at = held, trio.current_time()
             return [], None
         except DiskFull as error:
             group, self._group, self._gathered = self._group + self._gathered, [], []  # later offsets depend on the failed records

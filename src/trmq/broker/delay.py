@@ -36,7 +36,7 @@ from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import ResponseCode
 
 from .delay_level import Level
-from .delayed_copy import delivered_properties, source_field
+from .delayed_copy import source_field
 from .detours import Draft, RealTopics
 from .queue_cursor import QueueUnit
 from .queue_worker import QueueWork, QueueWorker
@@ -151,9 +151,10 @@ class DelayService(QueueWork[Level]):
         return (due_ms - self._service.now_ms(level.delay_s, due_ms - int(level.delay_s * 1000))) / 1000
 
     def handle(self, cursor: Level, unit: QueueUnit, message: StoredMessage) -> bool:
+        """The copy keeps all properties, as with Apache: consumers read its level in DELAY. So it must take no detour."""
         source = source_field(cursor.number, unit.offset)
         sys_flag = message.sys_flag & ~TRANSACTION_MASK  # or `source` would be read as the place of a half message
-        return self._real_topics.deliver(message, delivered_properties(message.properties), prepared_offset=source, sys_flag=sys_flag)
+        return self._real_topics.deliver(message, message.properties, prepared_offset=source, sys_flag=sys_flag)
 
     # --- the file
 

@@ -1,11 +1,10 @@
-"""The delivered copy of a delayed message: its properties, and the field that names the original."""
+"""The delivered copy of a delayed message: the field that names the original."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from trmq.message import DELAY, REAL_TOPIC, SCHEDULE_TOPIC, TIMERS, TRANSACTION_MASK, WAIT
+from trmq.message import REAL_TOPIC, SCHEDULE_TOPIC, TRANSACTION_MASK
 from trmq.record import decode_record
 
 if TYPE_CHECKING:
@@ -27,12 +26,3 @@ def source_of(log: CommitLog, record: Scanned) -> tuple[int, int] | None:
     view = log.read(record.phy, record.size)
     source = 0 if view is None else decode_record(view, check_crc=False).prepared_offset
     return (source & (1 << LEVEL_BITS) - 1, source >> LEVEL_BITS) if source else None
-
-
-def delivered_properties(properties: Mapping[str, str]) -> dict[str, str]:
-    """The properties of the delivered copy: no delay, and WAIT=false. REAL_* stay, as in Apache. They are never longer than the stored
-    properties, so the copy always fits a record."""
-    kept = {name: value for name, value in properties.items() if name != DELAY and name not in TIMERS}
-    if WAIT in kept:
-        kept[WAIT] = "false"
-    return kept

@@ -68,6 +68,16 @@ class Identity(Body):
         """Whether another broker was the master before this one."""
         return self.role == "SLAVE" or self.stood_back
 
+    def renamed(self, config: BrokerConfig) -> str | None:
+        """A warning if the store last served under another brokerName."""
+        if self.broker_name in ("", config.broker_name):
+            return None
+        return (
+            f"this store belonged to broker {self.broker_name}, and now serves as {config.broker_name}: clients see other queues, so "
+            "broadcasting consumers lose their offsets, and earlier recall handles and transactions name a broker that is gone; "
+            f"to undo this, set brokerName={self.broker_name} (the default is the host's name, which changes with a container)"
+        )
+
     def in_role(self, config: BrokerConfig, boot_id: str, *, stands_back: bool) -> Identity:
         """The identity of this store in the configured role. A former master that `stands_back` keeps its old role."""
         if stands_back:

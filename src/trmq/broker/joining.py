@@ -167,7 +167,7 @@ class Joining:
 
     def _request(self, since: int) -> Join:
         broker = self._broker
-        address = broker.registration.broker_addr or f"{broker.config.broker_ip1}:{broker.address[1]}"
+        address = broker.registration.broker_addr or broker.public_address
         join = join_request(broker.config, broker.store.log, address, broker.identity.store_id, since)
         may_have_a_tail = self.rules.was_master or broker.config.elects
         return join if may_have_a_tail else replace(join, log_id=self.log_id or None)

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 import trio
 
 from trmq.config import BrokerConfig
+from trmq.remoting.lookup import ips_of
 from trmq.replica.master import Master
 from trmq.signals import Signal
 
@@ -40,6 +41,7 @@ class MasterRole:
         self._broker = broker
         self._replication = broker.replication
         self._look, self._unsaved = Signal(), Signal()
+        self._slave_ips: dict[str, list[str]] = {}
         self._began = trio.current_time()
         self.master = broker.replication.master = self._new_master(broker.config)
         self.master.sessions.on_begin = broker.compaction.renew_below
@@ -163,7 +165,7 @@ class MasterRole:
             if found is not None:
                 self._replication.policy.registered = found
                 guard.awaits_slave = may_be_wiped = may_be_wiped and bool(found) and not self._replication.replicas.connected
-                self.master.sessions.allow(self._unidentified(found))
+                self.master.sessions.allow(await self._unidentified(found))
             with trio.move_on_after(LOOK_S):
                 await self._look.wait()
 
@@ -187,11 +189,15 @@ class MasterRole:
                 return
             await trio.sleep(LOOK_S)
 
-    def _unidentified(self, registered: Mapping[int, str]) -> dict[str, int]:
-        """The number of registered slaves at each IP address that did not JOIN."""
+    async def _unidentified(self, registered: Mapping[int, str]) -> dict[str, int]:
+        """The number of registered slaves at each IP address that did not JOIN. A host name keeps its addresses if a lookup fails."""
         counts: dict[str, int] = {}
+        known: dict[str, list[str]] = {}
         for broker_id, address in registered.items():
             if self.master.sessions.connected(broker_id) is None:
-                ip = address.rpartition(":")[0].strip("[]")
-                counts[ip] = counts.get(ip, 0) + 1
+                name = address.rpartition(":")[0]
+                known[name] = known.get(name) or await ips_of(self._broker.host, name) or self._slave_ips.get(name, [])
+                for ip in known[name]:
+                    counts[ip] = counts.get(ip, 0) + 1
+        self._slave_ips = known
         return counts

@@ -153,7 +153,7 @@ async def _listen(broker: BrokerState, nursery: trio.Nursery) -> None:
     bound: Address = await nursery.start(serve_remoting, broker.host, _guarded(MainPort(broker, forwarder)), (ip, port), limits, budget)
     broker.address = bound
     if bound[1] != port:  # the system chose a free port
-        broker.use_store_host(encode_host((config.broker_ip1, bound[1])))
+        broker.use_store_host(broker.store_host)
     if config.listen_port > VIP_PORT_STEP:
         await nursery.start(serve_remoting, broker.host, _guarded(VipPort(broker, forwarder)), (ip, port - VIP_PORT_STEP), limits, budget)
     if config.admin_listen_port:

@@ -1,5 +1,7 @@
 """Registers this broker and its topics with each name server.
 
+A host name stands for every name server behind it.
+
 Each name server has its own task, so a slow or dead one does not delay the others. The task registers all topics at the start and every 30
 s. In between, it sends changed topics at once. After a failure it retries with growing pauses. After a lost connection it registers
 everything again, because the name server then forgets the broker. A clean stop unregisters the broker everywhere.
@@ -12,7 +14,7 @@ from __future__ import annotations
 import logging
 import math
 import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 
 import attrs
 import msgspec
@@ -20,9 +22,10 @@ import trio
 
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError, TrmqError
-from trmq.host import Address
+from trmq.host import Address, Host
 from trmq.record import CRC_MASK
 from trmq.remoting import Answer, Connection, RemotingClient, parse_address
+from trmq.remoting.lookup import ServerNames, has_names
 from trmq.signals import Signal
 from trmq.watermark import Watermark
 from trmq.wire.bodies import body_pieces, decode_body
@@ -61,6 +64,8 @@ class Link:
         self.owner = owner
         self.address = address
         self.registered = False
+        self.unlisted = False
+        """An operator has removed it. After a lookup it is not: a new link may lead to the same server, and must stay registered."""
         self.registrations = 0
         self.last_error: str | None = None
         self._pending: dict[str, None] = {}
@@ -110,7 +115,8 @@ class Link:
             else:  # ignore `_due`: each closed connection sets it, and a proxy for a dead name server accepts and closes every connection
                 await trio.sleep(pause)
                 pause = min(pause * 2, RETRY_MAX_S)
-        if self.owner.replaced or all(link.address != self.address for link in self.owner.links):  # it may have been listed again
+        listed_again = any(link.address == self.address for link in self.owner.links)
+        if self.owner.replaced or (self.unlisted and not listed_again):
             await self.unregister()
 
     async def _register(self, topics: list[str] | None) -> bool:
@@ -182,12 +188,16 @@ def parts(wrapper: TopicConfigSerializeWrapper, *, known: bool) -> Iterator[Topi
 class Registration:
     """The links to all name servers. Call `run` when the port is bound, because it is part of the broker's address."""
 
-    def __init__(self, config: BrokerConfig, topics: TopicTable) -> None:
+    def __init__(self, host: Host, config: BrokerConfig, topics: TopicTable) -> None:
         self.config = config
         self.topics = topics
         self.period_s = min(max(config.register_name_server_period / 1000, PERIOD_MIN_S), PERIOD_MAX_S)
         self.timeout_s = config.register_broker_timeout_mills / 1000
         self.links = [Link(self, address) for address in config.namesrv_addresses]
+        self._listed = {parse_address(address): address for address in config.namesrv_addresses}
+        self._names = ServerNames(host)
+        self.relisted = Signal()
+        """The list has a new host name."""
         self.with_own_name_server = False
         """The broker was started with a name server, and the next start would use that one again."""
         self.broker_addr = ""
@@ -206,7 +216,7 @@ class Registration:
 
     @property
     def ha_address(self) -> str:
-        return f"{self.config.broker_ip2}:{self.ha_port}"
+        return f"{self.config.broker_ip2}:{self.config.announced_ha_port or self.ha_port}"
 
     def begin_round(self, config: BrokerConfig) -> None:
         """The next `run` registers everything again, with the role and id of `config`."""
@@ -218,10 +228,24 @@ class Registration:
 
     def use_name_servers(self, addresses: Iterable[str]) -> None:
         """Register at the new ones. The link to one that is left out unregisters, and ends."""
+        self._listed = {parse_address(address): address for address in addresses}
+        self._relink(unlisted=True)
+        if has_names(self._listed):
+            self.relisted.set()
+
+    async def look_up(self) -> None:
+        """Register at each name server that is behind a host name now."""
+        if has_names(self._listed):
+            await self._names.look_up(self._listed)
+            self._relink(unlisted=False)
+
+    def _relink(self, *, unlisted: bool) -> None:
+        addresses = [self._listed.get((ip, port), f"{ip}:{port}") for ip, port in self._names.servers(self._listed)]
         former = {link.address: link for link in self.links}
-        self.links = [former.get(address) or Link(self, address) for address in dict.fromkeys(addresses)]
+        self.links = [former.get(address) or Link(self, address) for address in addresses]
         for link in former.values():
             if link not in self.links:
+                link.unlisted = unlisted
                 link.ask()
         for link in self.links:
             if link.address not in former and self._tasks is not None:
@@ -272,8 +296,8 @@ class Registration:
             if parse_address(link.address) == address:
                 link.lost()
 
-    async def run(self, client: RemotingClient, broker_addr: str) -> None:
-        """Keep every name server informed until `unregister`. `broker_addr` is the address for clients."""
+    async def run(self, client: RemotingClient, broker_addr: str, beside: Callable[[], Awaitable[None]] = trio.sleep_forever) -> None:
+        """Keep every name server informed until `unregister`. `broker_addr` is the address for clients. `beside` runs meanwhile."""
         self.client = client
         self.broker_addr = broker_addr
         with self._registering:
@@ -281,7 +305,7 @@ class Registration:
                 try:
                     for link in self.links:
                         self._tasks.start_soon(link.run)
-                    await trio.sleep_forever()
+                    await beside()
                 finally:
                     self._tasks = None
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Protocol
 
 import trio
@@ -23,6 +24,7 @@ import trio
 from trmq.errors import DiskFull
 from trmq.remoting import RemotingClient
 
+from .addresses import follow_names
 from .duplicates import window_tasks
 from .failover.forwarding import forwards
 from .failover.hand_over import successor_registered
@@ -192,7 +194,7 @@ class Rounds:
         broker = self._broker
         if broker.is_slave:
             await successor_registered(broker)
-        await broker.registration.run(broker.remoting, broker.public_address)
+        await broker.registration.run(broker.remoting, broker.public_address, partial(follow_names, broker))
 
     async def _leave(self, role: Role) -> None:
         """A role change does not unregister: the next registration replaces this one, and a silent name server delays nothing."""

@@ -6,6 +6,7 @@ on behind it. So `handlers.send` stays the meaning, and tests compare the bytes 
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
 
 SEND_CODES = frozenset(map(int, (RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE)))
 NO_REQUEST = Command(0, 0)
+
+SIZE_IN_UNIT = struct.Struct(">8xi8x")
 
 
 class SendRuns:
@@ -68,9 +71,14 @@ class SendRuns:
         run.at += len(ends)
         store.append_run(records, checks, units, keys, ends)
         broker.stats.kernel_puts += len(checks)
-        topic_puts = broker.stats.topic_puts
+        topic_puts, topic_bytes, first = broker.stats.topic_puts, broker.stats.topic_bytes, units[0][0].topic
+        topic_bytes[first] += len(records)  # most runs have one topic, and need no look at each unit
         for queue, _, _, _, some in units:
             topic_puts[queue.topic] += len(some) // UNIT_SIZE
+            if queue.topic != first:
+                size = sum([size for (size,) in SIZE_IN_UNIT.iter_unpack(some)])
+                topic_bytes[first] -= size
+                topic_bytes[queue.topic] += size
         return RunAnswer(NO_REQUEST, answers or None, ends[-1], sends.waits, ends)
 
     def _plain_queues(self, topic: str) -> int:

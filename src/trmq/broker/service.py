@@ -14,10 +14,10 @@ from trmq.errors import ConfigError, StoreMismatch, Unreadable
 from trmq.host import Address
 from trmq.log import open_store
 from trmq.log.durability import ReopenNeeded
-from trmq.message import encode_host
 from trmq.nursery import first_cause, unless
 from trmq.raft.group import parse_group
 
+from .addresses import check_own_name, find_own_ip
 from .cluster_lookup import refuse_duplicate_broker
 from .failover.roles import prepare_store
 from .failover.vote import broker_ids
@@ -56,7 +56,7 @@ class Broker(BrokerState):
     def check_keys(self) -> None:
         """Raises the errors of `run` that need neither store nor port."""
         config = self.config
-        encode_host((config.broker_ip1, config.listen_port))
+        check_own_name(config)
         if config.enable_dleger_commit_log:
             broker_ids(parse_group(config.dleger_group or config.broker_name, config.dleger_peers, config.dleger_self_id))
 
@@ -70,6 +70,7 @@ class Broker(BrokerState):
         Calls `task_status.started(address)` when clients can connect. Raises `ConfigError` for a busy port; `StoreLocked`, `StoreMismatch`
         or `CorruptRecord` if the store cannot be opened; and `DiskFailed` if the disk fails later.
         """
+        check_own_name(self.config)
         self._task_status: trio.TaskStatus[Address] = task_status
         for key, update in self.config_updates.items():
             logger.info("%s=%s, as an admin command set it, instead of %s (%s)", key, update.value, update.instead, update.source)
@@ -103,9 +104,9 @@ class Broker(BrokerState):
         self._task_status = trio.TASK_STATUS_IGNORED
 
     async def _open_and_serve(self) -> None:
-        store_host = encode_host((self.config.broker_ip1, self.address[1]))
+        await find_own_ip(self)
         drop_log, self.rounds.drops_log = self.rounds.drops_log, False
-        opening = partial(open_store, self.host, store_config(self.config, store_host), drop_log=drop_log)
+        opening = partial(open_store, self.host, store_config(self.config, self.store_host), drop_log=drop_log)
         try:
             service = await unless(self.rounds.stopping, opening)
         except* Unreadable as group:
@@ -116,6 +117,8 @@ class Broker(BrokerState):
             with stopping_at_a_failed_read(service, self.rounds.stop):
                 self.attach(service)
                 self.identity = load_identity(self.host)
+                if warning := self.identity.renamed(self.config):
+                    logger.warning("%s", warning)
                 await prepare_store(self)
                 if not self.is_slave and (refusal := self.lost_tail.refusal):
                     raise StoreMismatch(refusal)

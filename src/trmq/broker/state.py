@@ -38,10 +38,12 @@ from trmq.message import (
     TIMER_TOPIC,
     TRACE_ON,
     WRITE,
+    encode_host,
     encode_properties,
     tags_code,
 )
 from trmq.remoting import Answer, Budget, Connection, RemotingClient
+from trmq.remoting.lookup import fixed_ip
 from trmq.signals import Signal
 from trmq.tls import server_host
 from trmq.wire.bodies.route import DataVersion
@@ -86,7 +88,7 @@ from .replication import Replication
 from .routes import Routes
 from .settings import store_config
 from .spare_offsets import make_room
-from .stats import BrokerStats
+from .stats import TIMER_DEQUEUE_NUMS, BrokerStats
 from .timers.service import TimerService
 from .topics import TopicTable
 from .transactions.service import Transactions
@@ -123,6 +125,8 @@ class BrokerState:
         self.config = config = loaded.config.resolved(host.name, host.local_ip())
         self.address: Address = (config.bind_address, config.listen_port)
         """Where the broker listens; with port 0 the real one is known once it runs."""
+        self.own_ip = fixed_ip(config.broker_ip1) or self.host.local_ip()
+        """The IP address of brokerIP1; see `addresses`."""
         self.rounds = Transitions()
         self.failover: Failover | None = None
         """None unless an election chooses the master."""
@@ -169,8 +173,9 @@ class BrokerState:
         self.searches = trio.CapacityLimiter(4)  # limits the queries by key that take more than one step
         self.locks = QueueLocks()
         self.routes = Routes()
-        self.stats = BrokerStats(self.now_ms)
-        self.registration = Registration(config, self.topics)
+        self.stats = BrokerStats(self.now_ms, config.broker_cluster_name)
+        self.stats.totals[TIMER_DEQUEUE_NUMS, TIMER_TOPIC] = lambda: self.timers.outlet.delivered
+        self.registration = Registration(self.host, config, self.topics)
         self.no_room = NoRoom(lambda: self.store.refuse_writes)
         self.write_held = Signal()
         self.commits = Commits(self._commit, self.refuse)
@@ -186,7 +191,7 @@ class BrokerState:
         """The bytes that the broker appends to the properties of every message."""
         self.message_id_prefix = ""
         """Hex of the store host: an offset message id without its offset."""
-        self._unique_keys = UniqueKeys(config.broker_ip1, self.host.process_id, self.host.random.getrandbits(32))
+        self._unique_keys = UniqueKeys(self.own_ip, self.host.process_id, self.host.random.getrandbits(32))
 
     def attach(self, service: StoreService) -> None:
         """Use a store that was just opened. It is opened a second time only to repair it."""
@@ -228,8 +233,9 @@ class BrokerState:
 
     def _make_detours(self, service: StoreService) -> None:
         real_topics = RealTopics(self.topics, self.deleted, self.put)
+        undelayed = RealTopics(self.topics, self.deleted, self.put_as_it_is)  # the delivered copy keeps its DELAY
         self.delay: delay.DelayService = delay.DelayService(
-            service, real_topics, self.commit, self.metadata.mark, lambda: self.config.flush_delay_offset_interval / 1000
+            service, undelayed, self.commit, self.metadata.mark, lambda: self.config.flush_delay_offset_interval / 1000
         )
         self.timers: TimerService = TimerService(service, lambda: self.config, real_topics, self.put, self.commit)
         self.detours: list[Detour] = [self.delay.detour, self.timers.detour]
@@ -309,7 +315,16 @@ class BrokerState:
     @property
     def public_address(self) -> str:
         """The address that clients connect to."""
-        return f"{self.config.broker_ip1}:{self.address[1]}"
+        return f"{self.config.broker_ip1}:{self.public_port}"
+
+    @property
+    def public_port(self) -> int:
+        return self.config.announced_port or self.address[1]
+
+    @property
+    def store_host(self) -> bytes:
+        """`public_address` as a record holds it."""
+        return encode_host((self.own_ip, self.public_port))
 
     def now_ms(self) -> int:
         """Wall clock, ms."""
@@ -342,11 +357,13 @@ class BrokerState:
         if draft.again and LOST_SECTOR in stored:  # only Apache's broker accepts such a message
             self.store_service.durability.looks_torn_below = put.phy_offset + put.size
         self.stats.topic_puts[draft.topic] += inner_count(draft.sys_flag, put.queue_offset, stored) or 1
+        self.stats.topic_bytes[draft.topic] += put.size
         return put
 
     def put_encoded(self, message: Encoded) -> Put:
         put = self.store.append(*astuple(message))
         self.stats.topic_puts[message.topic] += 1
+        self.stats.topic_bytes[message.topic] += put.size
         return put
 
     async def commit(self) -> None:

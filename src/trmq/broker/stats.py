@@ -1,6 +1,6 @@
 """Statistics for monitoring: rates over 10 s, 60 s and 600 s, totals since midnight, counts per topic and group, latencies.
 
-The hot path only adds integers: one per stored message (`topic_puts[topic] += n`), a few per pull answer or read batch.
+The hot path only adds integers: two per stored message (`topic_puts`, `topic_bytes`), a few per pull answer or read batch.
 Rates are computed from samples of these totals, taken every 10 s. When the broker has been idle for the longest window, sampling pauses
 until the next activity.
 
@@ -33,10 +33,14 @@ FINE_STEPS_MS = tuple(sorted({*LATENCY_STEPS_MS, *(round(0.05 * 1.25**n, 3) for 
 """Upper ends of the counted classes: 0.05 ms to 26 s, each 25 % above the last, plus Apache's classes."""
 ITEMS_AT_ONCE = 500
 """The number of items that are counted or sampled between two checkpoints. Each takes a few microseconds."""
-SERIES_MAX = 20_000
+SERIES_MAX = 30_000
 """The most series that are kept. Further items are not counted."""
 
 TOPIC_PUT_NUMS = "TOPIC_PUT_NUMS"
+TOPIC_PUT_SIZE = "TOPIC_PUT_SIZE"
+BROKER_PUT_NUMS = "BROKER_PUT_NUMS"
+BROKER_GET_NUMS = "BROKER_GET_NUMS"
+TIMER_DEQUEUE_NUMS = "TIMER_DEQUEUE_NUMS"
 GROUP_GET_NUMS = "GROUP_GET_NUMS"
 GROUP_GET_SIZE = "GROUP_GET_SIZE"
 SNDBCK_PUT_NUMS = "SNDBCK_PUT_NUMS"
@@ -104,11 +108,18 @@ class Latencies:
 class BrokerStats:
     """All counts of one broker. `run` takes the samples."""
 
-    def __init__(self, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, wall_ms: Callable[[], int], cluster: str = "") -> None:
         self._wall_ms = wall_ms
         self.boot_ms = wall_ms()
         self.topic_puts: defaultdict[str, int] = defaultdict(int)
         """Messages stored per topic since the start. Callers add to it directly."""
+        self.topic_bytes: defaultdict[str, int] = defaultdict(int)
+        """The sizes of their records."""
+        self.totals: dict[tuple[str, str], Callable[[], int]] = {
+            (BROKER_PUT_NUMS, cluster): lambda: self.puts,
+            (BROKER_GET_NUMS, cluster): lambda: self.transferred,
+        }
+        """Items that are read at each sample: (name, key) -> the total so far. They exist from the start."""
         self.kernel_puts = 0
         """Those of them that the kernel has encoded."""
         self._of_deleted = 0
@@ -118,11 +129,13 @@ class BrokerStats:
         self.missed = 0
         self.transferred = 0
         self.get_max_ms = 0.0
+        """The longest time that the store took to read a pull."""
         self._samples: deque[Sample] = deque(maxlen=WINDOWS_S[-1] // int(SAMPLE_S) + 2)
         self._series: dict[tuple[str, str], Series] = {}
         self._fine = [0] * (len(FINE_STEPS_MS) + 1)
         self._put_max_ms = 0.0
-        self._seen_puts: dict[str, int] = {}
+        self._seen: dict[tuple[str, str], int] = {}
+        self._fine_before: deque[list[int]] = deque(maxlen=int(60 / SAMPLE_S) + 1)
         self._active: trio.Event | None = None
         self._day = self._today()
         self._morning = {"put": (0, 0), "get": (0, 0)}  # (yesterday's, today's) totals at midnight
@@ -151,14 +164,14 @@ class BrokerStats:
         """A consumer gave a message back."""
         self._add(SNDBCK_PUT_NUMS, f"{topic}@{group}", 1)
 
-    def _add(self, name: str, key: str, count: int) -> None:
+    def _add(self, name: str, key: str, count: int, times: int = 1) -> None:
         series = self._series.get((name, key))
         if series is None:
-            if len(self._series) >= SERIES_MAX:
+            if len(self._series) >= SERIES_MAX and (name, key) not in self.totals:
                 return
             series = self._series[name, key] = Series(trio.current_time())
         series.value += count
-        series.times += 1
+        series.times += times
 
     # --- showing
 
@@ -186,6 +199,8 @@ class BrokerStats:
     def windows(self, name: str, key: str) -> tuple[Window, Window, Window] | None:
         """(minute, hour, day) of one item, None if it was never counted."""
         self._count_topic(key)
+        if (total := self.totals.get((name, key))) is not None:
+            self._count(name, key, total())
         series = self._series.get((name, key))
         if series is None:
             return None
@@ -197,11 +212,13 @@ class BrokerStats:
         return 0.0 if found is None else found[0].tps
 
     def latencies(self) -> Latencies:
+        """Of the last minute, as Apache's, except for the maximum."""
+        fine = [now - before for now, before in zip(self._fine, self._fine_before[0], strict=True)] if self._fine_before else self._fine
         counts = [0] * (len(LATENCY_STEPS_MS) + 1)
-        for step, count in zip((*FINE_STEPS_MS, math.inf), self._fine, strict=True):
+        for step, count in zip((*FINE_STEPS_MS, math.inf), fine, strict=True):
             counts[bisect_left(LATENCY_STEPS_MS, step)] += count
         classes = " ".join(f"[{label}]:{count}" for label, count in zip(LATENCY_LABELS.split(), counts, strict=True))
-        return Latencies(self._percentile(0.99), self._percentile(0.999), self._put_max_ms, classes)
+        return Latencies(self._percentile(fine, 0.99), self._percentile(fine, 0.999), self._put_max_ms, classes)
 
     def mornings(self) -> dict[str, tuple[int, int, int]]:
         """Totals of "put" and "get": at yesterday's midnight, at today's, now. Midnight is local time."""
@@ -211,8 +228,10 @@ class BrokerStats:
     def forget(self, topic_or_group: str) -> None:
         """Drop the counts of a deleted topic or group. The broker's totals do not change."""
         self._of_deleted += self.topic_puts.pop(topic_or_group, 0)
-        self._seen_puts.pop(topic_or_group, None)
-        for name, key in [k for k in self._series if topic_or_group in k[1].split("@")]:
+        self.topic_bytes.pop(topic_or_group, None)
+        for name in TOPIC_PUT_NUMS, TOPIC_PUT_SIZE:
+            self._seen.pop((name, topic_or_group), None)
+        for name, key in [k for k in self._series if topic_or_group in k[1].split("@") and k not in self.totals]:
             del self._series[name, key]
 
     # --- sampling
@@ -238,6 +257,9 @@ class BrokerStats:
             self._count_topic(topic)
             if number % ITEMS_AT_ONCE == ITEMS_AT_ONCE - 1:
                 await trio.lowlevel.checkpoint()
+        for (name, key), total in self.totals.items():
+            self._count(name, key, total())
+        self._fine_before.append(list(self._fine))
         now = self._sample()
         moved = not self._samples or self._samples[-1][1:] != now[1:]
         self._samples.append(now)
@@ -263,16 +285,19 @@ class BrokerStats:
         return Sample(trio.current_time(), self.puts, self.found, self.missed, self.transferred)
 
     def _count_topic(self, topic: str) -> None:
-        total = self.topic_puts.get(topic, 0)
-        new = total - self._seen_puts.get(topic, 0)
-        if new:
-            self._seen_puts[topic] = total
-            self._add(TOPIC_PUT_NUMS, topic, new)
+        if new := self.topic_puts.get(topic, 0) - self._seen.get((TOPIC_PUT_NUMS, topic), 0):
+            self._count(TOPIC_PUT_NUMS, topic, self.topic_puts[topic], new)
+            self._count(TOPIC_PUT_SIZE, topic, self.topic_bytes[topic], new)
 
-    def _percentile(self, share: float) -> float:
-        rest = (1 - share) * sum(self._fine)
-        for at in range(len(self._fine) - 1, -1, -1):
-            rest -= self._fine[at]
+    def _count(self, name: str, key: str, total: int, times: int = 1) -> None:
+        """Add what is new in `total`. One that begins again, with a reopened store, adds nothing."""
+        self._add(name, key, max(0, total - self._seen.get((name, key), 0)), times)
+        self._seen[name, key] = total
+
+    def _percentile(self, fine: list[int], share: float) -> float:
+        rest = (1 - share) * sum(fine)
+        for at in range(len(fine) - 1, -1, -1):
+            rest -= fine[at]
             if rest < 0:
                 return min(FINE_STEPS_MS[at], self._put_max_ms) if at < len(FINE_STEPS_MS) else self._put_max_ms
         return 0.0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import stat
 import sys
 from typing import Any
@@ -163,7 +164,7 @@ def beginning(text: str) -> tuple[FromWhere, int | None]:
 
 
 async def until_output_closes(scope: trio.CancelScope) -> None:
-    """Cancel `scope` when the reader of standard output closes the pipe."""
-    if stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode):
+    """Cancel `scope` when the reader of standard output closes the pipe. On Windows only the next write notices that."""
+    if hasattr(select, "poll") and stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode):
         await trio.to_thread.run_sync(reader_left, abandon_on_cancel=True)
         scope.cancel()

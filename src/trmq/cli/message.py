@@ -7,7 +7,7 @@ from typing import Any
 from trmq.client import Client
 from trmq.client.messages import Received
 from trmq.errors import MessageIllegal, RouteNotFound
-from trmq.message import TRACE_TOPIC, decode_message_id
+from trmq.message import TRACE_TOPIC
 
 from .bodies import Bodies
 from .common import moment_ms, when
@@ -30,12 +30,10 @@ def get_message(id: str, *, topic: str | None = None, namesrv: NameServer = None
                 show_one(fields(message, bodies, output), output)
             return bodies.code
         try:
-            (ip, port), _ = decode_message_id(id)
+            found_one = await mq.admin.message_by_id(id, listed_only=True)
         except MessageIllegal as error:
             raise MessageIllegal(f"{error}; a unique key needs --topic") from None
-        if f"{ip}:{port}" not in {info.address for info in await mq.admin.cluster()}:
-            raise MessageIllegal(f"{id} names no broker of this cluster: if it is a message's unique key, add --topic TOPIC")
-        show_one(fields(await mq.admin.message_by_id(id), bodies, output), output)
+        show_one(fields(found_one, bodies, output), output)
         return bodies.code
 
     return with_client(work, namesrv)

@@ -75,7 +75,7 @@ async def _serve(
         broker.budget = budget
         broker.registration.with_own_name_server = namesrv_port is not None or supervised == WITH_NAMESRV
         if broker.registration.with_own_name_server:  # the certificate need not name loopback
-            expect_name(broker.host, parse_address(config.namesrv_addr), broker.config.broker_ip1)
+            expect_name(broker.host, parse_address(config.namesrv_addr), broker.config.broker_ip1.strip("[]"))
         async with trio.open_nursery() as inner:
             inner.start_soon(_end_with, stop, inner.cancel_scope, broker, drains)
             if beside is not None:
@@ -91,7 +91,7 @@ async def _serve(
 
 
 def _say_broker(config: BrokerConfig, port: int, folder: Path) -> None:
-    address = address_text(config.broker_ip1, port)
+    address = address_text(config.broker_ip1.strip("[]"), config.announced_port or port)
     print(
         f"The broker[{config.broker_name}, {address}] boot success. "
         f"serializeType=JSON and name server is {config.namesrv_addr}, store {folder}, "

@@ -75,6 +75,8 @@ def refuse_conflicts(loaded: Loaded[BrokerConfig], options: Namespace, count: in
 def ports_of(config: BrokerConfig, number: int) -> dict[str, int]:
     """A port of 0 stays 0, which takes a free one or means none."""
     first = {"listenPort": config.listen_port, "haListenPort": config.ha_listen_port, "adminListenPort": config.admin_listen_port}
+    announced = {"announcedPort": config.announced_port, "announcedHaPort": config.announced_ha_port}
+    first |= {key: port for key, port in announced.items() if port}
     return {key: port and port + PORT_STEP * (number - 1) for key, port in first.items()}
 
 

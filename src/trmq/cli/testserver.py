@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import sys
 from argparse import Namespace
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -70,6 +71,12 @@ async def end_of_process(process_id: int) -> None:
 
     if not process_id:
         await trio.sleep_forever()
+    if sys.platform == "win32":  # there, `os.kill` with 0 sends Ctrl-C, and an orphan keeps its parent's id
+        import _winapi
+
+        with suppress(OSError):  # it has ended
+            await trio.lowlevel.WaitForSingleObject(_winapi.OpenProcess(_winapi.SYNCHRONIZE, False, process_id))
+        return
     try:
         fd = os.pidfd_open(process_id)
     except (AttributeError, OSError):

@@ -12,6 +12,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+import trio
+
 from trmq.errors import MessageIllegal
 from trmq.message import CHECK_MAX_TOPIC, DEAD_LETTER_ID, TRACE_TOPIC, decode_message_id
 from trmq.wire.codes import RequestCode
@@ -24,6 +26,7 @@ from .admin_topics import QueueStats
 from .dead_letters import DeadLetters, Selection
 from .key_query import QUERY_TIMEOUT, KeyQuery
 from .messages import Received, decode_received
+from .parallel import ask_each
 
 __all__ = ["Admin", "BrokerInfo", "QueueProgress", "QueueStats"]
 
@@ -34,8 +37,9 @@ TRACES_MAX = 64
 class Admin(GroupAdmin):
     """`client.admin`."""
 
-    async def message_by_id(self, offset_message_id: str) -> Received:
-        """Fetch a message from the broker that its id names. Raises `MessageIllegal` for a bad id, `RemoteRefused` if it is deleted.
+    async def message_by_id(self, offset_message_id: str, *, listed_only: bool = False) -> Received:
+        """Fetch a message, also if its broker has another address by now. Raises `MessageIllegal` for a bad id, `RemoteRefused` if it is
+        deleted. `listed_only`: ask only the brokers of the cluster, and never another address that the id names.
 
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
@@ -48,10 +52,35 @@ class Admin(GroupAdmin):
         b'paid' b'paid' b'paid'
         """
         (ip, port), phy_offset = decode_message_id(offset_message_id)
-        answer = await self._instance.ask((ip, port), RequestCode.VIEW_MESSAGE_BY_ID, {"offset": str(phy_offset)}, timeout=QUERY_TIMEOUT)
-        found = decode_received(answer.body, await self._broker_at(f"{ip}:{port}"), Received)
+        brokers = await self.cluster()
+        if (found := await self._search(offset_message_id, brokers)) is not None:
+            return found
+        name = next((info.broker_name for info in brokers if info.address == f"{ip}:{port}"), "")
+        if listed_only and not name:
+            raise MessageIllegal(f"no broker of this cluster has a message with the id {offset_message_id}")
+        return await self._message_at(f"{ip}:{port}", name or f"{ip}:{port}", phy_offset)
+
+    async def _search(self, offset_message_id: str, brokers: Collection[BrokerInfo]) -> Received | None:
+        """The message with exactly this id. The broker at the id's address is asked first, and then all others."""
+        (ip, port), phy_offset = stored = decode_message_id(offset_message_id)
+        names, found = {info.address: info.broker_name for info in brokers}, list[Received]()
+
+        async def ask(address: str) -> None:
+            message = await self._message_at(address, names[address], phy_offset)
+            if decode_message_id(message.offset_message_id) == stored:
+                found.append(message)
+                search.cancel()
+
+        with trio.CancelScope() as search:
+            await ask_each(names.keys() & {f"{ip}:{port}"}, ask)
+            await ask_each([address for address in names if address != f"{ip}:{port}" and not found], ask)
+        return found[0] if found else None
+
+    async def _message_at(self, address: str, broker_name: str, phy_offset: int) -> Received:
+        answer = await self._instance.ask(address, RequestCode.VIEW_MESSAGE_BY_ID, {"offset": str(phy_offset)}, timeout=QUERY_TIMEOUT)
+        found = decode_received(answer.body, broker_name, Received)
         if not found:
-            raise MessageIllegal(f"no message has the id {offset_message_id}")
+            raise MessageIllegal(f"the broker at {address} has no message at log offset {phy_offset}")
         return found[0]
 
     async def resume_transaction(self, offset_message_id: str) -> None:
@@ -71,6 +100,8 @@ class Admin(GroupAdmin):
         (ip, port), _ = decode_message_id(offset_message_id)
         brokers, stored_at = await self.cluster(), f"{ip}:{port}"
         group = {info.broker_name for info in brokers if info.address == stored_at}
+        if (found := await self._search(offset_message_id, brokers)) is not None:
+            group = {found.queue.broker_name}
         master = next((info.address for info in brokers if info.broker_name in group and not info.broker_id), (ip, port))
         await self._instance.ask(master, RequestCode.RESUME_CHECK_HALF_MESSAGE, {"topic": CHECK_MAX_TOPIC, "msgId": offset_message_id})
 
@@ -99,9 +130,6 @@ class Admin(GroupAdmin):
             return message.properties.get(DEAD_LETTER_ID) == letter.offset_message_id
 
         return await KeyQuery(letter.message_id, unique=True).any_is(is_copy, self._groups, await self.route(topic))
-
-    async def _broker_at(self, address: str) -> str:
-        return next((info.broker_name for info in await self.cluster() if info.address == address), address)
 
     async def messages_by_key(
         self, topic: str, key: str, *, max_count: int = 64, begin_ms: int = 0, end_ms: int = (1 << 63) - 1

@@ -51,7 +51,7 @@ class Instance:
         self.namespace = ""
         self.windows = Windows()
         first = host.random.randrange(len(name_servers))
-        self.name_servers = NameServers(self.remoting, name_servers, first, lambda: bool(self.table.routes))
+        self.name_servers = NameServers(host, self.remoting, name_servers, first, lambda: bool(self.table.routes))
         self.consumers: dict[str, RegisteredConsumer] = {}
         self.producers: dict[str, int] = {}
         table = RouteTable(
@@ -181,12 +181,12 @@ class Instance:
             nursery.start_soon(self._new_masters.run)
 
     def _advice(self, address: Address) -> str:
-        return "" if address in self._reached or address in self.name_servers.addresses else UNREACHABLE_HINT
+        return "" if address in self._reached or address in self.name_servers else UNREACHABLE_HINT
 
     def _on_closed(self, address: Address) -> None:
         """A broker forgets our groups when the connection ends. So it counts as lost until it has answered a new heartbeat."""
         self._reached.add(address)
-        if address not in self.name_servers.addresses:
+        if address not in self.name_servers:
             ip, port = address
             self.health.lost(f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}")
         else:

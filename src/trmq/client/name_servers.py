@@ -1,14 +1,21 @@
-"""`NameServers`: sends a client's requests to the name server that answered last, and to the others when that one fails."""
+"""`NameServers`: sends a client's requests to the name server that answered last, and to the others when that one fails.
+
+A host name stands for every name server behind it. A request looks the names up again if the last lookup is old.
+"""
 
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Mapping, Sequence
 
+import trio
+
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, RequestTimeout, TrmqError
-from trmq.host import Address
+from trmq.host import Address, Host
 from trmq.message import AUTO_CREATE_TOPIC
 from trmq.remoting import RemotingClient
+from trmq.remoting.lookup import LOOK_AGAIN_S, ServerNames, has_names
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import WITH_DOWN, BrokerData, ClusterInfo, TopicRouteData
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -28,23 +35,50 @@ HEAD_START = 0.5
 class NameServers:
     """`first` is the index of the address to begin with. `has_routes()` says whether the client can go on without a name server."""
 
-    def __init__(self, remoting: RemotingClient, addresses: Sequence[Address], first: int, has_routes: Callable[[], bool]) -> None:
+    def __init__(
+        self, host: Host, remoting: RemotingClient, addresses: Sequence[Address], first: int, has_routes: Callable[[], bool]
+    ) -> None:
         self.addresses = list(addresses)
+        self.may_be_several = len(addresses) > 1 or has_names(addresses)
+        self._given = tuple(addresses)
+        self._former: set[Address] = set()
+        self._host = host
+        self._names = ServerNames(host)
+        self._look_at = -math.inf if has_names(addresses) else math.inf
+        self._looking = trio.Lock()
         self._remoting = remoting
-        self._current = first
+        self._current = addresses[first]
         self._has_routes = has_routes
         self._silent = False
 
     def text(self, separator: str) -> str:
-        return separator.join(f"{ip}:{port}" for ip, port in self.addresses)
+        return separator.join(f"{ip}:{port}" for ip, port in self._given)
+
+    def __contains__(self, address: Address) -> bool:
+        """Also a name server that a lookup has dropped, while a connection to it may be open."""
+        return address in self.addresses or address in self._former or address in self._given
+
+    async def _look_up(self) -> None:
+        if trio.current_time() < self._look_at and not self._looking.locked():
+            return
+        async with self._looking:
+            if trio.current_time() < self._look_at:
+                return
+            self._look_at = trio.current_time() + LOOK_AGAIN_S  # also if the caller gives up
+            await self._names.look_up(self._given)
+            self._former = {*self.addresses, *filter(self._remoting.connected, self._former)}
+            self.addresses = self._names.servers(self._given)
+            if self._current not in self.addresses:
+                self._current = self._host.random.choice(self.addresses)
 
     async def ask(self, code: int, fields: Mapping[str, str] | None = None, body: bytes = b"", *, timeout: float = API_TIMEOUT) -> Command:
         """The first answer. Raises `RemoteRefused`, `ConfigError` for a broker's address, or `ConnectionLost` without an answer."""
-        count, first = len(self.addresses), self._current
-        order = [(first + turn) % count for turn in range(count)]
+        await self._look_up()
+        first = self._place()
+        order = self.addresses[first:] + self.addresses[:first]
         try:
             self._current, answer = await ask_first(
-                order, lambda number: self._ask_one(self.addresses[number], code, fields, body, timeout), head_start=HEAD_START
+                order, lambda address: self._ask_one(address, code, fields, body, timeout), head_start=HEAD_START
             )
         except NO_ANSWER as error:
             if self._remoting.closed:
@@ -52,11 +86,16 @@ class NameServers:
             raise self._no_answer(error) from error
         if self._silent:
             self._silent = False
-            logger.warning("name server %s:%d answers again", *self.addresses[self._current])
+            logger.warning("name server %s:%d answers again", *self._current)
         return answer
+
+    def _place(self) -> int:
+        return self.addresses.index(self._current) if self._current in self.addresses else 0
 
     def _no_answer(self, error: TrmqError) -> ConnectionLost:
         names = self.text(", ")
+        if has_names(self._given):  # they may have moved
+            self._look_at = -math.inf
         if self._has_routes() and not self._silent:  # without routes the caller fails, and its error says enough
             self._silent = True
             logger.warning("no name server answers (%s); going on with the routes known so far: %s", names, error)
@@ -81,6 +120,7 @@ class NameServers:
 
     async def ask_all(self, code: int, fields: Mapping[str, str] | None = None) -> None:
         """Ask every name server, because they do not talk to each other. Raises the first failure."""
+        await self._look_up()
         _, failures = await ask_each(self.addresses, lambda address: call(self._remoting, address, code, fields, b"", API_TIMEOUT))
         for error in failures.values():
             raise error
@@ -93,6 +133,7 @@ class NameServers:
             answer = await self._ask_one(address, RequestCode.GET_BROKER_CLUSTER_INFO, {WITH_DOWN: "true"}, b"", API_TIMEOUT)
             return decode_body(answer.body, ClusterInfo)
 
+        await self._look_up()
         answers, failures = await ask_each(self.addresses, one)
         listed = [entry for info in answers.values() for entry in info.broker_addr_table.items()]
         found = dict(sorted(listed, key=lambda entry: len(entry[1].broker_addrs)))
@@ -112,9 +153,7 @@ class NameServers:
             if error.code != ResponseCode.TOPIC_NOT_EXIST or len(self.addresses) == 1:
                 raise
             answers, _ = await ask_each(
-                range(len(self.addresses)),
-                lambda number: self._ask_one(self.addresses[number], code, fields, b"", API_TIMEOUT),
-                patience=HEAD_START,
+                self.addresses, lambda address: self._ask_one(address, code, fields, b"", API_TIMEOUT), patience=HEAD_START
             )
             if not answers:
                 raise
@@ -128,9 +167,9 @@ class NameServers:
 
     def prefer(self, address: Address) -> None:
         """Ask this name server first from now on."""
-        self._current = self.addresses.index(address)
+        self._current = address
 
     def disconnected(self, address: Address) -> None:
         """Go to the next name server. If this one has restarted, some brokers register with it only after half a minute."""
-        if address == self.addresses[self._current]:
-            self._current = (self._current + 1) % len(self.addresses)
+        if address == self._current:
+            self._current = self.addresses[(self._place() + 1) % len(self.addresses)]

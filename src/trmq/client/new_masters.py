@@ -66,8 +66,9 @@ class NewMasters:
 
     async def run(self) -> None:
         """Keep asking all name servers for their notices, until cancelled."""
-        if len(self._names.addresses) > 1:
+        if self._names.may_be_several:
             await self.first_route.wait()
             while True:
-                await self._names.ask_for_notices()
+                if len(self._names.addresses) > 1:
+                    await self._names.ask_for_notices()
                 await trio.sleep(POLL_NAME_SERVER)

@@ -30,7 +30,7 @@ FIRST_USER = ("username", "password")
 
 def is_loopback(ip: str) -> bool:
     try:
-        return ipaddress.ip_address(ip).is_loopback
+        return ipaddress.ip_address(ip.strip("[]")).is_loopback
     except ValueError:
         return ip == "localhost"
 
@@ -45,8 +45,8 @@ class BrokerConfig(ServerConfig):
     broker_id: int = f.whole(0, "0 is the master of its group; automatic failover ignores it", -1, f.LONG_MAX)
     broker_role: str = f.choice("ASYNC_MASTER", ROLES, "role of this broker in its group")
     namesrv_addr: str = f.endpoints("", "name servers to register at, host:port separated by ';'; empty: none")
-    broker_ip1: str = f.text("", "address announced to clients; empty: the bound address", key="brokerIP1")
-    broker_ip2: str = f.text("", "address announced to slaves; empty: brokerIP1", key="brokerIP2")
+    broker_ip1: str = f.text("", "IP address or host name announced to clients; empty: the bound address", key="brokerIP1")
+    broker_ip2: str = f.text("", "IP address or host name announced to slaves; empty: brokerIP1", key="brokerIP2")
     bind_address: str = f.text("", "address to listen on; empty: loopback, or every address if brokerIP1 is not loopback")
     listen_port: int = f.whole(10911, "port for clients; 0 takes a free one", 0, 65535)
     ha_listen_port: int = f.whole(
@@ -55,6 +55,8 @@ class BrokerConfig(ServerConfig):
         0,
         65535,
     )
+    announced_port: int = f.whole(0, "port announced to clients, if a container or a router maps it to listenPort; 0: listenPort", 0, 65535)
+    announced_ha_port: int = f.whole(0, "port announced to slaves, if it is mapped to haListenPort; 0: haListenPort", 0, 65535)
     register_name_server_period: int = f.whole(30_000, "ms between registrations (limited to the range 10,000 to 60,000)", 1)
     register_broker_timeout_mills: int = f.whole(24_000, "ms a registration may take", 1)
     broker_permission: int = f.whole(READ | WRITE, "4 readable, 2 writable, 6 both", 0, 15)
@@ -334,7 +336,7 @@ class BrokerConfig(ServerConfig):
 
     def resolved(self, host_name: str, ip: str) -> BrokerConfig:
         """Fill the empty keys from the machine: its `host_name`, and `ip`, its address as other machines see it."""
-        bind, own = self.bind_address, self.broker_ip1
+        bind, own = self.bind_address.strip("[]"), self.broker_ip1
         if not bind:
             loopback, everywhere = ("::1", "::") if ":" in own else (LOOPBACK, "0.0.0.0")
             bind = everywhere if own and not is_loopback(own) else own if own.startswith("127.") else loopback

@@ -7,9 +7,10 @@ from trmq.inner_batch import inner_count
 from trmq.log.batch_queues import BATCH_FOLDER
 from trmq.log.dispatch import INNER_TAGS, TIMED_TOPICS, UNQUEUED
 from trmq.log.index_files import UNIT, UNIT_SIZE
-from trmq.log.queue_ends import REMEDY, topic_names
+from trmq.log.queue_ends import REMEDY
 from trmq.log.queue_index import DUMMY, valid_prefix
 from trmq.log.report import FINDINGS_PER_KIND_MAX, CheckReport
+from trmq.log.topic_folders import TopicFolders
 from trmq.message import TRANSACTION_MASK, java_hash
 
 _COMPARE_BYTES = 64_000
@@ -93,6 +94,8 @@ class QueueCheck:
         self._handles: dict[str, File] = {}
         self._codes: dict[bytes, int] = {}
         self._units = 0
+        self._folders = TopicFolders(self._disk, "consumequeue")
+        self._folders.load()
 
     def record(
         self, phy: int, size: int, topic: bytes, queue_id: int, queue_offset: int, sys_flag: int, store_ms: int, properties: bytes
@@ -103,7 +106,8 @@ class QueueCheck:
         queue = self._queues.get((topic, queue_id))
         if queue is None:
             name = topic.decode("utf-8", "replace")
-            queue = self._queues[topic, queue_id] = _Queue(name, QueueFiles(self._disk, f"consumequeue/{name}/{queue_id}", self._handles))
+            files = QueueFiles(self._disk, f"{self._folders.of(name)}/{queue_id}", self._handles)
+            queue = self._queues[topic, queue_id] = _Queue(name, files)
             queue.first = queue.next = queue_offset
         if queue_offset != queue.next:
             self._compare(queue)
@@ -202,13 +206,13 @@ class QueueCheck:
             if queue.missing >= 0:
                 self._missing(queue, queue.missing)
         count = 0
-        for topic in topic_names(self._disk, "consumequeue"):
-            for name in self._disk.names(f"consumequeue/{topic}"):
+        for topic in self._folders.load():  # again: its broker may be running
+            for name in self._disk.names(folder := self._folders.of(topic)):
                 if not name.isdecimal():
                     continue
                 count += 1
                 known = self._queues.get((topic.encode(), int(name)))
-                files = known.files if known else QueueFiles(self._disk, f"consumequeue/{topic}/{name}", self._handles)
+                files = known.files if known else QueueFiles(self._disk, f"{folder}/{name}", self._handles)
                 self._check_end(files, known, max_phy)
         for file in self._handles.values():
             file.close()

@@ -13,9 +13,10 @@ from itertools import chain, count
 from trmq.errors import ConfigError, DiskFull
 from trmq.host import Disk
 from trmq.log.index_files import OPEN_FILES_MAX, CorruptIndex, FileCache, ToSync, UnitCounter
-from trmq.log.queue_ends import REMEDY, Ends, topic_names
+from trmq.log.queue_ends import REMEDY, Ends
 from trmq.log.queue_index import UNITS_PER_FILE, QueueIndex
 from trmq.log.queue_writer import QUEUES_A_STEP, QueueWriter
+from trmq.log.topic_folders import TopicFolders
 
 REMOVED = "trmq/removed"
 """The folders of deleted topics are moved here and numbered, until the cleaner removes them."""
@@ -32,6 +33,7 @@ class QueueIndexSet:
         """Folders for deleted topics. The second is used if the queues have their own file system. No topic name has a dot."""
         self.files = FileCache(disk, open_files_max)
         self._disk = disk
+        self._folders = TopicFolders(disk, folder)
         self._per_file = units_per_file
         self._open: dict[tuple[str, int], QueueIndex] = {}
         self._closed: dict[tuple[str, int], UnitCounter | None] = {}  # on disk, not yet read or read in part
@@ -48,8 +50,8 @@ class QueueIndexSet:
     def load(self, *, clean: bool) -> None:
         """Learn which queues exist; their files are read when first asked for. `clean` says how the store was stopped."""
         self._clean = clean
-        for topic in topic_names(self._disk, self.folder):
-            for name in self._disk.names(f"{self.folder}/{topic}"):
+        for topic in self._folders.load():
+            for name in self._disk.names(self._folders.of(topic)):
                 if name.isdecimal():
                     self._closed[topic, int(name)] = None
 
@@ -123,7 +125,7 @@ class QueueIndexSet:
         return queue
 
     def _make(self, topic: str, queue_id: int) -> QueueIndex:
-        folder = f"{self.folder}/{topic}/{queue_id}"
+        folder = f"{self._folders.of(topic)}/{queue_id}"
         return QueueIndex(self._disk, folder, self._per_file, files=self.files, on_dirty=self._writer.add)
 
     def keys(self) -> list[tuple[str, int]]:
@@ -214,7 +216,7 @@ class QueueIndexSet:
     def delete_topic(self, topic: str) -> None:
         """Remove all queues of a topic. The next `write_back` makes this durable. A topic may have thousands of files, so its folder is
         only moved. `StoreService.cleaner` removes it later."""
-        folder = f"{self.folder}/{topic}"
+        folder = self._folders.of(topic)
         if self._put_aside(folder):
             self.files.drop_below(folder)
             for key in self.of_topic(topic):
@@ -229,6 +231,8 @@ class QueueIndexSet:
                 self.remove_queue(topic, queue_id)
             with suppress(OSError):  # the folder holds other files
                 self._disk.remove(folder)
+        if not self._disk.exists(folder):
+            self._folders.forget(topic)
         self._writer.forget_folder(folder)
         self._writer.removals.add(self.folder)
 

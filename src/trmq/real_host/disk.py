@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import re
+import shutil
 import sys
 import threading
 from collections.abc import Callable, Sequence
@@ -22,6 +23,7 @@ from .folders import Folders
 from .limits import files_max
 from .locks import FileLocks
 from .os_errors import REFUSED, raise_translated, translated_errors
+from .positional import calls
 from .threads import SYNCS_MAX, DiskThreads
 from .writes import WriteScheduler
 
@@ -89,7 +91,7 @@ class RealDisk:
         except OSError as error:
             raise_translated(error, f"open {path}", self.root)
         try:
-            return os.pread(fd, size, 0)
+            return calls.pread(fd, size, 0)
         except OSError as error:
             raise reported(self, path, Unreadable(f"the disk cannot read the beginning of {path}: {error.strerror}")) from error
         finally:
@@ -233,8 +235,9 @@ class RealDisk:
         return full
 
     def space(self, folder: str) -> tuple[int, int]:
-        if not hasattr(os, "statvfs"):  # pragma: no cover - Windows
-            return 0, 0
+        if not hasattr(os, "statvfs"):  # Windows
+            total, _, free = shutil.disk_usage(self._nearest_existing(folder))
+            return total, free
         stat = os.statvfs(self._nearest_existing(folder))
         return stat.f_blocks * stat.f_frsize, stat.f_bavail * stat.f_frsize
 
@@ -243,8 +246,9 @@ class RealDisk:
 
         Source: org.apache.rocketmq.common.UtilAll#getDiskPartitionSpaceUsedPercent.
         """
-        if not hasattr(os, "statvfs"):  # pragma: no cover - Windows
-            return 0.0
+        if not hasattr(os, "statvfs"):
+            total, free = self.space(folder)
+            return 1 - free / total if total else 0.0
         stat = os.statvfs(self._nearest_existing(folder))
         used = stat.f_blocks - stat.f_bfree
         return used / (used + stat.f_bavail) if used + stat.f_bavail else 1.0

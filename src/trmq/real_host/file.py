@@ -11,20 +11,26 @@ import os
 import sys
 import threading
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING
 
 from trmq.errors import DiskFailed, Unreadable
 from trmq.host import Buffer, Disk, NotInMemory, reported
 
 from .os_errors import raise_translated, translated_errors
+from .positional import calls
 from .threads import DiskThreads
+
+if TYPE_CHECKING:
+    from .page_cache import PageCache
 
 if sys.platform != "win32":
     import fcntl
 
 OPEN_FLAGS = getattr(os, "O_CLOEXEC", 0) | getattr(os, "O_BINARY", 0)
-RWF_NOWAIT: int = getattr(os, "RWF_NOWAIT", 0)  # Linux only: on other systems a read may always wait
+RWF_NOWAIT: int = getattr(os, "RWF_NOWAIT", 0) if hasattr(os, "preadv") else 0  # Linux only
 SEEK_DATA: int | None = getattr(os, "SEEK_DATA", None)
+FULL_SYNC: int | None = fcntl.F_FULLFSYNC if sys.platform == "darwin" else None
 _fdatasync: Callable[[int], None] = getattr(os, "fdatasync", os.fsync)
 
 
@@ -38,6 +44,7 @@ class RealFile:
         "_in_memory",
         "_lock",
         "_not_loaded",
+        "_pages",
         "_root",
         "_size",
         "_threads",
@@ -54,8 +61,10 @@ class RealFile:
         self._fd = fd
         self._writable = writable
         self._size = os.fstat(fd).st_size
-        self._in_memory = False
+        self._in_memory = sys.platform != "linux"
         """The file system has no disk, or cannot tell whether a read would wait."""
+        self._pages: PageCache | None = None
+        """Takes the place of RWF_NOWAIT where that is missing."""
         self._not_loaded: dict[tuple[int, int], OSError] = {}
         """Errors of `load`, kept for the next read. The system itself would only repeat that these bytes are not in memory."""
         self._lock = threading.Lock()  # guards the next two: a descriptor must not be closed and reused while a thread uses it
@@ -74,7 +83,7 @@ class RealFile:
         if disk.memory_only and not self._in_memory:
             return self._read_cached(offset, size)
         try:
-            return memoryview(os.pread(self._fd, size, offset))
+            return memoryview(calls.pread(self._fd, size, offset))
         except OSError as error:
             raise self._unreadable(offset, size, error) from error
 
@@ -96,14 +105,11 @@ class RealFile:
         """Read from the page cache. Raises `NotInMemory` if the read would wait for the disk."""
         data = bytearray(min(size, max(0, self.size - offset)))
         try:
-            done = os.preadv(self._fd, [data], offset, RWF_NOWAIT) if data else 0
+            done = self._fill(data, offset) if data else 0
         except BlockingIOError:
             done = -1
         except OSError as error:
-            if error.errno != errno.EOPNOTSUPP:
-                raise self._unreadable(offset, size, error) from error
-            self._in_memory = True
-            return self.read_at(offset, size)
+            raise self._unreadable(offset, size, error) from error
         if done < len(data):
             if (failed := self._not_loaded.pop((offset, size), None)) is not None:
                 raise self._unreadable(offset, size, failed) from failed
@@ -112,14 +118,32 @@ class RealFile:
             raise NotInMemory(self, offset, size)
         return memoryview(data)
 
+    def _fill(self, data: bytearray, offset: int) -> int:
+        """Read what is in memory, and return its length. Raises `BlockingIOError` if that is nothing."""
+        if self._pages is None:
+            try:
+                if RWF_NOWAIT:
+                    return os.preadv(self._fd, [data], offset, RWF_NOWAIT)
+            except OSError as error:
+                if error.errno != errno.EOPNOTSUPP:
+                    raise
+            from .page_cache import PageCache  # imported late: it needs ctypes
+
+            self._pages = PageCache(self._fd)
+        if not self._pages.holds(offset, len(data)):
+            raise BlockingIOError
+        found = calls.pread(self._fd, len(data), offset)
+        data[: len(found)] = found
+        return len(found)
+
     def write_at(self, offset: int, data: Buffer) -> None:
         """Write all of `data` at `offset`, extending the file if needed. Raises `DiskFull`, `DiskFailed`."""
         size = len(data) if type(data) is bytes else memoryview(data).nbytes
         done = 0
         try:
-            done = os.pwrite(self._fd, data, offset)
+            done = calls.pwrite(self._fd, data, offset)
             while done < size:  # a nearly full disk, or more than 2 GiB
-                done += os.pwrite(self._fd, memoryview(data).cast("B")[done:], offset + done)
+                done += calls.pwrite(self._fd, memoryview(data).cast("B")[done:], offset + done)
         except OSError as error:
             raise_translated(error, f"write to {self.path}", self._root)
         finally:
@@ -146,7 +170,10 @@ class RealFile:
         """Load a part of the file into the page cache. Runs in a thread. The next read reports an error."""
         with suppress(DiskFailed), self:
             try:
-                os.pread(self._fd, size, offset)
+                loaded = len(calls.pread(self._fd, size, offset))
+                if self._pages is not None and loaded:
+                    with closing(type(self._pages)(self._fd)) as pages:  # tmpfs never caches a hole, so the next read would fail again
+                        self._in_memory = not pages.holds(offset, loaded)
             except OSError as error:
                 self._not_loaded[offset, size] = error.with_traceback(None)
 
@@ -169,12 +196,19 @@ class RealFile:
             if self._closing:
                 return
             self._closing = True
+            if self._pages is not None:
+                self._pages.close()
             if not self._users:
                 os.close(self._fd)
 
 
 def _full_sync(fd: int) -> None:
-    if sys.platform == "darwin":  # pragma: no cover - on macOS, fsync does not flush the drive's cache
-        fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
-    else:
-        _fdatasync(fd)
+    """On macOS, fsync does not flush the drive's cache. But network and shared folders have nothing better."""
+    if FULL_SYNC is not None:
+        try:
+            fcntl.fcntl(fd, FULL_SYNC)
+            return
+        except OSError as error:
+            if error.errno not in (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL):
+                raise
+    _fdatasync(fd)

@@ -11,7 +11,9 @@ from trmq.errors import StoreLocked
 
 from .file import OPEN_FLAGS
 
-if sys.platform != "win32":
+if sys.platform == "win32":
+    import msvcrt
+else:
     import fcntl
 
 STORE_LOCK = "lock"
@@ -82,13 +84,15 @@ def _open_locked(full: str) -> int:
     if before is not None and (before.st_dev, before.st_ino) in _locked:  # checked without opening the file
         raise StoreLocked(_locked_message(full, "this process"))
     fd = os.open(full, OPEN_FLAGS | os.O_RDWR | os.O_CREAT, 0o644)
-    if sys.platform != "win32":
-        try:
+    try:
+        if sys.platform == "win32":
+            msvcrt.locking(fd, msvcrt.LK_NBLCK, 1)
+        else:
             fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, 0, os.SEEK_SET)
-        except (BlockingIOError, PermissionError):
-            holder = _lock_holder(fd)
-            os.close(fd)
-            raise StoreLocked(_locked_message(full, f"process {holder}" if holder else "another process")) from None
+    except (BlockingIOError, PermissionError):
+        holder = _lock_holder(fd)
+        os.close(fd)
+        raise StoreLocked(_locked_message(full, f"process {holder}" if holder else "another process")) from None
     return fd
 
 

@@ -56,6 +56,13 @@ class RealHost:
             raise OSError(f"{ip!r} is not a valid host name: {error}") from error
         raise OSError(f"{ip} cannot be looked up: no more threads can be started; raise the limit of processes (ulimit -u)")
 
+    async def resolve(self, name: str) -> list[str]:
+        try:
+            found = await trio.socket.getaddrinfo(name, 0, type=socket.SOCK_STREAM)
+        except (UnicodeError, RuntimeError) as error:  # no valid name, or no thread can be started
+            raise OSError(f"{name!r} cannot be looked up: {error}") from error
+        return list(dict.fromkeys(str(entry[4][0]) for entry in found))
+
     async def listen(self, address: Address, *, key: str = "listenPort") -> Sequence[RealListener]:
         """Listen on (ip, port); an empty ip is every IPv4 interface. Raises `ConfigError` naming the key to change."""
         ip, port = address

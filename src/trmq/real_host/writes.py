@@ -21,6 +21,7 @@ import trio
 from trmq.host import Held, Write
 
 from .file import OPEN_FLAGS, RealFile
+from .positional import calls
 from .threads import SYNCS_MAX, THREAD_WAIT_S, DiskThreads, unless_no_thread
 
 PAUSE_S, STREAM_MIN = 0.01, 32
@@ -185,7 +186,7 @@ class ProcessorWaits:
         self._seen, self.sample_at = self._so_far(), 0.0
 
     def _so_far(self) -> float:
-        return int(os.pread(self._fd, 64, 0).split()[1]) / 1e9 if self._fd >= 0 else 0.0
+        return int(calls.pread(self._fd, 64, 0).split()[1]) / 1e9 if self._fd >= 0 else 0.0
 
     def since_last(self) -> float:
         before, self._seen = self._seen, self._so_far()
@@ -204,4 +205,4 @@ class ProcessorWaits:
 
 def _try_write(fd: int) -> None:
     with suppress(OSError):  # the next real write reports the error
-        os.pwrite(fd, b"\0", 0)
+        calls.pwrite(fd, b"\0", 0)

@@ -35,6 +35,8 @@ class SimNet(Links):
         self._hosts = hosts
         self._new_rng = new_rng
         self.refused: set[Address] = set()
+        self.names: dict[str, list[str]] = {}
+        """Further host names and their ips. A connection goes to the first ip."""
         self.half_open: list[SimStream] = []
         self._healed = ParkingLot()
         self._count = 0
@@ -107,6 +109,13 @@ class SimNet(Links):
 
     # --- connecting
 
+    def resolve(self, name: str) -> list[str]:
+        if self.names.get(name):
+            return list(self.names[name])
+        if name in self._hosts:
+            return [self._hosts[name].ip]
+        raise OSError(f"{name}: name or address not known")
+
     def find(self, asking: Endpoint, ip: str) -> str:
         """The name of the host at an address: an ip, a host name, or loopback."""
         if ip in ("127.0.0.1", "localhost"):
@@ -120,6 +129,8 @@ class SimNet(Links):
         """Connect as a kernel does: the target refuses, accepts into its backlog, or does not answer. Raises `OSError`."""
         await checkpoint()
         host.alive()
+        if address[0] in self.names:
+            address = self.resolve(address[0])[0], address[1]
         target = self.find(host, address[0])
         there, back = (host.name, target), (target, host.name)
         rng = self._new_rng(f"connect {there} {self._count}")

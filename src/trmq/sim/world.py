@@ -192,6 +192,10 @@ class SimHost(Endpoint):
     async def connect(self, address: Address) -> SimStream:
         return await self.world.net.connect(self, address)
 
+    async def resolve(self, name: str) -> list[str]:
+        await trio.lowlevel.checkpoint()
+        return self.world.net.resolve(name)
+
     async def listen(self, address: Address, *, key: str = "listenPort") -> Sequence[SimListener]:
         await trio.lowlevel.checkpoint()
         self.alive()

@@ -124,7 +124,7 @@ def consume_stats(broker: BrokerState, conn: Connection, command: Command) -> St
 def broker_consume_stats(broker: BrokerState, conn: Connection, command: Command) -> Steps:
     """The progress of all groups, and their total lag."""
     only_ordered = command.header(GetBrokerConsumeStats).is_order
-    answer = ConsumeStatsList(broker_addr=f"{broker.config.broker_ip1}:{broker.address[1]}")
+    answer = ConsumeStatsList(broker_addr=broker.public_address)
     topics = yield from broker.offsets.topics_by_group()
     looks = count(1)
     for group in list(broker.groups.table):
@@ -238,7 +238,7 @@ def who_consumes(broker: BrokerState, conn: Connection, command: Command) -> Ste
 
 def topics_of_group(broker: BrokerState, conn: Connection, command: Command) -> Steps:
     group = command.header(QueryTopicsByConsumer).group
-    body = TopicList((yield from broker.offsets.topics_of(group)), f"{broker.config.broker_ip1}:{broker.address[1]}")
+    body = TopicList((yield from broker.offsets.topics_of(group)), broker.public_address)
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(body))
 
 

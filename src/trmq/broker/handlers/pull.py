@@ -244,7 +244,10 @@ def read(broker: BrokerState, header: PullMessage, subscription: Subscription, o
         size = header.max_msg_bytes
     unpacks = header.max_msg_bytes is not None  # this field came with inner batches, in Java's client 5.0
     source = broker.compaction if broker.compaction.used else broker.store
+    began = trio.current_time()
     pull = source.pull(header.topic, header.queue_id, offset, most, size, subscription.filter, unpacks)
+    if (ms := (trio.current_time() - began) * 1000) > broker.stats.get_max_ms:
+        broker.stats.get_max_ms = ms
     if pull.count and header.topic.startswith(RETRY_PREFIX) and broker.deleted.latest > 0:
         return without_deleted(pull, broker.deleted)
     return pull

@@ -104,7 +104,7 @@ def _push_header(broker: BrokerState, conn: Connection, header: SendMessage, pro
         born_timestamp=header.born_timestamp,
         flag=header.flag,
         born_host=address_text(conn),
-        store_host=f"{broker.config.broker_ip1}:{broker.address[1]}",
+        store_host=f"{broker.own_ip}:{broker.public_port}",
         store_timestamp=broker.now_ms(),
         properties=encode_properties({**properties, PUSH_REPLY_TIME: str(broker.now_ms())}).decode(),
         reconsume_times=header.reconsume_times or 0,

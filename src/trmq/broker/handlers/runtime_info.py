@@ -1,7 +1,7 @@
 """GET_BROKER_RUNTIME_INFO: every key that `mqadmin`, the exporters and dashboards read, in the form in which they parse it.
 
 Their parsers are strict: one missing number makes a tool drop the whole broker. So the keys for parts that trmq does not have (thread
-pools, a transient store pool, a page-cache lock) are present too, with the value 0.
+pools, a transient store pool) are present too, with Apache's values for an idle part.
 
 Source: ref:protocol#11.6; `AdminBrokerProcessor#prepareRuntimeInfo`, `StoreStatsService#getRuntimeInfo`.
 """
@@ -11,6 +11,8 @@ from __future__ import annotations
 from trmq.broker import late_log
 from trmq.broker.cold import waits_for_the_disk
 from trmq.broker.state import BrokerState
+from trmq.broker.stats import TIMER_DEQUEUE_NUMS, TOPIC_PUT_NUMS
+from trmq.message import TIMER_TOPIC
 from trmq.remoting import Answer, Connection, loop_delay
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.route import KVTable
@@ -66,7 +68,7 @@ def _about_store(broker: BrokerState) -> dict[str, str]:
     return {
         "commitLogDiskRatio": ratio,
         f"commitLogDiskRatio_{folder}": ratio,
-        "consumeQueueDiskRatio": ratio,
+        "consumeQueueDiskRatio": str(disk.usage(store.indexes.folder)),
         "commitLogDirCapacity": f"Total : {_readable(total)}, Free : {_readable(free)}.",
         "commitLogMinOffset": str(store.min_phy),
         "commitLogMaxOffset": str(store.max_phy),
@@ -75,7 +77,7 @@ def _about_store(broker: BrokerState) -> dict[str, str]:
         "remainHowManyDataToFlush": _readable(store.max_phy - store.flushed),
         "earliestMessageTimeStamp": str(store.earliest_ms()),
         "storeProblem": broker.no_room.problem,
-        "pageCacheLockTimeMills": "0",
+        "pageCacheLockTimeMills": str(round(broker.commits.held_s * 1000)),
         "remainTransientStoreBufferNumbs": str((1 << 31) - 1),
     }
 
@@ -101,6 +103,8 @@ def _about_traffic(broker: BrokerState) -> dict[str, str]:
         "putMessageDistributeTime": latencies.classes,
         "putMessageEntireTimeMax": str(round(latencies.max_ms)),
         "getMessageEntireTimeMax": str(round(stats.get_max_ms)),
+        "timerEnqueueTps": str(stats.minute_rate(TOPIC_PUT_NUMS, TIMER_TOPIC)),
+        "timerDequeueTps": str(stats.minute_rate(TIMER_DEQUEUE_NUMS, TIMER_TOPIC)),
         "putLatency99": f"{latencies.p99_ms:.2f}",
         "putLatency999": f"{latencies.p999_ms:.2f}",
     }
@@ -115,12 +119,7 @@ def _about_loop() -> dict[str, str]:
 
 
 def _absent_parts() -> dict[str, str]:
-    table = {
-        "timerEnqueueTps": "0.0",
-        "timerDequeueTps": "0.0",
-        "EndTransactionQueueSize": "0",
-        "EndTransactionThreadPoolQueueCapacity": "100000",
-    }
+    table = {"EndTransactionQueueSize": "0", "EndTransactionThreadPoolQueueCapacity": "100000"}
     for pool in POOLS:
         table[f"{pool}ThreadPoolQueueSize"] = "0"
         table[f"{pool}ThreadPoolQueueHeadWaitTimeMills"] = "0"

@@ -216,6 +216,7 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
         if own.shortcut is None:
             put, more = store.append(topic, queue_id, body, stored, header.flag, sys_flag, born_ms, host, times, own.tags_code, keys), None
             broker.stats.topic_puts[topic] += 1
+            broker.stats.topic_bytes[topic] += put.size
         else:
             message = Encoded(topic, queue_id, body, stored, header.flag, sys_flag, born_ms, host, times, own.tags_code, keys)
             put, more = own.shortcut(broker, message)
@@ -454,6 +455,7 @@ def _store_batch(broker: BrokerState, command: Command, header: SendMessage, bat
     if duplicates is not None and hashed is not None:
         duplicates.window.add(hashed, put.phy_offset)
     broker.stats.topic_puts[topic] += len(batch)
+    broker.stats.topic_bytes[topic] += put.size
     prefix = broker.message_id_prefix
     offsets = struct.pack(f">{len(batch)}Q", *batch.offsets)
     message_id = prefix + offsets.hex(",", 8).upper().replace(",", "," + prefix)

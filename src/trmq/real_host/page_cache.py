@@ -1,0 +1,45 @@
+"""Asks Linux which bytes of a file are in memory, for file systems that refuse RWF_NOWAIT, such as a container's overlayfs.
+
+`mincore` needs a mapping. This one allows no access, so it can cause no SIGBUS.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import mmap
+import os
+
+PROT_NONE = 0
+FAILED = ctypes.c_void_p(-1).value
+
+_libc = ctypes.CDLL(None)
+_libc.mmap.argtypes = ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long
+_libc.mmap.restype = ctypes.c_void_p
+_libc.munmap.argtypes = ctypes.c_void_p, ctypes.c_size_t
+_libc.mincore.argtypes = ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p
+
+
+class PageCache:
+    """The pages of one open file. For one thread. `close` it, or a removed file keeps its space."""
+
+    def __init__(self, fd: int) -> None:
+        self._fd = fd
+        self._address = self._mapped = 0
+
+    def holds(self, offset: int, size: int) -> bool:
+        """Whether a read of these bytes would not wait. True if the system does not tell."""
+        first, end = offset - offset % mmap.PAGESIZE, offset + size
+        if end > self._mapped:
+            self.close()
+            length = max(end, os.fstat(self._fd).st_size)
+            address = _libc.mmap(None, length, PROT_NONE, mmap.MAP_SHARED, self._fd, 0)
+            if address == FAILED:
+                return True
+            self._address, self._mapped = address, length
+        pages = ctypes.create_string_buffer(-((first - end) // mmap.PAGESIZE))
+        return _libc.mincore(self._address + first, end - first, pages) != 0 or b"\0" not in pages.raw
+
+    def close(self) -> None:
+        if self._mapped:
+            _libc.munmap(self._address, self._mapped)
+            self._mapped = 0

@@ -1,0 +1,37 @@
+"""`pread` and `pwrite`: those of `os`, or on Windows a seek and a call."""
+
+from __future__ import annotations
+
+import os
+import threading
+from typing import Protocol
+
+from trmq.host import Buffer
+
+
+class Positional(Protocol):
+    def pread(self, fd: int, size: int, offset: int, /) -> bytes: ...
+    def pwrite(self, fd: int, data: Buffer, offset: int, /) -> int: ...
+
+
+class Seeking:
+    """A descriptor has one position, so its threads take turns."""
+
+    def __init__(self) -> None:
+        self._locks: dict[int, threading.Lock] = {}
+
+    def _lock(self, fd: int) -> threading.Lock:
+        return self._locks.setdefault(fd, threading.Lock())
+
+    def pread(self, fd: int, size: int, offset: int, /) -> bytes:
+        with self._lock(fd):
+            os.lseek(fd, offset, os.SEEK_SET)
+            return os.read(fd, size)
+
+    def pwrite(self, fd: int, data: Buffer, offset: int, /) -> int:
+        with self._lock(fd):
+            os.lseek(fd, offset, os.SEEK_SET)
+            return os.write(fd, data)
+
+
+calls: Positional = os if hasattr(os, "pread") else Seeking()
