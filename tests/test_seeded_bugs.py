@@ -16,7 +16,7 @@ from trio.testing import MockClock
 import test_log_output as output
 from broker import test_delay
 from real_host import test_files, test_network
-from trmq.broker import delay, delayed_copy
+from trmq.broker.detours import RealTopics
 from trmq.errors import DiskFailed
 from trmq.log_output import BackgroundHandler
 from trmq.real_host import RealDisk, RealFile, listener, os_errors
@@ -52,8 +52,8 @@ def log_lines_are_written_by_who_logs(patch: Patch) -> None:
 
 
 def the_copy_of_a_delayed_message_is_longer(patch: Patch) -> None:
-    original = delayed_copy.delivered_properties
-    patch.setattr(delay, "delivered_properties", lambda properties: original(properties) | {"WAIT": "false"})
+    deliver = RealTopics.deliver
+    patch.setattr(RealTopics, "deliver", lambda self, message, own, **changes: deliver(self, message, own | {"WAIT": "false"}, **changes))
 
 
 async def no_descriptor(folder: Path, patch: Patch) -> None:

@@ -213,8 +213,9 @@ class Admin:
 
     access: Access
 
-    def message_by_id(self, offset_message_id: str) -> Received:
-        """Fetch a message from the broker that its id names. Raises `MessageIllegal` for a bad id, `RemoteRefused` if it is deleted."""
+    def message_by_id(self, offset_message_id: str, *, listed_only: bool = False) -> Received:
+        """Fetch a message, also if its broker has another address by now. Raises `MessageIllegal` for a bad id, `RemoteRefused` if it is
+        deleted. `listed_only`: ask only the brokers of the cluster, and never another address that the id names."""
 
     def resume_transaction(self, offset_message_id: str) -> None:
         """Let the broker ask again about a transaction that had too many checks. The id names its message in TRANS_CHECK_MAX_TIME_TOPIC.

@@ -115,6 +115,39 @@ async def test_counts_of_one_item(autojump_clock: MockClock) -> None:
         assert "not exist" in (await refused(client, Code.VIEW_BROKER_STATS_DATA, statsName="TOPIC_PUT_NUMS", statsKey="X"))[1]
 
 
+async def test_the_sizes_and_totals_that_the_exporter_reads(autojump_clock: MockClock) -> None:
+    async def counted(name: str, key: str) -> int:
+        return (await get(client, Code.VIEW_BROKER_STATS_DATA, BrokerStatsData, statsName=name, statsKey=key)).stats_minute.sum
+
+    async with running() as lab:
+        client = await lab.client()
+        assert await counted("BROKER_PUT_NUMS", "C") == await counted("BROKER_GET_NUMS", "C") == 0
+        for _ in range(2):  # the second time, the kernel takes both topics in one run
+            async with trio.open_nursery() as nursery:
+                for number in range(6):
+                    nursery.start_soon(client.send, "TU"[number % 2], bytes(1 + number * 100), {"UNIQ_KEY": lab.broker.unique_key()})
+        sizes = [len((await client.pull(topic)).body) for topic in "TU"]
+        assert [await counted("TOPIC_PUT_SIZE", topic) for topic in "TU"] == sizes
+        assert await counted("BROKER_PUT_NUMS", "C") == await counted("BROKER_GET_NUMS", "C") == 12
+
+
+async def test_timer_rates_and_latencies_are_measured(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def shown() -> tuple[bool, bool, bool, str]:
+        table = (await get(client, Code.GET_BROKER_RUNTIME_INFO, KVTable)).table
+        puts = any(not part.endswith(":0") for part in table["putMessageDistributeTime"].split())
+        return float(table["timerEnqueueTps"]) > 0, float(table["timerDequeueTps"]) > 0, puts, table["getMessageEntireTimeMax"]
+
+    async with running() as lab:
+        client = await lab.client()
+        await client.send("T", b"x", {"TIMER_DELAY_SEC": "100"})
+        assert await shown() == (True, False, True, "0")
+        await trio.sleep(110)
+        pull = type(lab.broker.store).pull
+        monkeypatch.setattr(type(lab.broker.store), "pull", lambda *arguments: autojump_clock.jump(0.25) or pull(*arguments))
+        await client.pull()
+        assert await shown() == (False, True, False, "250")
+
+
 async def test_statistics_sleep_while_nothing_happens_and_wake_up(autojump_clock: MockClock) -> None:
     async with running() as lab:
         await trio.sleep(3600)
@@ -238,5 +271,6 @@ async def test_nothing_is_counted_for_each_topic_that_ever_was(autojump_clock: M
             await trio.sleep(11)  # a sample is taken
             assert (await client.ask(Code.DELETE_TOPIC_IN_BROKER, {"topic": f"build-{number}"})).code == 0
         assert not stats.topic_puts
-        assert not stats._seen_puts
+        assert not stats.topic_bytes
+        assert not any(key.startswith("build") for _, key in stats._seen)
         assert stats.puts == 5

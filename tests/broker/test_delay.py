@@ -61,7 +61,7 @@ async def test_who_waits_for_a_held_write_shortens_no_delay(autojump_clock: Mock
         assert 0 <= late < 2
 
 
-async def test_the_copy_is_the_message_without_its_delay(autojump_clock: MockClock) -> None:
+async def test_the_copy_is_the_message_with_its_level(autojump_clock: MockClock) -> None:
     async with running(**QUICK) as lab:
         client = await lab.client()
         await send_delayed(lab, client, 1, queue_id=2)
@@ -77,7 +77,8 @@ async def test_the_copy_is_the_message_without_its_delay(autojump_clock: MockClo
         assert copy.body == scheduled.body
         assert copy.flag == scheduled.flag
         assert (copy.born_ms, copy.born_host) == (scheduled.born_ms, scheduled.born_host)
-        assert "DELAY" not in copy.properties
+        assert (copy.properties, copy.properties["DELAY"]) == (scheduled.properties, "1")
+        assert lab.broker.store.pull("SCHEDULE_TOPIC_XXXX", 0, 0, 9, 9999, None).count == 1, "it is not delayed again"
         assert {name: copy.properties[name] for name in ("TAGS", "KEYS", "UNIQ_KEY")} == {"TAGS": "a", "KEYS": "k", "UNIQ_KEY": "U1"}
         assert [m.body for m in decode_records((await client.pull(queue_id=2, subscription="a")).body)] == [b"later"]
         assert (await client.pull(queue_id=2, subscription="b", sys_flag=4)).code != 0

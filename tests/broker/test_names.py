@@ -13,8 +13,10 @@ from failover.group import MODES, OK, group
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig, NamesrvConfig
 from trmq.message import decode_message_id
+from trmq.remoting.lookup import ServerNames
 from trmq.route import NameServer
 from trmq.sim.world import World
+from trmq.tls.layer import TlsHost
 
 
 async def test_a_running_broker_moves_to_other_name_servers(autojump_clock):
@@ -100,7 +102,8 @@ async def test_a_client_uses_every_name_server_behind_a_name(autojump_clock):
 async def test_a_broker_announces_its_name_and_stores_its_address(autojump_clock, name, port, stored):
     world = World(7)
     world.net.names["a.svc"] = ["::8", "127.0.0.8"]
-    async with harness.running(world, broker_ip1=name, announced_port=port, announced_ha_port=port and port + 1) as rig:
+    keys = {"broker_ip1": name, "announced_port": port, "announced_ha_port": port and port + 1, "namesrv_addr": "127.0.0.1:9876"}
+    async with harness.running(world, **keys) as rig:
         client = await rig.client()
         assert rig.broker.public_address == f"{name}:{port or 10911}"
         assert rig.broker.registration.ha_address == f"{name}:{(port or 10911) + 1}"
@@ -111,9 +114,56 @@ async def test_a_broker_announces_its_name_and_stores_its_address(autojump_clock
 
 
 @pytest.mark.parametrize("name", ["127.0.0.1:10911", "a.svc:10911", "127.0.0.256", "a b"])
-def test_a_mistyped_own_address_is_refused(name):
+async def test_a_mistyped_own_address_is_refused(name):
     with pytest.raises(trmq.ConfigError, match="not an IP address or a host name"):
         Broker(World(7).host("broker"), BrokerConfig(broker_ip1=name)).check_keys()
+
+
+async def test_an_id_finds_its_message_after_two_brokers_have_swapped_addresses(autojump_clock):
+    async def move(hosts):
+        for name, host in hosts.items():
+            lab.world.net.names[f"{name}.svc"] = [lab.world.host(f"broker-{name}").ip]
+            await lab.start_broker(name, bind_address="0.0.0.0", broker_ip1=host)
+
+    async with running("spare") as lab:
+        lab.crash("spare")
+        await move({"a": "a.svc", "b": "b.svc"})
+        async with lab.connect() as mq, mq.producer() as producer:
+            await mq.admin.create_topic("orders", queues=1)
+            sent = {body: await producer.send("orders", body) for body in (b"one", b"two")}
+            assert len({decode_message_id(result.offset_message_id)[1] for result in sent.values()}) == 1, "the same offset in two logs"
+        a, b = (lab.world.host(f"broker-{name}").ip for name in "ab")
+        for hosts in {"a": "a.svc", "b": "b.svc"}, {"a": b, "b": a}:
+            lab.crash("a")
+            lab.crash("b")
+            if "a.svc" not in hosts.values():
+                lab.world.host("broker-a").ip, lab.world.host("broker-b").ip = b, a
+            await move(hosts)
+            async with lab.connect() as mq:
+                for body, result in sent.items():
+                    found = await mq.admin.message_by_id(result.offset_message_id, listed_only=True)
+                    assert (found.body, found.queue) == (body, result.queue)
+                with pytest.raises(trmq.MessageIllegal, match="no broker of this cluster"):
+                    await mq.admin.message_by_id("7F00000900002A9F" + "0" * 16, listed_only=True)
+
+
+async def test_a_slave_that_is_known_only_by_its_name_counts_at_its_address(autojump_clock):
+    """Apache's slaves do not JOIN."""
+    async with harness.running() as rig:
+        for behind in ["127.0.0.8"], []:  # a failed lookup must not cost the master its replica
+            rig.world.net.names["slave.svc"] = behind
+            assert await rig.broker.role._unidentified({1: "slave.svc:10911", 2: "[::1]:10911"}) == {"127.0.0.8": 1, "::1": 1}
+
+
+async def test_servers_behind_a_name_count_once_and_show_that_name_in_tls(autojump_clock):
+    world, given = World(7), [("names.svc", 9876)]
+    host = TlsHost(world.host("shop"), None)
+    names = ServerNames(host)
+    for behind, expected in (["::8", "127.0.0.8"], ["names.svc"]), (["::8", "127.0.0.9", "127.0.0.8"], ["127.0.0.8", "127.0.0.9"]):
+        world.net.names["names.svc"] = behind
+        await names.look_up(given)
+        assert names.servers(given) == [(ip, 9876) for ip in expected]
+    assert host.server_names == {("127.0.0.8", 9876): "names.svc", ("127.0.0.9", 9876): "names.svc"}
 
 
 async def test_a_store_under_another_broker_name_is_warned_of(autojump_clock, caplog):

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from log.store_world import SMALL
+from log.store_world import SMALL, everything, put
 from trmq.errors import DiskFailed
 from trmq.log import open_store
 from trmq.log.check import check_store
@@ -45,3 +45,29 @@ async def test_a_stop_does_not_hide_that_one_of_several_syncs_failed(tmp_path: P
         await disk.sync_files(files)
     for file in files:
         file.close()
+
+
+@pytest.mark.parametrize("ignores_case", [True, False])
+async def test_topics_that_differ_only_in_case_never_share_a_folder(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ignores_case: bool
+) -> None:
+    """Where case counts, the folders have Apache's names. The store is then opened on such a system."""
+    host, stored = RealHost(tmp_path), {("orders", 0): [b"small"], ("Orders", 0): [b"large", b"too"]}
+    with monkeypatch.context() as patch:
+        if ignores_case:
+            patch.setattr(host.disk, "_full", lambda path: str(tmp_path / (path if "." in path else path.lower())))
+        elif host.disk.exists(f"../{tmp_path.name.upper()}"):
+            pytest.skip("this file system ignores case")
+        service = await open_store(host, SMALL)
+        for (topic, queue_id), bodies in stored.items():
+            for body in bodies:
+                put(service, topic, queue_id, body)
+        service.store.commit()
+        await service.close()
+    assert host.disk.names("consumequeue") == ["Orders.e283f8d8" if ignores_case else "Orders", "orders"]
+    assert check_store(host.disk).ok
+    service = await open_store(host, SMALL)
+    assert everything(service) == stored
+    service.store.indexes.delete_topic("Orders")
+    await service.close()
+    assert host.disk.names("consumequeue") == ["orders"]

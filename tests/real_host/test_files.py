@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import sys
 import threading
 
 import pytest
@@ -13,7 +14,8 @@ import trio.testing
 from trmq.errors import ConfigError, DiskFailed, DiskFull, Unreadable
 from trmq.host import NotInMemory
 from trmq.log.segment import last_nonzero
-from trmq.real_host import RealDisk, RealFile
+from trmq.real_host import RealDisk, RealFile, positional
+from trmq.real_host import file as real_file
 
 
 async def test_files_are_made_with_their_folders_and_kept(disk: RealDisk) -> None:
@@ -83,6 +85,58 @@ def test_a_read_that_would_wait_for_the_disk_is_left_to_a_thread(disk: RealDisk,
     assert file.read_at(0, 4) == b"cold"
     file.close()
     trio.run(disk.load, missing.value)  # too late: nothing happens
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="asks Linux for the pages in memory")
+@pytest.mark.parametrize("caches_holes", [True, False])
+def test_so_it_is_where_the_file_system_refuses_such_reads(disk: RealDisk, monkeypatch: pytest.MonkeyPatch, caches_holes: bool) -> None:
+    """That is overlayfs, and tmpfs, which never caches a hole. A hole that nobody has read is not in memory on any of them."""
+
+    def refuse(*arguments: object) -> int:
+        raise OSError(errno.EOPNOTSUPP, "Operation not supported")
+
+    monkeypatch.setattr(os, "preadv", refuse)
+    file = disk.open("segment")
+    disk.memory_only = True
+    for offset in 4094, 64 << 20:  # the file grows
+        file.write_at(offset, b"warm")
+        assert file.read_at(offset, 9) == b"warm"
+    with pytest.raises(NotInMemory) as missing:
+        file.read_at(32 << 20, 4)
+    if not caches_holes:
+        monkeypatch.setattr(os, "pread", lambda fd, size, offset: bytes(size))
+    trio.run(disk.load, missing.value)
+    assert file.read_at(32 << 20, 4) == bytes(4)
+    file.close()
+    with open("/proc/self/maps") as maps:
+        assert disk.root not in maps.read(), "a mapping keeps the space of a removed file"
+
+
+def test_without_pread_each_call_seeks(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(real_file, "calls", positional.Seeking())
+    file = disk.open("segment", 8)
+    file.write_at(6, b"late")
+    file.write_at(1, b"first")
+    assert [file.read_at(6, 9), file.read_at(0, 3)] == [b"late", b"\0fi"]
+    file.close()
+
+
+@pytest.mark.skipif(os.name == "nt", reason="needs fcntl")
+async def test_a_folder_without_full_sync_gets_a_plain_one_but_an_error_stays(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
+    codes, synced = [errno.EIO, errno.ENOTSUP], list[int]()
+
+    def refuse(fd: int, command: int) -> None:
+        raise OSError(codes.pop(), "refused")
+
+    monkeypatch.setattr(real_file, "FULL_SYNC", 51)
+    monkeypatch.setattr(real_file, "_fdatasync", synced.append)
+    monkeypatch.setattr("fcntl.fcntl", refuse)
+    file = disk.open("segment")
+    await file.sync()
+    with pytest.raises(DiskFailed):
+        await file.sync()
+    assert len(synced) == 1
+    file.close()
 
 
 def test_bytes_that_the_disk_cannot_read_are_an_error_of_one_call(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:

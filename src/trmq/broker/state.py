@@ -88,7 +88,7 @@ from .replication import Replication
 from .routes import Routes
 from .settings import store_config
 from .spare_offsets import make_room
-from .stats import TIMER_DEQUEUE_NUMS, BrokerStats
+from .stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS, BrokerStats
 from .timers.service import TimerService
 from .topics import TopicTable
 from .transactions.service import Transactions
@@ -174,6 +174,7 @@ class BrokerState:
         self.locks = QueueLocks()
         self.routes = Routes()
         self.stats = BrokerStats(self.now_ms, config.broker_cluster_name)
+        self.stats.totals[TIMER_ENQUEUE_NUMS, TIMER_TOPIC] = lambda: self.timers.admitted
         self.stats.totals[TIMER_DEQUEUE_NUMS, TIMER_TOPIC] = lambda: self.timers.outlet.delivered
         self.registration = Registration(self.host, config, self.topics)
         self.no_room = NoRoom(lambda: self.store.refuse_writes)

@@ -40,6 +40,7 @@ TOPIC_PUT_NUMS = "TOPIC_PUT_NUMS"
 TOPIC_PUT_SIZE = "TOPIC_PUT_SIZE"
 BROKER_PUT_NUMS = "BROKER_PUT_NUMS"
 BROKER_GET_NUMS = "BROKER_GET_NUMS"
+TIMER_ENQUEUE_NUMS = "TIMER_ENQUEUE_NUMS"
 TIMER_DEQUEUE_NUMS = "TIMER_DEQUEUE_NUMS"
 GROUP_GET_NUMS = "GROUP_GET_NUMS"
 GROUP_GET_SIZE = "GROUP_GET_SIZE"
@@ -257,8 +258,8 @@ class BrokerStats:
             self._count_topic(topic)
             if number % ITEMS_AT_ONCE == ITEMS_AT_ONCE - 1:
                 await trio.lowlevel.checkpoint()
-        for (name, key), total in self.totals.items():
-            self._count(name, key, total())
+        for item, total in self.totals.items():
+            self._count(*item, total())
         self._fine_before.append(list(self._fine))
         now = self._sample()
         moved = not self._samples or self._samples[-1][1:] != now[1:]

@@ -30,7 +30,9 @@ if sys.platform != "win32":
 OPEN_FLAGS = getattr(os, "O_CLOEXEC", 0) | getattr(os, "O_BINARY", 0)
 RWF_NOWAIT: int = getattr(os, "RWF_NOWAIT", 0) if hasattr(os, "preadv") else 0  # Linux only
 SEEK_DATA: int | None = getattr(os, "SEEK_DATA", None)
-FULL_SYNC: int | None = fcntl.F_FULLFSYNC if sys.platform == "darwin" else None
+FULL_SYNC: int | None = None
+if sys.platform == "darwin":  # pragma: no cover
+    FULL_SYNC = fcntl.F_FULLFSYNC
 _fdatasync: Callable[[int], None] = getattr(os, "fdatasync", os.fsync)
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from trmq.broker import late_log
 from trmq.broker.cold import waits_for_the_disk
 from trmq.broker.state import BrokerState
-from trmq.broker.stats import TIMER_DEQUEUE_NUMS, TOPIC_PUT_NUMS
+from trmq.broker.stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS
 from trmq.message import TIMER_TOPIC
 from trmq.remoting import Answer, Connection, loop_delay
 from trmq.wire.bodies import encode_body
@@ -103,7 +103,7 @@ def _about_traffic(broker: BrokerState) -> dict[str, str]:
         "putMessageDistributeTime": latencies.classes,
         "putMessageEntireTimeMax": str(round(latencies.max_ms)),
         "getMessageEntireTimeMax": str(round(stats.get_max_ms)),
-        "timerEnqueueTps": str(stats.minute_rate(TOPIC_PUT_NUMS, TIMER_TOPIC)),
+        "timerEnqueueTps": str(stats.minute_rate(TIMER_ENQUEUE_NUMS, TIMER_TOPIC)),
         "timerDequeueTps": str(stats.minute_rate(TIMER_DEQUEUE_NUMS, TIMER_TOPIC)),
         "putLatency99": f"{latencies.p99_ms:.2f}",
         "putLatency999": f"{latencies.p999_ms:.2f}",

@@ -61,6 +61,7 @@ class TimerService(Stoppable):
         self.outlet = Outlet(real_topics, put, commit, self._storing)
         self.pending: Pending | None = None
         """None on a slave, and while a master reads the queue."""
+        self.admitted = 0
         self._eras = self._new_eras()
         self._wake = Signal()
         self._roll_below = 0
@@ -98,6 +99,7 @@ class TimerService(Stoppable):
             complaint = f"timer message is under flow control, {count} timers are pending: send it later, or raise timerPendingMax"
             raise RemoteProtocolError(complaint, ResponseCode.SYSTEM_ERROR)
         self._storing(offset)
+        self.admitted += 1
 
     def _storing(self, offset: int | None = None) -> None:
         """Note the clocks for the record that gets this queue offset. Once is enough for a series within one millisecond."""
