@@ -28,10 +28,10 @@ HIDDEN = {
     "Consumer": "open close detach offer moved reset gained lost acked nacked put_back abandoned after_failure brokers_changed "
     "rebalance_soon heartbeat take_again trace_to",
     "Controls": "instance subscriptions assignment ready handled",
-    "Delivery": "again cache handle owner state traced",
+    "Delivery": "again cache failure handle owner state traced",
     "Reader": "open",
-    "LiteConsumer": "open finish acked nacked put_back abandoned after_failure brokers_changed rebalance_soon heartbeat",
-    "SimpleConsumer": "open finish acked nacked put_back abandoned after_failure brokers_changed rebalance_soon heartbeat",
+    "LiteConsumer": "open finish problems acked nacked put_back abandoned after_failure brokers_changed rebalance_soon heartbeat",
+    "SimpleConsumer": "open finish problems acked nacked put_back abandoned after_failure brokers_changed rebalance_soon heartbeat",
 }
 """Members that only the client itself uses."""
 ATTRIBUTES = {"Admin": "access: Access", "Client": "admin: Admin", "Consumer": "group: str; acked_count: int; nacked_count: int"}
@@ -111,6 +111,7 @@ class Stub(ast.NodeTransformer):
 
     def function(self, node: Function) -> ast.FunctionDef:
         node = deepcopy(node)
+        node.decorator_list = [each for each in node.decorator_list if ast.unparse(each) != "names_checked"]
         decorators = [each for each in node.decorator_list if ast.unparse(each) != "asynccontextmanager"]
         if decorators != node.decorator_list:
             node.returns.value = ast.Name(MANAGERS[0])

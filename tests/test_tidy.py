@@ -14,7 +14,7 @@ import pytest
 from source_tree import ROOT, Source, circle, import_edges, import_graph, read
 
 VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles", "key_window", "credentials", "structuring"}
-VALUES |= {"inner_batch", "kernel"}
+VALUES |= {"inner_batch", "kernel", "option_names"}
 """Modules at the top that every room may use."""
 WAITING = {"watermark", "signals", "nursery", "durable_file"}
 """Modules at the top that only the shell may use."""
@@ -36,6 +36,7 @@ ARROWS: dict[str, set[str]] = {
     "durable_file": {"host"},
     "nursery": set(),
     "plain_text": set(),
+    "option_names": set(),
     "log_output": {"errors", "plain_text"},
     "real_host": {"host", "errors", "credentials", "signals"},
     "wire": VALUES,
@@ -51,7 +52,7 @@ ARROWS: dict[str, set[str]] = {
     "verify": VALUES | WAITING | {"wire", "remoting", "client", "real_host"},
     "cli": VALUES | WAITING | {"wire", "remoting", "log", "route", "broker", "controller", "client", "real_host", "verify", "log_output"},
     "faces": {"client", "errors", "real_host"},
-    "entry": {"client", "credentials", "host", "real_host"},
+    "entry": {"client", "credentials", "host", "real_host", "option_names"},
     "aio": {"client", "entry", "faces"},
     "sync": {"client", "entry", "faces"},
     "trio_asyncio": {"client", "errors", "faces"},

@@ -12,6 +12,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from . import aio as aio
+    from . import sync as sync
+    from . import testing as testing
     from .client import (
         Client,
         Consumer,
@@ -98,23 +101,12 @@ _HOME = {
 
 
 def __getattr__(name: str) -> Any:
-    home = _HOME.get(name)
-    if name == "aio":
-        from importlib import import_module
-
-        return import_module(".aio", __name__)
-    if name == "sync":
-        from importlib import import_module
-
-        return import_module(".sync", __name__)
-    if name == "testing":
-        from importlib import import_module
-
-        return import_module(".testing", __name__)
-    if home is None:
-        raise AttributeError(f"module 'trmq' has no attribute {name!r}")
     from importlib import import_module
 
+    if name in ("aio", "sync", "testing"):
+        return import_module(f".{name}", __name__)
+    if (home := _HOME.get(name)) is None:
+        raise AttributeError(f"module 'trmq' has no attribute {name!r}")
     value = globals()[name] = getattr(import_module(f".{home}", __name__), name)
     return value
 

@@ -11,12 +11,26 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any
 
 from . import entry
-from .client import Client
+from .client import Client, Consumer, DeadLetters, Delivery, LiteConsumer, PendingSend, Producer, Reader, SimpleConsumer, Topic, Transaction
 from .faces.awaited import opened
 from .faces.guest import running_guest
 from .faces.proxies import arguments_of
 
-__all__ = ["connect"]
+__all__ = [
+    "Client",
+    "Consumer",
+    "DeadLetters",
+    "Delivery",
+    "LiteConsumer",
+    "PendingSend",
+    "Producer",
+    "Reader",
+    "SimpleConsumer",
+    "Topic",
+    "Transaction",
+    "connect",
+]
+"""The classes are those of `trmq`, for annotations."""
 
 
 @arguments_of(entry.connect)

@@ -7,6 +7,8 @@ from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
+from .option_names import names_checked
+
 if TYPE_CHECKING:
     from opentelemetry.trace import TracerProvider
 
@@ -21,8 +23,9 @@ OFFSETS_FOLDERS: dict[str, str] = {}
 """The address of a running cluster of `trmq.testing` -> its default `offsets_folder`. So no test starts at another's offsets."""
 
 
+@names_checked
 def connect(
-    namesrv: str | Sequence[str],
+    namesrv: str | Sequence[str] | None = None,
     *,
     credentials: Credentials | None = None,
     tls: Tls | bool = False,
@@ -34,9 +37,11 @@ def connect(
     namespace: str = "",
     message_trace: bool | str = False,
     stop_on_sigterm: bool = False,
+    max_message_size: int = 4 << 20,
 ) -> AbstractAsyncContextManager[Client]:
     """Open a client for the cluster of these name servers ("host:port;host:port"). Use it with `async with`, in a running Trio loop.
 
+    Without `namesrv`, the variable NAMESRV_ADDR names them.
     `credentials`: the user that signs all requests (default: the variables TRMQ_ACCESS_KEY and TRMQ_SECRET_KEY, if they are set).
     `offsets_folder`: where broadcasting consumers keep their progress (default `~/.rocketmq_offsets`, as in Java's client).
     `default_topic_queues`: queues per broker of a topic that a send creates. `drain_timeout`: seconds that each producer and consumer gets
@@ -45,6 +50,7 @@ def connect(
     RocketMQ's trace topic (True), or to this topic.
     `stop_on_sigterm`: SIGTERM calls `Client.stop`, and does not end the process. Without it, the client touches no signal handler.
     `tls`: True for TLS with the authorities that the system trusts, or a `Tls`.
+    `max_message_size`: the most bytes of a body or a batch that this client sends. The brokers have a limit too, `maxMessageSize`.
     `host`: the network, disk and clock, for simulations.
 
     Raises `ConfigError` for a malformed address or an unusable TLS file. Connections are opened on first use.
@@ -57,6 +63,10 @@ def connect(
     """
     from .client import connect as open_client
 
+    if namesrv is None:
+        from .real_host import environment_name_servers
+
+        namesrv = environment_name_servers()
     host = host or DEFAULT_HOST.get()
     if host is None:
         from .real_host import RealHost, environment_credentials
@@ -76,6 +86,7 @@ def connect(
         tracing=tracing,
         namespace=namespace,
         message_trace=message_trace,
+        max_message_size=max_message_size,
     )
     if not stop_on_sigterm:
         return opening

@@ -51,9 +51,10 @@ TIMER_PROPERTIES = frozenset(
     {TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS, TIMER_OUT_MS, TIMER_ROLL_TIMES, "TIMER_ENQUEUE_MS", "TIMER_DEQUEUE_MS"}
 )
 """Those that a message has after a timer has delivered it."""
-DEAD_LETTER_REASON = "DEAD_LETTER_REASON"  # trmq's own: why a typed consumer refused the message
+DEAD_LETTER_REASON = "DEAD_LETTER_REASON"  # trmq's own: the error of the handler's last try, or why a typed consumer refused it
 DEAD_LETTER_ID = "DEAD_LETTER_ID"  # trmq's own: the dead letter of which this message is a copy
 DEAD_LETTER_AGAIN = "DEAD_LETTER_AGAIN"  # trmq's own: tells a wanted further copy from a duplicate
+CHECKER = "TRMQ_CHECKER"  # trmq's own: a hash of the name of the checker of a producer without a group
 KEY_SEPARATOR = " "
 
 # --- sysFlag bits (MessageSysFlag)

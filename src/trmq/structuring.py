@@ -14,9 +14,10 @@ from dataclasses import fields, is_dataclass, replace
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import partial
 from math import isfinite
 from types import NoneType, UnionType
-from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
 from uuid import UUID
 
 import attrs
@@ -100,6 +101,7 @@ def make_converter(*, camel_case: bool = False, forbid_extra_keys: bool = False)
     for kind in (*PLAIN, Enum):
         converter.register_structure_hook(kind, _read_plain)
     converter.register_structure_hook(float, _read_float)
+    converter.register_structure_hook_func(lambda kind: kind is Any, _read_any)
     converter.register_unstructure_hook(float, _write_float)
     for kind in AS_TEXT:
         converter.register_structure_hook(kind, _read_text)
@@ -113,6 +115,8 @@ def make_converter(*, camel_case: bool = False, forbid_extra_keys: bool = False)
     converter.register_unstructure_hook_factory(_is_class, classes.writer)
     converter.register_structure_hook_factory(_has_choices, classes.union_reader)
     converter.register_unstructure_hook_factory(_has_choices, _union_writer)
+    converter.register_structure_hook_factory(_has_model, _model_reader)
+    converter.register_unstructure_hook_factory(_has_model, _model_writer)
     return converter
 
 
@@ -174,6 +178,15 @@ def _read_float(value: Any, kind: Any) -> Any:
     if type(value) is not int and not isinstance(value, float):
         raise Misfit("a number", value)
     return kind(value)
+
+
+def _read_any(value: Any, _: Any = None) -> Any:
+    """The reader of JSON may give a subclass of float, for the digits of a `Decimal`. The application gets plain ones."""
+    if type(value) is dict:
+        return {key: each if type(each) in PLAIN else _read_any(each) for key, each in value.items()}
+    if type(value) is list:
+        return [each if type(each) in PLAIN else _read_any(each) for each in value]
+    return float(value) if isinstance(value, float) else value
 
 
 def _write_float(value: Any) -> Any:
@@ -410,3 +423,36 @@ def _union_writer(kind: Any, converter: cattrs.Converter) -> Callable[[Any], Any
         return converter.unstructure(value)
 
     return write
+
+
+# --- Pydantic models. They convert themselves, by their own rules. Pydantic is imported only by a program that has a model.
+
+
+def is_model(kind: Any) -> bool:
+    return isinstance(kind, type) and hasattr(kind, "model_validate_json") and hasattr(kind, "__pydantic_validator__")
+
+
+def _has_model(kind: Any) -> bool:
+    """Whether this is a model, or a union with one."""
+    return any(map(_has_model, get_args(kind))) if _is_union(kind) or get_origin(kind) is Annotated else is_model(kind)
+
+
+def _model_reader(kind: Any) -> Hook:
+    from pydantic import TypeAdapter, ValidationError
+
+    validate, as_json = TypeAdapter(kind).validate_json, msgspec.json.Encoder(enc_hook=float).encode
+
+    def read(value: Any, _: Any) -> Any:
+        try:
+            return validate(as_json(value))  # only from JSON does a strict model take a time or a UUID as text
+        except ValidationError as error:
+            problems = [f"{'.'.join(map(str, one['loc']))}: {one['msg']}".removeprefix(": ") for one in error.errors()[:PROBLEMS_MAX]]
+            raise ValueError("; ".join(problems)) from None
+
+    return read
+
+
+def _model_writer(kind: Any) -> Callable[[Any], Any]:
+    from pydantic import TypeAdapter
+
+    return partial(TypeAdapter(kind).dump_python, mode="json", by_alias=True, round_trip=True, warnings="error")

@@ -29,7 +29,7 @@ from trmq.wire.bodies.report import HARuntimeInfo
 from trmq.wire.trace import TraceRecord
 
 def connect(
-    namesrv: str | Sequence[str],
+    namesrv: str | Sequence[str] | None = None,
     *,
     credentials: Credentials | None = None,
     tls: Tls | bool = False,
@@ -41,6 +41,7 @@ def connect(
     namespace: str = "",
     message_trace: bool | str = False,
     stop_on_sigterm: bool = False,
+    max_message_size: int = ...,
 ) -> Client:
     """Open a client whose calls block. The arguments are those of `trmq.connect`.
 
@@ -65,7 +66,7 @@ class Client:
     def producer(
         self,
         *,
-        group: str = "trmq_producer",
+        group: str = ...,
         timeout: float = ...,
         retries: int = ...,
         compress_over: int | None = ...,
@@ -93,7 +94,8 @@ class Client:
         `linger`: seconds for which a message waits for others, so that they go in one batch of up to `max_batch_size` bytes. While
         `buffer_messages` or `buffer_bytes` are unanswered, further calls wait. Closing sends the buffer, and raises as `flush` does.
         `checker(message)` tells a broker the outcome of a transaction of `group`: True (commit), False (roll back) or None (not known yet).
-        The brokers of the topics that this client has used can ask it, and those of `check_topics`.
+        The brokers of the topics that this client has used can ask it, and those of `check_topics`. Without a `group`, it is
+        asked only about `check_topics` and the topics of this producer's transactions.
         """
 
     @overload
@@ -391,8 +393,11 @@ class Delivery(Received, Generic[V]):
     def ack(self) -> None:
         """Mark the message as done, so that the group's offset can move past it."""
 
-    def nack(self, *, delay_level: int = 0) -> None:
-        """Have the message delivered again later. `delay_level`: 1..18 sets the delay, 0 grows it with each try, -1 makes a dead letter."""
+    def nack(self, *, delay_level: int = 0, reason: str = "") -> None:
+        """Have the message delivered again later. `delay_level`: 1..18 sets the delay, 0 grows it with each try, -1 makes a dead letter.
+
+        If the message becomes a dead letter now, that carries `reason`.
+        """
 
     def put_back(self) -> None:
         """Return the message without counting a try. This consumer delivers it next, or the queue's next owner if this one closes."""
@@ -479,8 +484,8 @@ class Producer:
     ) -> SendResult:
         """Store several messages of one topic at consecutive offsets of one queue, with one request. All are stored, or none.
 
-        Give bodies, or prepared messages (for tags, keys, properties) without a delay. The batch may have at most 4 MiB. It may have only
-        one sharding key, unless you choose the queue. With a broker's window, a failover can leave a gap between the offsets."""
+        Give bodies, or prepared messages (for tags, keys, properties) without a delay. `max_message_size` limits the whole batch. It may
+        have only one sharding key, unless you choose the queue. With a broker's window, a failover can leave a gap between the offsets."""
 
     def transaction(
         self,

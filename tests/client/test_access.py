@@ -31,6 +31,7 @@ async def test_pub_and_sub_suffice_for_a_whole_application(autojump_clock: MockC
             Permission("shop", "Topic:orders", ("Pub", "Sub"), True, ("10.0.0.0/8",)),
         ]
         async with lab.connect(credentials=user("shop")) as mq, mq.producer() as producer:
+            assert await mq.health() == trmq.Health(True)
             async with mq.consumer("orders", group="shop-1") as plain, mq.consumer("orders", group="shop-2", orderly=True) as orderly:
                 await producer.send("orders", b"one")
                 await (await anext(plain)).nack()
@@ -52,8 +53,10 @@ async def test_wrong_credentials_are_reported(autojump_clock: MockClock, caplog:
         async with lab.connect("admin", credentials=ROOT) as root:
             await root.admin.create_topic("orders")
         async with lab.connect(credentials=trmq.Credentials("root", "guess")) as mq, mq.producer() as producer:
+            assert "authentication failed" in (await mq.health()).problems[0]
             with pytest.raises(trmq.TrmqError, match="authentication failed"):
                 await producer.send("orders", b"one")
+            assert "authentication failed" in (await mq.health()).problems[0]
             async with mq.consumer("orders", group="g"):
                 await trio.sleep(60)
         assert any("authentication failed" in one.message for one in caplog.records if one.name == "trmq.client")

@@ -9,8 +9,10 @@ from enum import Enum, IntEnum, StrEnum
 from fractions import Fraction
 from typing import Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import attrs
+import pydantic
 import pytest
 
 import trmq
@@ -236,3 +238,67 @@ def test_a_converter_of_ones_own() -> None:
     for body, reason in (b'{"content":["1/0"]}', "ZeroDivisionError"), (b'{"content":[],"more":1}', "more"):
         with pytest.raises(trmq.MessageIllegal, match=reason):
             codec.decode(body)
+
+
+@attrs.frozen
+class Price:
+    cents: int = attrs.field(converter=lambda euros: euros * 100)
+
+
+class Payment(pydantic.BaseModel, strict=True):
+    paid_at: datetime = pydantic.Field(alias="paidAt")
+    total: Decimal
+    pin: pydantic.SecretStr | None = None
+
+
+class Tipped(Payment):
+    tip: int
+
+
+class Reminder(pydantic.BaseModel):
+    days: list[int]
+
+
+PAID = {"paidAt": datetime(2030, 1, 31, tzinfo=UTC), "total": Decimal("9.90")}
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "reason"),
+    [
+        (list[Twin], [Twin(b"ann")], r"b'ann' would arrive as 'YW5u' @ \$\[0\].name$"),
+        (set[str], {b"ann"}, "would change"),
+        (dict[Any, int], {1: 2, "1": 3}, "2 entries would arrive as 1"),
+        (dict[str, Any], {"at": UUID(int=1), "part": float("nan")}, "nan would arrive as None"),
+        (Price, Price(1), "100 would arrive as 10000"),
+        (Payment, Payment(**PAID, pin="1234"), r"\$.pin"),
+        (Payment, Tipped(**PAID, tip=1), "the field tip would be lost"),
+        (Payment, Reminder(days=[]), "does not fit Payment"),
+    ],
+)
+def test_a_value_that_would_arrive_changed_is_refused(kind: Any, value: object, reason: str) -> None:
+    with pytest.raises(trmq.MessageIllegal, match=reason):
+        Codec(kind, "json", None).encode(value)
+
+
+def test_a_change_of_type_is_sent_with_one_warning(caplog: pytest.LogCaptureFixture) -> None:
+    Codec(list[int], "json", None).encode((1, 2))
+    repeated_hour = datetime(2030, 10, 27, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
+    Codec(list[datetime], "json", None).encode([repeated_hour])
+    assert not caplog.records
+    codec = Codec(dict[str, Any], "json", None)
+    assert [codec.encode({"day": date(2030, 1, 31)}) for _ in range(2)] == [b'{"day":"2030-01-31"}'] * 2
+    assert ["would arrive as '2030-01-31' @ $['day']" in one.message for one in caplog.records] == [True]
+
+
+def test_a_field_of_any_type_gets_plain_floats() -> None:
+    value = Codec(dict[str, Any], "json", None).decode(b'{"a": 1.10, "b": [{"c": 2.50}]}')
+    assert (type(value["a"]), type(value["b"][0]["c"])) == (float, float)
+
+
+@pytest.mark.parametrize("format", ["json", "msgpack"])
+def test_pydantic_models_are_typed_messages(format: str, caplog: pytest.LogCaptureFixture) -> None:
+    codec, values = Codec(list[Payment | Reminder], format, None), [Payment(**PAID), Reminder(days=[7])]
+    assert (codec.decode(codec.encode(values)), caplog.records) == (values, [])
+    assert Codec(Payment, "json", None).encode(values[0]) == b'{"paidAt":"2030-01-31T00:00:00Z","total":"9.90","pin":null}'
+    with pytest.raises(trmq.MessageIllegal, match=r"does not fit Reminder: days\.0: Input should be a valid integer"):
+        Codec(Reminder, "json", None).decode(b'{"days": ["x"]}')

@@ -262,3 +262,36 @@ async def test_a_broker_that_no_route_names_is_told_who_leaves(autojump_clock: C
             await trio.sleep(35)
             await producer.send_many("T", [b"a", b"b"])
             await take(consumer, 2, within=400)
+
+
+async def test_the_name_servers_may_come_from_the_environment(autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("NAMESRV_ADDR", raising=False)
+    async with running() as lab:
+        with pytest.raises(trmq.ConfigError, match="NAMESRV_ADDR"):
+            async with trmq.connect(host=lab.world.host("client")):
+                pass
+        monkeypatch.setenv("NAMESRV_ADDR", f"{NAMES}:9876")
+        async with trmq.connect(host=lab.world.host("client")) as mq:
+            assert await mq.health()
+
+
+async def test_an_unknown_option_is_an_error_with_the_right_name(autojump_clock: Clock) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        with pytest.raises(TypeError, match="'tags'; did you mean 'tag'"):
+            await producer.send("T", b"x", tags="paid")
+        with pytest.raises(TypeError, match="did you mean 'orderly'"):
+            async with mq.consumer("T", group="g", ordered=True):
+                pass
+        with pytest.raises(TypeError, match="did you mean 'namespace'"):
+            async with lab.connect(name_space="n"):
+                pass
+
+
+async def test_the_size_limit_is_an_option(autojump_clock: Clock) -> None:
+    async with running() as lab, lab.connect(max_message_size=100) as mq, mq.producer() as producer:
+        await producer.send("T", b"x" * 100)
+        for send in partial(producer.send, "T", "x" * 101), partial(producer.send_batch, "T", ["x" * 60] * 2):
+            with pytest.raises(trmq.MessageIllegal, match="max_message_size"):
+                await send()
+        async with lab.connect("large", max_message_size=8 << 20) as large:
+            assert len(large.topic("T", str).prepare("x" * (5 << 20)).body) > 5 << 20

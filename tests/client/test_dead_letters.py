@@ -128,7 +128,7 @@ async def test_each_failure_has_its_reason_and_stops_nothing(autojump_clock: tri
             await producer.send("%DLQ%G", b"x", properties=origin)
         letters = mq.admin.dead_letters_of("G")
         found = [letter async for letter in letters]
-        assert "SimpleConsumer" in (await letters.resend(found[2])).detail
+        assert "no consumer has read" in (await letters.resend(found[2])).detail
         unknown, gone, good = [await letters.resend(letter, to_origin=True) for letter in found]
         assert (unknown.outcome, gone.outcome, good.outcome) == (Outcome.FAILED, Outcome.FAILED, Outcome.RESENT)
         assert "RETRY_TOPIC" in unknown.detail
@@ -182,3 +182,25 @@ async def test_a_consumer_without_the_route_of_its_retry_topic_leaves_a_stored_o
             await (await anext(consumer)).nack(delay_level=-1)
             lab.brokers["a"].offsets.table["%RETRY%G@G"] = {0: 7}
         assert lab.brokers["a"].offsets.query("G", "%RETRY%G", 0) == 7
+
+
+@pytest.mark.parametrize(
+    ("way", "options"), [("consumer", {}), ("consumer", {"orderly": True, "max_reconsume_times": 1}), ("simple_consumer", {})]
+)
+async def test_a_dead_letter_has_the_error_of_the_last_try(
+    autojump_clock: trio.testing.MockClock, way: str, options: dict[str, object]
+) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        await mq.admin.create_group("G", retryMaxTimes=1)
+        async with getattr(mq, way)("T", group="G", from_where="first", **options) as consumer:
+            await producer.send("T", b"fails")
+            for number in range(2):
+                async with await anext(consumer) as message:
+                    assert "DEAD_LETTER_REASON" not in message.properties
+                    raise ValueError(f"try\x02{number}" + "!" * 40_000)
+            await trio.sleep(1)
+            await producer.send("T", b"refused")
+            await (await anext(consumer)).nack(delay_level=-1, reason="no such customer")
+        found = [(letter.origin_topic, letter.reason) async for letter in mq.admin.dead_letters_of("G")]
+        assert found == [("T", "ValueError: try 1".ljust(500, "!")), ("T", "no such customer")]

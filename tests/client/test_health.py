@@ -9,6 +9,7 @@ import trio
 from trio.testing import MockClock
 
 import trmq
+from trmq.client.stall_warnings import HANGING
 
 from .lab import pair, running
 
@@ -100,3 +101,12 @@ async def test_stop_lets_handlers_finish_and_send_cancels_slow_ones_and_commits(
         assert [each.lag for each in await mq.admin.progress("g") if each.queue.topic == "T"] == [2]
         async with mq.reader("out") as reader:
             assert [message.body for message in await reader.getmany()] == [b"0"]
+
+
+async def test_a_consumer_that_warms_up_is_not_stuck(autojump_clock: MockClock) -> None:
+    await trio.sleep(HANGING)  # the clock does not begin with the consumer
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await producer.send("T", b"x")
+        async with mq.consumer("T", group="g", from_where="first"):
+            await trio.sleep(8)
+            assert (await mq.health()).problems == ()

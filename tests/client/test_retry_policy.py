@@ -85,9 +85,10 @@ async def test_a_simple_consumer_follows_the_policy(autojump_clock: trio.testing
             await trio.sleep(1)
             letters = mq.admin.dead_letters_of("G")
             letter = await anext(letters)
-            assert (await letters.resend(letter)).outcome == "failed"
-            assert (await letters.resend(letter, to_origin=True)).outcome == "resent"
-            assert (await anext(consumer)).body == b"poison"
+        assert (await letters.resend(letter)).outcome == "resent"
+        async with mq.simple_consumer("T", group="G") as consumer:
+            (message,) = await consumer.receive(timeout=5)
+            assert (message.topic, message.body) == ("T", b"poison")
 
 
 async def test_an_invalid_policy_is_refused_with_its_field(autojump_clock: trio.testing.MockClock) -> None:

@@ -9,7 +9,7 @@ import trio
 from trio.testing import MockClock
 
 import trmq
-from client.lab import running
+from client.lab import running, take
 from trmq.broker.handlers.pop import Poll
 
 
@@ -159,8 +159,63 @@ async def test_a_timeout_of_zero_gives_the_messages_that_are_there(autojump_cloc
                 assert (message.body, message.reconsume_times) == (body, 0)
             assert await consumer.receive(timeout=0.1) == []  # its poll stays open
             await producer.send("T", b"3")
-            await trio.sleep(1)
+            await trio.sleep(0.5)
             assert [message.body for message in await consumer.receive(timeout=0)] == [b"3"]
             lab.crash()
             with trio.fail_after(1.5):
                 assert await consumer.receive(timeout=0) == []
+
+
+async def test_a_busy_member_keeps_no_message_from_an_idle_one(autojump_clock: MockClock) -> None:
+    async with running() as lab, lab.connect() as mq, lab.connect("other") as other, mq.producer() as producer:
+        for topic in "TU":
+            await mq.admin.create_topic(topic, queues=1)
+        async with mq.simple_consumer(["T", "U"], group="g", invisible=3600) as busy, other.simple_consumer(["T", "U"], group="g") as idle:
+            await producer.send("T", b"slow")
+            assert len(await busy.receive()) == 1  # its poll of U stays open
+            await producer.send("U", b"quick")
+            assert [(one.body, one.reconsume_times) for one in await idle.receive(timeout=3)] == [(b"quick", 0)]
+
+
+@pytest.mark.parametrize("orderly", [False, True])
+async def test_retries_follow_a_group_that_changes_its_way_of_consuming(autojump_clock: MockClock, orderly: bool) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        await producer.send_batch("T", [b"done", b"retried"])
+        async with mq.consumer("T", group="g", from_where="first") as consumer:
+            for _ in range(2):
+                await (await anext(consumer)).nack(delay_level=2)
+        await producer.send("T", b"new")
+        async with mq.simple_consumer("T", group="g", orderly=orderly) as simple:
+            for _ in range(3):
+                (message,) = await simple.receive(timeout=60)
+                assert (message.topic, message.reconsume_times) == ("T", message.body != b"new")
+                await (simple.ack(message) if message.body == b"done" else message.nack(delay_level=5))
+        async with mq.consumer("T", group="g") as consumer:
+            assert sorted(one.body for one in await take(consumer, 2)) == [b"new", b"retried"]
+            assert await consumer.receive(timeout=100) is None
+
+
+async def test_a_mistyped_topic_and_a_refusal_show_in_the_log_and_the_health(
+    autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with running() as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=1)
+        async with mq.simple_consumer("Typo", group="waits"), mq.simple_consumer("T", group="g") as consumer:
+            assert "topic Typo does not exist" in caplog.text
+            assert await mq.health() == trmq.Health(True, (), ("topic Typo does not exist yet; the consumer of group waits waits for it",))
+            for allowed in False, True:
+                await mq.admin.create_group("g", consumeEnable=allowed)
+                await consumer.receive(timeout=15)
+                assert ["cannot pop T" in text for text in (await mq.health()).problems] == [True] * (not allowed)
+
+
+async def test_a_transaction_keeps_its_priority(autojump_clock: MockClock) -> None:
+    async def checker(message: trmq.Received) -> None: ...
+
+    async with running() as lab, lab.connect() as mq, mq.producer(group="shop", checker=checker) as producer:
+        await mq.admin.create_topic("T", queues=3, attributes={"message.type": "PRIORITY"})
+        for _ in range(3):
+            async with producer.transaction("T", b"x", priority=2):
+                pass
+        assert [one.max_offset for one in await mq.admin.topic_stats("T")] == [0, 0, 3]

@@ -144,3 +144,20 @@ trio.run(main)
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert done.stderr.endswith("ConfigError: tracing needs OpenTelemetry: install trmq[otel]\n")
+
+
+async def test_the_spans_of_timers_and_transactions_say_so(autojump_clock: MockClock) -> None:
+    async def checker(message: trmq.Received) -> None: ...
+
+    spans = Spans()
+    async with running() as lab, lab.connect(tracing=spans.provider) as mq, mq.producer(checker=checker) as producer:
+        due_ms = lab.world.host("client").wall_ms() + 60_000
+        await producer.send("T", b"x", delay=60)
+        async with producer.transaction("T", b"x"):
+            pass
+        async with mq.consumer("T", group="g", from_where="first") as consumer:
+            await take(consumer, 2)
+    for name in "send T", "process T":
+        found = {one.attributes["messaging.rocketmq.message.type"]: one.attributes for one in spans.named(name)}
+        assert found.keys() == {"delay", "transaction"}
+        assert abs(found["delay"]["messaging.rocketmq.message.delivery_timestamp"] - due_ms) < 1000

@@ -10,6 +10,8 @@ from trio.testing import MockClock
 
 import trmq
 from client.lab import ClusterRig, running
+from trmq.client.messages import RESERVED
+from trmq.message import decode_properties
 from trmq.record import decode_records
 
 
@@ -121,3 +123,49 @@ async def test_an_operator_resumes_a_transaction_that_had_too_many_checks(autoju
         await mq.admin.resume_transaction(discarded.offset_message_id)
         await trio.sleep(7)
         assert delivered(lab) == [b"x"]
+
+
+@pytest.mark.parametrize("topic", ["T", "Other"])
+async def test_without_a_group_no_other_service_rolls_a_transaction_back(autojump_clock: MockClock, topic: str) -> None:
+    asked = []
+
+    async def stranger(message: trmq.Received) -> bool:
+        asked.append(message.topic)
+        return False
+
+    async with running() as lab, lab.connect("bank") as bank:
+        for name in "T", "Other":
+            await bank.admin.create_topic(name, queues=1)
+        async with bank.producer(checker=stranger, check_topics=[topic]):
+            async with (
+                lab.connect() as mq,
+                mq.producer(checker=Checker().check) as producer,
+                producer.transaction("T", b"x") as transaction,
+            ):
+                transaction.leave_open()
+            await trio.sleep(60)
+        assert set(asked) == {topic} - {"Other"}
+        async with lab.connect() as mq, mq.producer(checker=Checker(True).check, check_topics=["T"]):
+            await trio.sleep(60)
+        assert delivered(lab) == [b"x"]
+
+
+async def test_a_half_message_in_the_default_group_itself_is_still_checked(autojump_clock: MockClock) -> None:
+    """Earlier releases wrote such messages."""
+    async with running() as lab, lab.connect() as mq, mq.producer(checker=Checker(True).check, check_topics=["T"]) as producer:
+        await producer.send("T", b"x", properties={"TRAN_MSG": "true", "PGROUP": "trmq_producer"})
+        assert delivered(lab) == []
+        await trio.sleep(60)
+        assert delivered(lab) == [b"x"]
+
+
+@pytest.mark.parametrize("options", [{}, {"delay": 5}])
+async def test_a_forwarded_message_has_only_the_applications_properties(autojump_clock: MockClock, options: dict[str, float]) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer(group="shop", checker=Checker().check) as producer:
+        async with producer.transaction("T", b"x", properties={"tenant": "a"}, check_after=9, **options):
+            pass
+        async with mq.consumer("T", group="g", from_where="first") as consumer:
+            await (await anext(consumer)).nack()
+            retried = await anext(consumer)
+        passed = {name: value for name, value in retried.properties.items() if name not in RESERVED}
+        assert decode_properties(producer.prepare("U", b"y", properties=passed).properties).keys() == {"UNIQ_KEY", "WAIT", "tenant"}

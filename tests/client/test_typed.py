@@ -61,9 +61,9 @@ async def test_a_misfit_is_a_dead_letter_with_the_reason(options: dict[str, Any]
         assert await lag(mq) == 0
 
 
-@pytest.mark.parametrize(("late", "reason"), [(1, REASON), (20, None)], ids=["soon", "too late"])
+@pytest.mark.parametrize("late", [1, 20], ids=["soon", "too late"])
 async def test_a_misfit_waits_briefly_for_the_route_of_a_new_retry_topic(
-    late: float, reason: str | None, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    late: float, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     register = Link._register
 
@@ -78,7 +78,9 @@ async def test_a_misfit_waits_briefly_for_the_route_of_a_new_retry_topic(
             await take(consumer, 2)
         assert await lag(mq) == 0, "leaving waits for the dead letter"
         await trio.sleep(60)
-        assert [dead.properties.get("DEAD_LETTER_REASON") for dead in await dead_letters(mq)] == [reason]
+        (dead,) = await dead_letters(mq)
+        assert dead.properties["DEAD_LETTER_REASON"] == REASON
+        assert ("RECONSUME_TIME" in dead.properties) == (late == 1), "only the consumer's own copy has it"
 
 
 @pytest.mark.parametrize("orderly", [False, True])

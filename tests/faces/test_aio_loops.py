@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 import trio
+from freezegun import freeze_time
 
 import trmq
 import trmq.aio
@@ -178,3 +179,28 @@ def test_a_handler_that_awaits_something_cancelled_fails_alone(names: str) -> No
         await service
 
     asyncio.run(main())
+
+
+@pytest.mark.skipif(not os.path.exists("/proc/self/fd"), reason="only Linux has epoll")
+def test_a_sleeping_guest_takes_few_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+    """This fails if a release of Trio keeps the names that `Ticks` uses, but changes the timeout that its scheduler yields."""
+    turns, tick = [], ticks.Ticks._tick
+    monkeypatch.setattr(ticks.Ticks, "_tick", lambda self: (turns.append(1), tick(self)))
+
+    async def main() -> None:
+        async with guest.running_guest() as running:
+            await asyncio.wait_for(running.run(lambda: trio.sleep(0.05)), 30)
+
+    asyncio.run(main())
+    assert 0 < len(turns) < 30
+
+
+def test_time_passes_under_freezegun() -> None:
+    async def main() -> bool:
+        async with guest.running_guest() as running:
+            before = running.now()
+            with freeze_time("2030-01-01", real_asyncio=True):
+                await asyncio.wait_for(running.run(lambda: trio.sleep(0.01)), 10)
+            return running.now() > before
+
+    assert asyncio.run(main())

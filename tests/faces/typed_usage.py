@@ -17,6 +17,10 @@ async def handle(message: trmq.Delivery[Order]) -> None:
     assert_type(message.value, Order)
 
 
+def of_asyncio(producer: trmq.aio.Producer) -> None:
+    assert_type(producer, trmq.Producer)
+
+
 async def untyped(message: trmq.Delivery) -> None: ...
 
 

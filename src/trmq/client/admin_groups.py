@@ -181,7 +181,7 @@ class GroupAdmin(TopicAdmin):
         topic, remedy = RETRY_PREFIX + group, "resend to the original topic (to_origin, --to-origin)"
         answers = await self._groups.ask(await self._broker_groups(), RequestCode.QUERY_TOPIC_CONSUME_BY_WHO, {"topic": topic})
         if not any(group in (fastjson.loads(answer.body).get("groupList") or ()) for answer in answers.values()):
-            return f"no consumer has read {topic}, and a SimpleConsumer never does: start a consumer of the group, or {remedy}"
+            return f"no consumer has read {topic}: start a consumer of the group, or {remedy}"
         for member in (await self.members(group))[:1]:
             with suppress(TrmqError):  # not every client reports its state
                 if (await self.running_info(group, member["clientId"])).get("properties", {}).get("PROP_CONSUMEORDERLY") == "true":

@@ -9,7 +9,8 @@ program's cancellation, so that consumers can still commit and unregister. They 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+import logging
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from importlib.util import find_spec
@@ -21,16 +22,18 @@ from trmq.credentials import Credentials
 from trmq.errors import CLIENT_CLOSED, ConfigError, ConnectionLost
 from trmq.host import Address, Host
 from trmq.message import TRACE_TOPIC
+from trmq.option_names import names_checked
 from trmq.wire.names import check_topic
 
 from .admin import Admin
-from .checkers import Checker, Checkers, refuse_plain
+from .checkers import DEFAULT_GROUP, Checker, Checkers, refuse_plain
 from .delivery import Delivery
 from .failover import RETRIES
 from .group_retry import GroupSender
 from .health_check import Health, check_health
 from .instance import Instance
 from .message_trace import MessageTrace
+from .messages import BODY_BYTES_MAX
 from .namespace import check_namespace, full_name, within
 from .options import check_group_name, subscriptions_of
 from .outbox import Outbox
@@ -47,7 +50,11 @@ if TYPE_CHECKING:
     from cattrs import BaseConverter
     from opentelemetry.trace import TracerProvider
 
+logger = logging.getLogger("trmq.client")
+
 Format = Literal["json", "msgpack"]
+MESSAGE_SIZE_MAX = 60 << 20
+"""The highest `maxMessageSize` of a broker."""
 
 
 def parse_name_servers(text: str | Sequence[str]) -> list[Address]:
@@ -78,11 +85,12 @@ class Client(Popping):
         self._outboxes: dict[Outbox, None] = {}
         self.admin = within(instance.namespace, Admin)(instance)
 
+    @names_checked
     @asynccontextmanager
     async def producer(
         self,
         *,
-        group: str = "trmq_producer",
+        group: str = DEFAULT_GROUP,
         timeout: float = SEND_TIMEOUT,
         retries: int = RETRIES,
         compress_over: int | None = COMPRESS_OVER,
@@ -110,7 +118,8 @@ class Client(Popping):
         `linger`: seconds for which a message waits for others, so that they go in one batch of up to `max_batch_size` bytes. While
         `buffer_messages` or `buffer_bytes` are unanswered, further calls wait. Closing sends the buffer, and raises as `flush` does.
         `checker(message)` tells a broker the outcome of a transaction of `group`: True (commit), False (roll back) or None (not known yet).
-        The brokers of the topics that this client has used can ask it, and those of `check_topics`.
+        The brokers of the topics that this client has used can ask it, and those of `check_topics`. Without a `group`, it is
+        asked only about `check_topics` and the topics of this producer's transactions.
         """
         if self._instance.remoting.closed:
             raise ConnectionLost(CLIENT_CLOSED, definite=True)
@@ -118,6 +127,8 @@ class Client(Popping):
             raise ConfigError("then_other_groups needs retry_in_group: without it, every retry goes to another broker group")
         if checker is not None:
             refuse_plain(checker)
+        elif check_topics:
+            logger.warning("check_topics has no effect without a checker: give producer(checker=...)")
         limits = BufferLimits(linger, max_batch_size, buffer_messages, buffer_bytes, compress_over)
         make = Sender if retry_in_group is None else partial(GroupSender, stay_s=retry_in_group, then_elsewhere=then_other_groups)
         sender = make(
@@ -141,7 +152,7 @@ class Client(Popping):
             try:
                 if checker is not None:
                     topics = [check_topics] if isinstance(check_topics, str) else check_topics
-                    checking = await self._instance.nursery.start(self._instance.feature(Checkers).serve, group, checker, topics)
+                    checking = await self._instance.nursery.start(self._instance.feature(Checkers).serve, sender, checker, topics)
                 yield self._producer_class(sender, outbox)
             finally:
                 checking.cancel()
@@ -152,24 +163,26 @@ class Client(Popping):
         outbox.raise_unseen()
 
     async def _close_producer(self, sender: Sender, outbox: Outbox) -> None:
-        producers, group, leave_by = self._instance.producers, sender.group, trio.current_time() + self._drain_timeout
+        producers, leave_by = self._instance.producers, trio.current_time() + self._drain_timeout
         with trio.CancelScope(deadline=leave_by, shield=True):
             await outbox.close()
         with trio.CancelScope(deadline=leave_by, shield=True):
             await sender.drain()
         del self._outboxes[outbox]
-        producers[group] -= 1
-        if not producers[group]:
-            del producers[group]
-            with trio.CancelScope(deadline=leave_by, shield=True):
-                await self._instance.heartbeats.unregister(producer=group)
+        for group in (sender.group, *sender.topic_groups):
+            producers[group] -= 1
+            if not producers[group]:
+                del producers[group]
+                with trio.CancelScope(deadline=leave_by, shield=True):
+                    await self._instance.heartbeats.unregister(producer=group)
 
     @overload
     def topic(self, name: str, kind: type[T], *, codec: Format = "json", converter: BaseConverter | None = None) -> Topic[T]: ...
     @overload
     def topic(self, name: str, kind: object, *, codec: Format = "json", converter: BaseConverter | None = None) -> Topic[Any]: ...
+    @names_checked
     def topic(self, name: str, kind: object, *, codec: Format = "json", converter: BaseConverter | None = None) -> Topic[Any]:
-        """The topic `name`, with values of the type `kind`: an attrs class, a dataclass, a union or a list of them, and so on.
+        """The topic `name`, with values of the type `kind`: an attrs class, a dataclass, a Pydantic model, a union, a list, and so on.
 
         `codec`: "json" or "msgpack". `converter`: a cattrs converter with your own hooks; begin with `trmq.make_converter()`. Raises
         `ConfigError` for a type that cannot be read from a message.
@@ -190,7 +203,7 @@ class Client(Popping):
         from .codec import Codec
 
         name = full_name(self._instance.namespace, name)
-        return Topic(name, Codec(kind, codec, converter), self, self._instance.new_key, self._producer_of_topics)
+        return Topic(name, Codec(kind, codec, converter), self, self._instance, self._producer_of_topics)
 
     async def _producer_of_topics(self) -> Producer:
         if self._topics_producer is None or self._instance.remoting.closed:
@@ -212,7 +225,7 @@ class Client(Popping):
             raise ConnectionLost(CLIENT_CLOSED, definite=True)
         if self._stopping or self._left:
             return Health(False, ("this client is stopping",))
-        return await check_health(self._instance, self._consumers, timeout)
+        return await check_health(self._instance, self._consumers, self._popping, timeout)
 
     async def end_consumers(self) -> None:
         """End the consumers that other tasks still use when `connect` ends. Then send what their producers have buffered."""
@@ -221,6 +234,7 @@ class Client(Popping):
             for outbox in list(self._outboxes):
                 await outbox.sent()
 
+    @names_checked
     @asynccontextmanager
     async def reader(self, topic: str, *, group: str | None = None, filter: str = "*") -> AsyncIterator[Reader]:
         """Read a topic's queues by offset, without joining a consumer group. `committed` and `commit` need a `group`.
@@ -266,6 +280,7 @@ async def connect(
     tracing: bool | TracerProvider = False,
     namespace: str = "",
     message_trace: bool | str = False,
+    max_message_size: int = BODY_BYTES_MAX,
 ) -> AsyncIterator[Client]:
     """Open a client for the cluster of these name servers ("host:port;host:port"). `trmq.connect` describes the arguments."""
     if not trio.lowlevel.in_trio_task():
@@ -274,6 +289,8 @@ async def connect(
     if credentials is not None and not (isinstance(credentials, Credentials) and credentials.access_key and credentials.secret_key):
         raise ConfigError("credentials: give trmq.Credentials(access_key, secret_key), with two texts that are not empty")
     check_namespace(namespace)
+    if not isinstance(max_message_size, int) or not 0 < max_message_size <= MESSAGE_SIZE_MAX:
+        raise ConfigError(f"max_message_size={max_message_size!r}: give 1 to {MESSAGE_SIZE_MAX} bytes")
     trace_topic = TRACE_TOPIC if message_trace is True else message_trace or ""
     if trace_topic and (problem := check_topic(trace_topic)) is not None:
         raise ConfigError(f"message_trace: {problem}")
@@ -282,7 +299,8 @@ async def connect(
     async with open_scope() as nursery:
         shielded = trio.CancelScope(shield=True)
         opened, instances = trio.open_memory_channel[Instance](1)
-        nursery.start_soon(_serve_instance, shielded, host, addresses, default_topic_queues, opened)
+        make = partial(Instance, host, addresses, default_topic_queues=default_topic_queues, body_bytes_max=max_message_size)
+        nursery.start_soon(_serve_instance, shielded, make, opened)
         try:  # not `nursery.start`: when cancelled, it would wait for ever for this shielded task
             instance = await instances.receive()
             instance.remoting.credentials = credentials  # nothing has connected yet
@@ -303,11 +321,11 @@ async def connect(
 
 
 async def _serve_instance(
-    scope: trio.CancelScope, host: Host, name_servers: list[Address], default_topic_queues: int, opened: trio.MemorySendChannel[Instance]
+    scope: trio.CancelScope, make: Callable[[trio.Nursery], Instance], opened: trio.MemorySendChannel[Instance]
 ) -> None:
     with scope:
         async with trio.open_nursery() as nursery:
-            instance = Instance(host, name_servers, nursery, default_topic_queues=default_topic_queues)
+            instance = make(nursery)
             opened.send_nowait(instance)
             try:
                 await instance.run()

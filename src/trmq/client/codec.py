@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
+from operator import attrgetter
 from typing import Any
 
 import cattrs
@@ -10,6 +12,10 @@ import msgspec
 
 from trmq.errors import ConfigError, MessageIllegal
 from trmq.structuring import explain, make_converter, name_of
+
+from .changes import Change, Harm, changes
+
+logger = logging.getLogger("trmq.client")
 
 
 class _Written(float):
@@ -41,6 +47,7 @@ FORMATS: dict[str, tuple[Callable[[Any], bytes], Callable[[bytes], Any]]] = {
     "msgpack": (msgspec.msgpack.Encoder(enc_hook=_other).encode, msgspec.msgpack.Decoder().decode),
 }
 _STANDARD = make_converter()
+_harm = attrgetter("harm")
 
 
 class Codec:
@@ -51,11 +58,12 @@ class Codec:
             raise ConfigError(f"codec={format!r}: give {' or '.join(map(repr, FORMATS))}")
         self._kind, self._format, self.type_name = kind, format, name_of(kind)
         self._dump, self._load = FORMATS[format]
+        self._refused, self._warned = Harm.ALTERED if converter is None else Harm.GARBLED, False
         converter = converter or _STANDARD
         try:
             self._read, self._write = converter.get_structure_hook(kind), converter.get_unstructure_hook(kind)
         except cattrs.StructureHandlerNotFoundError as error:
-            remedy = "use an attrs class or a dataclass, or register hooks for it on trmq.make_converter() and pass that as converter="
+            remedy = "use an attrs class, a dataclass or a Pydantic model, or pass as converter= a trmq.make_converter() with hooks for it"
             raise ConfigError(f"{name_of(error.type_)} cannot be part of a message: {remedy}") from None
         except (TypeError, NameError) as error:
             raise ConfigError(f"{self.type_name} cannot be the type of a topic: {error}") from error
@@ -64,10 +72,19 @@ class Codec:
         """Raises `MessageIllegal`. The body is read back once, because nothing else checks the types of an object's fields."""
         try:
             body = self._dump(self._write(value))
-            self._read(self._load(body), self._kind)
+            worst = max(changes(value, self._read(self._load(body), self._kind)), key=_harm, default=None)
         except Exception as error:
             raise MessageIllegal(f"the value does not fit {self.type_name}: {explain(error)}") from error
+        if worst is not None:
+            self._judge(worst)
         return body
+
+    def _judge(self, change: Change) -> None:
+        if change.harm >= self._refused:
+            raise MessageIllegal(f"the value does not fit {self.type_name}: {change.text}")
+        if not self._warned:
+            self._warned = True
+            logger.warning("a value of %s does not arrive as it is sent: %s; check the field's type", self.type_name, change.text)
 
     def decode(self, body: bytes) -> Any:
         """Raises `MessageIllegal` with the reason, also if a hook or a validator of the application fails."""

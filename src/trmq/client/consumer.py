@@ -350,7 +350,7 @@ class Consumer(Controls, Generic[V]):
 
     def _refuse(self, message: Delivery, reason: str) -> None:
         """The application never sees this message. It stays unfinished until its dead letter is stored."""
-        message.state = DECIDED
+        message.failure, message.state = reason, DECIDED
         self.nacked_count += 1
         if self.handled is not None:
             self.handled.not_acked(message)
@@ -358,7 +358,7 @@ class Consumer(Controls, Generic[V]):
             logger.warning("%r is skipped, because a broadcasting group has no dead letters: %s", message, reason)
             message.cache.finish(message)
         else:
-            self._tasks.start(message.queue.broker_name, self.redelivery.refuse, message, reason)
+            self._tasks.start(message.queue.broker_name, self.redelivery.refuse, message)
 
     def put_back(self, message: Delivery) -> None:
         if self.handled is not None:

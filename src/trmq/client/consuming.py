@@ -9,6 +9,7 @@ from typing import Unpack
 import trio
 
 from trmq.errors import ConfigError
+from trmq.option_names import names_checked
 from trmq.route import rebalance
 from trmq.signals import Broadcast
 from trmq.wire.names import INNER_PRODUCER_GROUP
@@ -54,6 +55,7 @@ class Consuming:
         """The name under which brokers and `trmq group show` know this client."""
         return self._instance.client_id
 
+    @names_checked
     @asynccontextmanager
     async def consumer(
         self,

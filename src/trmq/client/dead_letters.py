@@ -4,7 +4,7 @@ A dead letter stays in its topic until retention deletes it. The copy that `rese
 the property DEAD_LETTER_ID. So the key index tells whether a dead letter was resent, and an interrupted run can be repeated.
 
 The copy goes to the group's retry topic, because other groups have handled the message. That does not work for two kinds of group. A broker
-makes each retry of a group with queue locks a dead letter, and a `SimpleConsumer` does not read the retry topic.
+makes each retry of a group with queue locks a dead letter, and a `LiteConsumer` does not read the retry topic.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class DeadLetter(Received):
 
     @property
     def reason(self) -> str | None:
-        """Why a typed consumer refused the message."""
+        """The error of the handler's last try, the `reason` of its nack, or why a typed consumer refused the message."""
         return self.properties.get(names.DEAD_LETTER_REASON)
 
 

@@ -17,9 +17,11 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, Self
 
 from trmq.message import DELAY_LEVELS_MS
 from trmq.wire.pop import Handle
+from trmq.wire.retry_policy import as_reason
 
 from .messages import Received
 from .process_queue import ProcessQueue
+from .retry import reason_of
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar  # with a default, plain `Delivery` is a complete annotation
@@ -65,9 +67,11 @@ class Delivery(Received, Generic[V]):
     b'good' 0 1 1
     """
 
-    __slots__ = ("cache", "handle", "owner", "served_by", "state", "traced", "value")
+    __slots__ = ("cache", "failure", "handle", "owner", "served_by", "state", "traced", "value")
 
     cache: ProcessQueue[Delivery]
+    failure: str
+    """Of a nacked message: the reason for its dead letter, or an empty text."""
     handle: Handle
     """In place of `cache`, if a `SimpleConsumer` has received the message."""
     owner: DeliveryOwner
@@ -92,12 +96,15 @@ class Delivery(Received, Generic[V]):
             self.state = DECIDED
             self.owner.acked(self)
 
-    async def nack(self, *, delay_level: int = 0) -> None:
-        """Have the message delivered again later. `delay_level`: 1..18 sets the delay, 0 grows it with each try, -1 makes a dead letter."""
+    async def nack(self, *, delay_level: int = 0, reason: str = "") -> None:
+        """Have the message delivered again later. `delay_level`: 1..18 sets the delay, 0 grows it with each try, -1 makes a dead letter.
+
+        If the message becomes a dead letter now, that carries `reason`.
+        """
         if not -1 <= delay_level <= len(DELAY_LEVELS_MS):
             raise ValueError(f"delay_level {delay_level} is outside -1 to {len(DELAY_LEVELS_MS)}")
         if self.state == OPEN:
-            self.state = DECIDED
+            self.failure, self.state = as_reason(str(reason)), DECIDED
             self.owner.nacked(self, delay_level)
 
     async def put_back(self) -> None:
@@ -121,7 +128,7 @@ class Delivery(Received, Generic[V]):
         failed = check or isinstance(error, Exception)
         logged = failed and not self.owner.raise_errors
         if self.state == OPEN:
-            self.state = DECIDED
+            self.failure, self.state = reason_of(error), DECIDED
             if logged:
                 logger.warning("handling %r failed; %s", self, self.owner.after_failure(self), exc_info=error)
             if failed:

@@ -13,14 +13,19 @@ import attrs
 import trio
 
 from trmq.errors import RemoteRefused, TrmqError
-from trmq.message import RETRY_PREFIX
+from trmq.message import AUTO_CREATE_TOPIC, RETRY_PREFIX
 from trmq.wire import fastjson
-from trmq.wire.codes import RequestCode
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.signature import NOT_AUTHENTICATED
 
 from .consumer import Consumer
 from .instance import Instance
 from .parallel import ask_each
 from .routes import MASTER, TopicRoute
+from .simple_consumer import SimpleConsumer
+
+STRANGER = (NOT_AUTHENTICATED, "check signature failed", "is not found", "username cannot be null", "is disabled")
+"""Parts of trmq's and Apache's remarks for credentials that they do not accept. A missing right has the same code."""
 
 
 @attrs.frozen
@@ -38,22 +43,34 @@ class Health:
         return self.ok
 
 
-async def check_health(instance: Instance, consumers: Collection[Consumer], timeout: float) -> Health:
-    """Ask all name servers and all brokers in use at the same time, for at most `timeout` seconds."""
+async def check_health(instance: Instance, consumers: Collection[Consumer], popping: Collection[SimpleConsumer], timeout: float) -> Health:
+    """Ask all name servers and all brokers in use at the same time, for at most `timeout` seconds.
+
+    A client that uses no broker yet asks one master, to try its credentials.
+    """
     routes = [route for topic, route in sorted(instance.table.routes.items()) if not topic.startswith(RETRY_PREFIX)]
     brokers = {address: route.topic for route in routes for address in sorted(route.addresses())}
     name_servers: dict[str, bool | None] = {f"{ip}:{port}": None for ip, port in instance.name_servers.addresses}
     answering: set[str] = set()
+    refusing: dict[str, str] = {}
 
     async def ask_name_server(number: int) -> None:
         ip, port = address = instance.name_servers.addresses[number]
         answer = await instance.ask(address, RequestCode.GET_BROKER_CLUSTER_INFO, timeout=timeout)
-        name_servers[f"{ip}:{port}"] = bool(fastjson.loads(answer.body).get("brokerAddrTable"))
+        groups = fastjson.loads(answer.body).get("brokerAddrTable") or {}
+        name_servers[f"{ip}:{port}"] = bool(groups)
+        masters = (found for group in groups.values() for at, found in group.get("brokerAddrs", {}).items() if str(at) == str(MASTER))
+        if not brokers and (master := min(masters, default=None)) is not None:
+            brokers[master] = AUTO_CREATE_TOPIC
+            await ask_broker(master)
 
     async def ask_broker(address: str) -> None:
         with suppress(TrmqError):
-            with suppress(RemoteRefused):
+            try:
                 await instance.ask(address, RequestCode.GET_TOPIC_CONFIG, {"topic": brokers[address], "lo": "true"}, timeout=timeout)
+            except RemoteRefused as error:
+                if error.code == ResponseCode.NO_PERMISSION and any(part in (error.remark or "") for part in STRANGER):
+                    refusing[address] = f"broker {address} refuses this client: {error.remark}"
             answering.add(address)
 
     with trio.move_on_after(timeout):
@@ -64,8 +81,13 @@ async def check_health(instance: Instance, consumers: Collection[Consumer], time
     found.of_name_servers(name_servers, has_routes=bool(routes))
     for route in routes:
         found.of_route(route, instance.table.masterless(route.topic), answering)
+    shut_out = not routes or any(route.masters() and (answering & {*route.masters().values()}) <= refusing.keys() for route in routes)
+    (found.problems if shut_out else found.warnings).extend(sorted(refusing.values()))
     for consumer in consumers:
         found.of_consumer(consumer, instance.table.borrowed)
+    for simple in popping:
+        found.problems += simple.problems()
+        found.of_missing_topics(simple, instance.table.borrowed)
     return Health(not found.problems, tuple(found.problems), tuple(dict.fromkeys(found.warnings)))
 
 
@@ -102,7 +124,10 @@ class _Findings:
             self.problems.append(f"the consumer of group {group} waits for its cluster")
         else:
             self.problems += consumer.stall_warnings.current()
-            topics = [each.topic for each in consumer.options.subscriptions if each.topic in missing_topics]
-            self.warnings += [f"topic {topic} does not exist yet; the consumer of group {group} waits for it" for topic in topics]
+            self.of_missing_topics(consumer, missing_topics)
             if paused := consumer.paused():
                 self.warnings.append(f"group {group} has {len(paused)} paused queues here")
+
+    def of_missing_topics(self, consumer: Consumer | SimpleConsumer, missing_topics: Collection[str]) -> None:
+        topics = [each.topic for each in consumer.options.subscriptions if each.topic in missing_topics]
+        self.warnings += [f"topic {topic} does not exist yet; the consumer of group {consumer.group} waits for it" for topic in topics]

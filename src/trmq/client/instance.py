@@ -15,14 +15,16 @@ import trio
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, RequestTimeout, TrmqError
 from trmq.host import Address, Buffer, Host
 from trmq.message import MessageQueue
-from trmq.remoting import Answer, Connection, RemotingClient
+from trmq.remoting import Answer, Connection, Limits, RemotingClient
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
+from trmq.wire.frame import ANSWER_HEADER_BYTES_MAX, FRAME_BYTES_MAX
 from trmq.wire.unique_key import UniqueKeys
 
 from .broker_health import UNREACHABLE_HINT, BrokerHealth
 from .calls import API_TIMEOUT, SOON, call, offset_of
 from .heartbeats import Heartbeats, RegisteredConsumer, heartbeat_bodies
+from .messages import BODY_BYTES_MAX
 from .name_servers import NameServers
 from .new_masters import NewMasters
 from .route_table import RouteTable
@@ -36,12 +38,23 @@ Handler = Callable[[Connection, Command], Answer]
 class Instance:
     """One client id. Open it with `run` in a nursery before use; all methods are for tasks of that same Trio run."""
 
-    def __init__(self, host: Host, name_servers: Sequence[Address], nursery: trio.Nursery, *, default_topic_queues: int = 4) -> None:
+    def __init__(
+        self,
+        host: Host,
+        name_servers: Sequence[Address],
+        nursery: trio.Nursery,
+        *,
+        default_topic_queues: int = 4,
+        body_bytes_max: int = BODY_BYTES_MAX,
+    ) -> None:
         if not name_servers:
             raise ConfigError("no name server address: give namesrv as 'host:port', several separated by ';'")
         self.host = host
         self.nursery = nursery
-        self.remoting = RemotingClient(host, nursery, on_request=self._on_request, on_closed=self._on_closed, advice=self._advice)
+        limits = Limits(frame_bytes_max=FRAME_BYTES_MAX + max(0, body_bytes_max - BODY_BYTES_MAX), header_bytes_max=ANSWER_HEADER_BYTES_MAX)
+        self.remoting = RemotingClient(
+            host, nursery, limits=limits, on_request=self._on_request, on_closed=self._on_closed, advice=self._advice
+        )
         self._reached: set[Address] = set()
         """The addresses to which a connection was open once."""
         serial = host.random.getrandbits(40)
@@ -49,6 +62,7 @@ class Instance:
         self.keys = UniqueKeys(host.local_ip(), host.process_id, serial & 0x7FFFFFFF, host.wall_ms())
         self.default_topic_queues = default_topic_queues
         self.namespace = ""
+        self.body_bytes_max = body_bytes_max
         self.windows = Windows()
         first = host.random.randrange(len(name_servers))
         self.name_servers = NameServers(self.remoting, name_servers, first, lambda: bool(self.table.routes))

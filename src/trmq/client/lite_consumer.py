@@ -46,6 +46,8 @@ class LiteConsumer(SimpleConsumer):
     ('bob',) bob 0
     """
 
+    _reads_retries = False
+
     def __init__(self, instance: Instance, options: PopOptions, kind: type[Delivery], names: list[str]) -> None:
         self._first_names, self._wanted = names, Wanted(options.subscriptions[0].topic)
         self._lite = LiteRequests(instance, options.group, kind, self._wanted)

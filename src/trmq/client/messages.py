@@ -45,15 +45,19 @@ from trmq.message import (
     message_id,
 )
 from trmq.message_filter import TAG_SEPARATOR
+from trmq.option_names import unknown_option
 from trmq.record import CRC_MASK, HEAD_V4, MAGIC_V1, decode_record
 from trmq.wire.lite import check_lite_topic
 from trmq.wire.names import check_topic
 
+from .forwarding import without_control
 from .namespace import short_name
 from .packing import decompress
 from .timer_options import with_timer
 
 BODY_BYTES_MAX = 4 << 20
+"""The default of `max_message_size`."""
+LARGER = "raise max_message_size of `connect`, and maxMessageSize of the brokers"
 SENT_PROPERTIES_BYTES_MAX = 30_000
 """Brokers store 32767 bytes, but they add properties: cluster and region, and many more for a delay or a retry."""
 RESERVED = frozenset({KEYS, TAGS, WAIT, DELAY, UNIQ_KEY, SHARDING_KEY})
@@ -66,7 +70,7 @@ class MessageOptions(TypedDict, total=False):
 
     tag           one word to filter by
     keys          to find the message by: one, or several
-    properties    of your own: names and values, both text
+    properties    of your own: names and values, both text; from those of a received message, the broker's are left out
     delay_level   1 to 18: delivered after 1 s 5 s 10 s 30 s 1 m 2 m ... 2 h
     delay         delivered after this time: seconds, or a timedelta; `Producer.recall` can cancel it
     deliver_at    delivered at this time: a datetime, or seconds since the epoch
@@ -132,6 +136,7 @@ def make_message(
     topic: str,
     body: bytes | bytearray | memoryview | str,
     unique_key: str,
+    size_max: int = BODY_BYTES_MAX,
     *,
     tag: str | None = None,
     keys: Sequence[str] | str = (),
@@ -144,8 +149,11 @@ def make_message(
     lite_topic: str | None = None,
     flag: int = 0,
     wait: bool = True,
+    **unknown: object,
 ) -> Message:
     """A checked message. Raises `MessageIllegal` naming what is wrong: topic, body, tag, keys, a property or their total size."""
+    if unknown:
+        raise unknown_option("the message", next(iter(unknown)), MessageOptions.__annotations__)
     if not isinstance(topic, str):
         raise TypeError(f"the topic must be a str, not {type(topic).__name__}")
     if (problem := check_topic(topic)) is not None:
@@ -158,8 +166,10 @@ def make_message(
         raise TypeError(f"the body must be bytes or str, not {type(body).__name__}; encode it first, for example with json.dumps")
     if not data:
         raise MessageIllegal("the body is empty; RocketMQ stores no message without a body")
-    if len(data) > BODY_BYTES_MAX:
-        raise MessageIllegal(f"the body has {len(data)} bytes; at most {BODY_BYTES_MAX} are allowed")
+    if len(data) > size_max:
+        raise MessageIllegal(f"the body has {len(data)} bytes; at most {size_max} are allowed: {LARGER}")
+    if properties:
+        properties = without_control(properties, topic)
     text = f"{UNIQ_KEY}\x01{unique_key}\x02{WAIT}\x01{'true' if wait else 'false'}\x02"
     if timed := delay is not None or deliver_at is not None:
         properties = with_timer(properties or {}, delay_level, delay, deliver_at)

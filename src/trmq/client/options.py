@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
 from typing import TypedDict
@@ -16,6 +17,8 @@ from trmq.wire.names import check_group, check_topic
 from .delivery import Delivery
 from .filters import Subscription, subscribe
 from .process_queue import CacheLimits
+
+logger = logging.getLogger("trmq.client")
 
 DUPLICATE_WINDOW_S = 600.0
 EARLIEST_MS = 100_000_000_000
@@ -107,6 +110,8 @@ class ConsumerOptions:
 def subscriptions_of(topic: str | Sequence[str] | Mapping[str, str], expression: str, version: int) -> tuple[Subscription, ...]:
     """`topic`: a name, several names, or a mapping of name to its own filter."""
     wanted = {topic: expression} if isinstance(topic, str) else topic if isinstance(topic, Mapping) else dict.fromkeys(topic, expression)
+    if isinstance(topic, Mapping) and expression != "*":
+        logger.warning("filter=%r has no effect, because each topic has its own filter in the mapping", expression)
     if not wanted:
         raise ConfigError("a consumer needs at least one topic")
     for name in wanted:

@@ -17,6 +17,7 @@ import trio
 from msgspec.structs import replace
 
 from trmq.errors import RemoteRefused, TrmqError
+from trmq.message import RETRY_PREFIX
 from trmq.signals import Broadcast, Signal
 from trmq.wire.codes import ResponseCode
 from trmq.wire.headers.pop import PopMessage
@@ -25,12 +26,13 @@ from .delivery import Delivery
 from .parallel import NO_ANSWER
 from .pop_decisions import PopDecisions
 from .pop_requests import AGAIN_S, PopRequests
+from .stall_warnings import REMEDIES
 
 logger = logging.getLogger("trmq.client")
 
 POLL_MS = 10_000
-KEPT_SHARE = 0.1
-"""The part of its invisible time for which a message may wait here."""
+KEPT_SHARE, KEPT_S_MAX = 0.1, 1.0
+"""A message may wait here for this part of its invisible time, and for at most so many seconds. Another member may be idle."""
 WRONG = frozenset({ResponseCode.SUBSCRIPTION_PARSE_FAILED, ResponseCode.INVALID_PARAMETER, ResponseCode.REQUEST_CODE_NOT_SUPPORTED})
 """The refusals that waiting cannot end. The application gets them."""
 
@@ -43,6 +45,8 @@ class _Source:
     has_more: bool = False
     busy: bool = False
     problem: str = ""
+    lasting: bool = False
+    """`problem` is a refusal that only an operator can end."""
 
 
 class PopBuffer:
@@ -73,6 +77,13 @@ class PopBuffer:
             for broker in dict.fromkeys(map(route.home, route.subscribe)) if route else ():
                 self._sources[asked.topic, broker] = known.get((asked.topic, broker)) or _Source(asked, tags, broker)
         self._changed.notify_all()
+
+    def refusals(self) -> list[str]:
+        """The lasting refusals of each source's last pop."""
+        return [self._sentence(source) for source in self._sources.values() if source.problem and source.lasting]
+
+    def _sentence(self, source: _Source) -> str:
+        return f"group {self._requests.group} cannot pop {source.asked.topic} at broker {source.broker} now: {source.problem}"
 
     def stop(self) -> None:
         self.stopped = True
@@ -131,7 +142,7 @@ class PopBuffer:
             self._changed.notify_all()
 
     def _add(self, source: _Source, messages: list[Delivery]) -> None:
-        until = trio.current_time() + source.asked.invisible_time / 1000 * KEPT_SHARE
+        until = trio.current_time() + min(KEPT_S_MAX, source.asked.invisible_time / 1000 * KEPT_SHARE)
         for message in messages:
             if self.stopped:
                 self._decisions.give_back(message)
@@ -144,13 +155,14 @@ class PopBuffer:
 
     def _failed(self, source: _Source, error: TrmqError) -> None:
         source.has_more = False
-        if isinstance(error, RemoteRefused) and error.code in WRONG:
-            self._error = error
+        code, topic = error.code if isinstance(error, RemoteRefused) else None, source.asked.topic
+        new = code == ResponseCode.TOPIC_NOT_EXIST and topic in self._instance.table.borrowed  # the consumer has warned of that
+        quiet = new or topic == RETRY_PREFIX + self._requests.group
+        if code in WRONG and not quiet:
+            self._error, source.problem, source.lasting = error, str(error), True
         elif not isinstance(error, NO_ANSWER) and source.problem != str(error):
-            source.problem = str(error)
-            new = isinstance(error, RemoteRefused) and error.code == ResponseCode.TOPIC_NOT_EXIST  # its first message creates it
-            text, group = "group %s cannot pop %s at broker %s now: %s", self._requests.group
-            logger.log(logging.INFO if new else logging.WARNING, text, group, source.asked.topic, source.broker, error)
+            source.problem, source.lasting = str(error), code in REMEDIES and not quiet
+            logger.log(logging.INFO if quiet else logging.WARNING, "%s", self._sentence(source))
         self._changed.notify_all()
 
     def _give_back(self, now: float) -> None:

@@ -85,6 +85,8 @@ class PopRequests:
         for message in messages:
             flag, queue_id = flag_of(message.queue.topic), message.queue.queue_id
             start = starts.get((flag, str(queue_id)), message.offset)
+            if message.queue.topic == asked.topic:  # also the group's own retry topic, to which brokers give a retry's flag
+                flag, start = PLAIN, message.offset if len(messages) == 1 and flag != PLAIN else start
             message.handle = Handle(start, head.pop_time, head.invisible_time, head.revive_qid, flag, broker, queue_id, message.offset)
             if retried and POP_CK in message.properties:  # Apache's broker has replaced the name of its retry topic
                 message.handle = Handle.parse(message.properties[POP_CK])
@@ -130,6 +132,7 @@ class PopRequests:
         old = message.handle
         topic = real_topic(message.queue.topic, self.group, old.flag)
         asked = ChangeInvisibleTime(self.group, topic, old.queue_id, str(old), old.offset, invisible_ms, None if counts else True)
+        asked.trmq_failure = failure_of(message)
         new = (await self._insist(message, RequestCode.CHANGE_MESSAGE_INVISIBLETIME, asked, b"", timeout)).header(
             ChangeInvisibleTimeResponse
         )
@@ -139,9 +142,13 @@ class PopRequests:
 
     async def dead_letter(self, message: Delivery, timeout: float) -> None:
         asked = ConsumerSendMsgBack(offset=message.phy_offset, group=self.group, delay_level=-1, origin_msg_id=message.message_id)
-        asked.origin_topic = message.full_topic
+        asked.origin_topic, asked.trmq_failure = message.full_topic, failure_of(message)
         await self._insist(message, RequestCode.CONSUMER_SEND_MSG_BACK, asked, b"", timeout)
         await self.ack([message], timeout)
+
+
+def failure_of(message: Delivery) -> str | None:
+    return getattr(message, "failure", "") or None
 
 
 def _entries(text: str | None) -> dict[tuple[str, str], int]:

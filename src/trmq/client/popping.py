@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 import trio
 
 from trmq.errors import ConfigError
+from trmq.option_names import names_checked
 
 from .consuming import Consuming, Topics
 from .lite_consumer import LiteConsumer, checked
@@ -19,6 +20,7 @@ STARTS: dict[object, FromWhere] = {name: where for where in (FromWhere.FIRST, Fr
 
 
 class Popping(Consuming):
+    @names_checked
     @asynccontextmanager
     async def simple_consumer(
         self,
@@ -66,6 +68,7 @@ class Popping(Consuming):
         async with self._popping_with(consumer := SimpleConsumer(self._instance, options, self._delivery_class)):
             yield consumer
 
+    @names_checked
     @asynccontextmanager
     async def lite_consumer(
         self, topic: str, lite_topics: Iterable[str] | str = (), *, group: str, invisible: float = 30.0, raise_errors: bool = False

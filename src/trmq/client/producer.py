@@ -21,7 +21,7 @@ from trmq.wire.codes import RequestCode
 
 from .features import Call, find_calls
 from .key_order import KeyOrder
-from .messages import BODY_BYTES_MAX, Body, Message, MessageOptions, Received, SendResult, make_message
+from .messages import LARGER, Body, Message, MessageOptions, Received, SendResult, make_message
 from .outbox import Outbox, PendingSend
 from .sender import Selector, Sender
 from .transaction import Transaction, as_half, begin
@@ -77,11 +77,11 @@ class Producer:
 
         Raises `MessageIllegal` naming what is wrong.
         """
-        return make_message(topic, body, self._instance.new_key(), **options)
+        return make_message(topic, body, self._instance.new_key(), self._instance.body_bytes_max, **options)
 
     def _message(self, topic: str | Message, body: Body, options: MessageOptions) -> Message:
         if not isinstance(topic, Message):
-            return make_message(topic, body, self._instance.new_key(), **options)
+            return make_message(topic, body, self._instance.new_key(), self._instance.body_bytes_max, **options)
         if body != b"" or options:
             raise TypeError("a prepared message is sent as it is: give its body and options to `prepare`")
         return topic
@@ -236,8 +236,8 @@ class Producer:
     ) -> SendResult:
         """Store several messages of one topic at consecutive offsets of one queue, with one request. All are stored, or none.
 
-        Give bodies, or prepared messages (for tags, keys, properties) without a delay. The batch may have at most 4 MiB. It may have only
-        one sharding key, unless you choose the queue. With a broker's window, a failover can leave a gap between the offsets.
+        Give bodies, or prepared messages (for tags, keys, properties) without a delay. `max_message_size` limits the whole batch. It may
+        have only one sharding key, unless you choose the queue. With a broker's window, a failover can leave a gap between the offsets.
 
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
@@ -248,7 +248,7 @@ class Producer:
         """
         check_several(bodies)
         parts = [part if isinstance(part, Message) else self.prepare(topic, part) for part in bodies]
-        whole = _pack_batch(topic, parts, queue_chosen=queue is not None or selector is not None)
+        whole = _pack_batch(topic, parts, self._instance.body_bytes_max, queue_chosen=queue is not None or selector is not None)
         return await self._sender.send(whole, timeout=timeout, queue=queue, selector=selector, code=RequestCode.SEND_BATCH_MESSAGE)
 
     def transaction(
@@ -280,7 +280,7 @@ class Producer:
         >>> trio.run(main)
         b'paid'
         """
-        return begin(self._sender, as_half(self._message(topic, body, options), self.group, check_after), queue, selector, timeout)
+        return begin(self._sender, as_half(self._message(topic, body, options), check_after), queue, selector, timeout)
 
     async def queues(self, topic: str) -> tuple[MessageQueue, ...]:
         """The queues a send may choose from now. Raises `RouteNotFound`."""
@@ -352,14 +352,14 @@ def _check_batch(topic: str, parts: Sequence[Message]) -> None:
             raise MessageIllegal("a batch cannot hold delayed messages; send those one by one")
 
 
-def _pack_batch(topic: str, parts: Sequence[Message], *, queue_chosen: bool) -> Message:
+def _pack_batch(topic: str, parts: Sequence[Message], size_max: int, *, queue_chosen: bool) -> Message:
     """The parts as one message. Its `unique_key` lists the keys of all parts."""
     _check_batch(topic, parts)
     sharding_keys = sorted({part.sharding_key for part in parts if part.sharding_key is not None})
     if len(sharding_keys) > 1 and not queue_chosen:
         raise MessageIllegal(f"a batch goes to one queue, but sharding keys {sharding_keys[:2]} may have two: send one batch per key")
     body = encode_batch([(part.flag, part.body, part.properties.encode()) for part in parts])
-    if len(body) > BODY_BYTES_MAX:
-        raise MessageIllegal(f"the batch takes {len(body)} bytes; at most {BODY_BYTES_MAX} are allowed: split it")
+    if len(body) > size_max:
+        raise MessageIllegal(f"the batch takes {len(body)} bytes; at most {size_max} are allowed: split it, or {LARGER}")
     keys = ",".join(part.unique_key for part in parts)
     return Message(topic, body, keys, "WAIT\x01true\x02", sharding_keys[0] if sharding_keys else None)

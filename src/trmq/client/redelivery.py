@@ -14,19 +14,18 @@ import logging
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
 
 import trio
 
 from trmq.errors import MessageIllegal, RouteNotFound, TrmqError
 from trmq.message import DEAD_LETTER_REASON, DELAY, DELAY_LEVELS_MS, DLQ_PREFIX, UNIQ_KEY
 from trmq.wire.codes import RequestCode
-from trmq.wire.retry_policy import BY_POLICY, level_for
+from trmq.wire.retry_policy import BY_POLICY, FAILURE, level_for
 
 from .broker_tasks import BrokerTasks
 from .delivery import Delivery
 from .group_policy import GroupPolicy
-from .messages import BODY_BYTES_MAX, Message, SendStatus
+from .messages import Message, SendStatus
 from .options import ConsumerOptions
 from .ready_queues import ReadyQueues
 from .retry import Unconfirmed, fit_properties, retry_level, retry_properties
@@ -96,10 +95,10 @@ class Redelivery:
         else:
             self.offer_later(message, ORDERLY_RETRY)
 
-    async def refuse(self, message: Delivery, reason: str) -> None:
-        """Make a dead letter with the reason. Only a copy that the consumer publishes can carry it, so the broker's own copy is made only
-        if that one fails, or if the body cannot be sent again."""
-        with_reason = [partial(self.republish, reason=reason)] if _can_be_sent(message) else []
+    async def refuse(self, message: Delivery) -> None:
+        """Make a dead letter with the reason. On Apache's broker, only a copy that the consumer publishes can carry it. So the broker's
+        own copy is made only if that one fails, or if the body cannot be sent again."""
+        reason, with_reason = message.failure, [self.republish] if _can_be_sent(message, self._instance.body_bytes_max) else []
         if with_reason:
             await self._wait_for_retry_route()
         if not await self._copy(message, -1, *with_reason, self.send_back):
@@ -162,17 +161,19 @@ class Redelivery:
             "unitMode": "false",
             "bname": message.queue.broker_name,
         }
+        if message.failure:
+            fields[FAILURE] = message.failure
         if self._options.max_reconsume_times is not None:
             fields["maxReconsumeTimes"] = str(self._options.max_reconsume_times)
         return fields
 
-    async def republish(self, message: Delivery, delay_level: int, reason: str = "") -> bool:
+    async def republish(self, message: Delivery, delay_level: int) -> bool:
         """A normal send to the retry topic; the broker turns too many tries into a dead letter."""
         times = message.reconsume_times + 1
         limit = self._options.max_reconsume_times if delay_level >= 0 else 0
         properties = retry_properties(message, times, limit)
-        if reason:
-            properties[DEAD_LETTER_REASON] = reason
+        if message.failure and limit is not None and times > limit:
+            properties[DEAD_LETTER_REASON] = message.failure
         if not self._options.orderly and delay_level >= 0:
             properties[DELAY] = str(delay_level or await self._policy_level(message) or retry_level(message.reconsume_times))
         key = properties.setdefault(UNIQ_KEY, self._instance.new_key())
@@ -188,8 +189,8 @@ class Redelivery:
         return result.status not in (SendStatus.FLUSH_DISK_TIMEOUT, SendStatus.FLUSH_SLAVE_TIMEOUT)  # such a copy may still be lost
 
 
-def _can_be_sent(message: Delivery) -> bool:
+def _can_be_sent(message: Delivery, size_max: int) -> bool:
     try:
-        return 0 < len(message.body) <= BODY_BYTES_MAX
+        return 0 < len(message.body) <= size_max
     except MessageIllegal:
         return False

@@ -26,6 +26,7 @@ from trmq.message import (
 )
 from trmq.wire.codes import ResponseCode
 from trmq.wire.lite import lite_shard
+from trmq.wire.retry_policy import as_reason
 
 from .messages import Received
 
@@ -94,13 +95,14 @@ def retry_properties(message: Received, times: int, limit: int | None) -> dict[s
     return properties
 
 
-REASON_MAX = 500
-
-
-def reason_of(error: Exception) -> str:
-    """Why a body was refused, as the value of a property: short, and without control characters."""
-    text = str(error) if isinstance(error, MessageIllegal) else f"{type(error).__name__}: {error}"
-    return "".join(char if char.isprintable() else " " for char in text[:REASON_MAX])
+def reason_of(error: BaseException) -> str:
+    """Why a body was refused or a handler failed, for a dead letter. Of a group of errors, it names the first."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    try:
+        return as_reason(str(error) if isinstance(error, MessageIllegal) else f"{type(error).__name__}: {error}".removesuffix(": "))
+    except Exception:  # its `__str__` is the application's code
+        return type(error).__name__
 
 
 COPY_PAUSE = 30.0

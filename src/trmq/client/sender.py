@@ -99,6 +99,8 @@ class Sender:
         self.chooser = QueueChooser(self.instance.host.random.getrandbits(16))
         self.on_stored: Callable[[Send, str, Command, float], None] | None = None
         """Gets the send, the broker's address, its answer, and the time at which the try began."""
+        self.topic_groups: list[str] = []
+        """The further groups that `Checkers` has registered for this producer."""
         self._active = 0
         self._closed = False
         self._idle = trio.Event()

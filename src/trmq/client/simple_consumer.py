@@ -2,33 +2,42 @@
 
 No member owns a queue. So a group may have more members than queues, and a slow member holds up only its own messages.
 
+It also pops the group's retry topic. That has the retries of a former `Consumer` of the group, and the dead letters that were resent.
+
 Source: ref:features#3; the `SimpleConsumer` of Apache's 5.x clients.
 """
 
 from __future__ import annotations
 
+import logging
 import math
+from contextlib import suppress
 from typing import Any, Self
 
 import attrs
 import trio
 
-from trmq.errors import ConfigError, ConnectionLost
-from trmq.message import DELAY_LEVELS_MS, FIRST_RETRY_LEVEL
+from trmq.errors import ConfigError, ConnectionLost, TrmqError
+from trmq.message import DELAY_LEVELS_MS, FIRST_RETRY_LEVEL, RETRY_PREFIX, MessageQueue
 from trmq.wire.headers.pop import FROM_FIRST, FROM_LAST, PopMessage
 from trmq.wire.pop import MESSAGES_MAX
 
 from .calls import API_TIMEOUT
 from .delivery import DECIDED, Delivery
-from .filters import Subscription
+from .filters import Subscription, subscribe
 from .first_routes import first_routes
 from .instance import Instance
+from .offsets import BrokerOffsets
 from .options import FromWhere
 from .parallel import ask_each
 from .pop_buffer import PopBuffer
 from .pop_decisions import INVISIBLE_S_MAX, PopDecisions
 from .pop_requests import PopRequests
 
+logger = logging.getLogger("trmq.client")
+
+ROUTE_AGAIN_S, ROUTE_AGAIN_S_MAX = 0.5, 30.0
+"""The first and the longest pause in the search for the retry topic."""
 ASK_ONCE_S = 1.0
 """How long `receive(timeout=0)` waits for the brokers' answers."""
 
@@ -77,13 +86,18 @@ class SimpleConsumer:
     b'o-17' []
     """
 
+    _reads_retries = True
+
     def __init__(self, instance: Instance, options: PopOptions, kind: type[Delivery], requests: PopRequests | None = None) -> None:
         self.instance, self.options, self.group, self.raise_errors = instance, options, options.group, options.raise_errors
         self._closed = False
         self._requests = requests or PopRequests(instance, options.group, kind)
         self._decisions = PopDecisions(self._requests, max(API_TIMEOUT, options.invisible_ms / 1000))
+        self._retry_topic, self._subscriptions = RETRY_PREFIX + self.group, list(options.subscriptions)
+        if self._reads_retries and all(one.topic != self._retry_topic for one in options.subscriptions):
+            self._subscriptions.append(subscribe(self._retry_topic, "*", instance.host.wall_ms()))
         self._buffer = PopBuffer(
-            self._requests, self._decisions, [(self._pop_of(one), one.tags) for one in options.subscriptions], self._adopt
+            self._requests, self._decisions, [(self._pop_of(one), one.tags) for one in self._subscriptions], self._adopt
         )
 
     def _pop_of(self, one: Subscription) -> PopMessage:
@@ -91,6 +105,8 @@ class SimpleConsumer:
         init_mode = FROM_FIRST if options.from_where is FromWhere.FIRST else FROM_LAST
         asked = PopMessage(self.group, one.topic, -1, MESSAGES_MAX, options.invisible_ms, 0, 0, init_mode, order=options.orderly)
         asked.exp_type, asked.exp, asked.attempt_id = one.kind, one.expression, self.instance.new_key() if options.orderly else None
+        if one.topic == self._retry_topic:  # one at a time: Apache's answer does not tell this topic from its pop retry topic
+            asked.init_mode, asked.max_msg_nums = FROM_FIRST, 1
         return asked
 
     def _adopt(self, message: Delivery) -> None:
@@ -178,11 +194,42 @@ class SimpleConsumer:
         if self.group in instance.consumers:
             raise ConfigError(f"this client has a consumer of group {self.group!r} already: let several tasks share it")
         instance.consumers[self.group] = self
-        for topic in topics:
-            instance.watch(topic, self._buffer.routes_changed)
+        for one in self._subscriptions:
+            instance.watch(one.topic, self._buffer.routes_changed)
+            if one.topic in instance.table.borrowed:
+                logger.warning("topic %s does not exist (yet); the consumer of group %s waits for it", one.topic, self.group)
         self._buffer.routes_changed()
         nursery.start_soon(self._buffer.run)
         await instance.heartbeats.send()
+        if self._reads_retries:
+            nursery.start_soon(self._find_retries)
+
+    async def _find_retries(self) -> None:
+        """The first heartbeat of a group creates its retry topic, and the name server learns that later."""
+        instance, pause = self.instance, ROUTE_AGAIN_S
+        await self._mark_retry_topic()
+        while not self._closed:
+            with suppress(TrmqError):
+                await instance.route(self._retry_topic)
+                return
+            await trio.sleep(pause)
+            pause = min(2 * pause, ROUTE_AGAIN_S_MAX)
+
+    async def _mark_retry_topic(self) -> None:
+        """Give the group an offset in its retry topic. A resend of dead letters looks for one, at any broker."""
+        route = self.instance.known_route(self.options.subscriptions[0].topic)
+        for name, master in route.masters().items() if route else ():
+            with suppress(TrmqError):
+                await BrokerOffsets(self.instance, self.group).store_first(master, MessageQueue(self._retry_topic, name, 0))
+                return
+
+    def problems(self) -> list[str]:
+        """For `Client.health`."""
+        if self._buffer.stopped:
+            return [f"the consumer of group {self.group} is stopping"]
+        if self.instance.consumers.get(self.group) is not self:
+            return [f"the consumer of group {self.group} waits for its cluster"]
+        return self._buffer.refusals()
 
     async def finish(self) -> None:
         """Stop, leave the group, and send the decisions."""
@@ -190,7 +237,7 @@ class SimpleConsumer:
         self._closed = True
         if self.instance.consumers.get(self.group) is self:
             del self.instance.consumers[self.group]
-            for one in self.options.subscriptions:
+            for one in self._subscriptions:
                 self.instance.unwatch(one.topic, self._buffer.routes_changed)
             await self._decisions.sent()
             if not self.instance.remoting.closed:
@@ -198,7 +245,7 @@ class SimpleConsumer:
 
     def heartbeat(self) -> dict[str, Any]:
         """ConsumerData of a heartbeat."""
-        subscriptions = [one.to_wire() for one in self.options.subscriptions]
+        subscriptions = [one.to_wire() for one in self._subscriptions]
         about = {"consumeFromWhere": self.options.from_where.value, "consumeType": "CONSUME_POP", "messageModel": "CLUSTERING"}
         return about | {"groupName": self.group, "subscriptionDataSet": subscriptions, "unitMode": False}
 

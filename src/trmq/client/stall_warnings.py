@@ -42,8 +42,9 @@ class StallWarnings:
         self._told_late = False
         self._current: dict[str, tuple[str, float]] = {}
         """Each reason, and until when it counts unless it is seen again."""
-        self._taken = self._taken_by = 0.0
-        """The time of the last delivery, and the time since which messages have waited without another delivery."""
+        self._taken: float | None = None
+        self._taken_by = 0.0
+        """The time of the last delivery (None before the first look), and the time since which messages have waited without another."""
 
     def current(self) -> list[str]:
         """The reasons that hold now."""

@@ -11,6 +11,7 @@ from trmq.wire.names import check_topic
 
 from .consumer import Consumer
 from .delivery import Delivery
+from .instance import Instance
 from .messages import Message, MessageOptions, SendResult, make_message
 from .options import ConsumerSettings
 from .producer import Producer
@@ -54,11 +55,11 @@ class Topic(Generic[T]):
     """
 
     def __init__(
-        self, name: str, codec: Coding, client: TopicOwner, new_key: Callable[[], str], producer: Callable[[], Awaitable[Producer]]
+        self, name: str, codec: Coding, client: TopicOwner, instance: Instance, producer: Callable[[], Awaitable[Producer]]
     ) -> None:
         if (problem := check_topic(name)) is not None:
             raise ConfigError(problem)
-        self._name, self._codec, self._client, self._new_key, self._producer = name, codec, client, new_key, producer
+        self._name, self._codec, self._client, self._instance, self._producer = name, codec, client, instance, producer
 
     @property
     def name(self) -> str:
@@ -76,7 +77,7 @@ class Topic(Generic[T]):
 
     def prepare(self, value: T, **options: Unpack[MessageOptions]) -> Message:
         """A checked message for any producer of your own: `producer.send(orders.prepare(order))`. Nothing is sent."""
-        return make_message(self._name, self.encode(value), self._new_key(), **options)
+        return make_message(self._name, self.encode(value), self._instance.new_key(), self._instance.body_bytes_max, **options)
 
     async def send(self, value: T, *, timeout: float | None = None, **options: Unpack[MessageOptions]) -> SendResult:
         """Like `Producer.send`, with a producer that has the default settings and closes with the client.

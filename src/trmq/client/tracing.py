@@ -27,7 +27,10 @@ from trmq.message import (
     SHARDING_KEY,
     TAGS,
     TIMER_DELAY_MS,
+    TIMER_DELAY_SEC,
     TIMER_DELIVER_MS,
+    TIMER_OUT_MS,
+    TRAN_MSG,
     decode_properties,
     encode_properties,
 )
@@ -40,6 +43,8 @@ from .namespace import short_name
 from .outbox import PendingSend
 from .producer import Producer, check_several
 from .transaction import Transaction
+
+TYPE = "messaging.rocketmq.message.type"
 
 
 class Tracing:
@@ -76,18 +81,24 @@ class Tracing:
                 raise
 
 
-def _about(message_id: str, properties: Mapping[str, str]) -> dict[str, Any]:
+def _number(properties: Mapping[str, str], name: str) -> int:
+    text = properties.get(name, "")
+    return int(text) if len(text) < 16 and text.isdecimal() else 0
+
+
+def _about(message_id: str, properties: Mapping[str, str], born_ms: int) -> dict[str, Any]:
     """The attributes of one message."""
-    level = properties.get(DELAY, "")
-    delay = int(level) if len(level) < 3 and level.isdecimal() else 0
-    timed = TIMER_DELAY_MS in properties or TIMER_DELIVER_MS in properties
+    delay, after_ms = _number(properties, DELAY), 1000 * _number(properties, TIMER_DELAY_SEC) or _number(properties, TIMER_DELAY_MS)
+    due_ms = (after_ms and born_ms + after_ms) or _number(properties, TIMER_DELIVER_MS) or _number(properties, TIMER_OUT_MS)
+    kind = "delay" if delay or due_ms else "fifo" if SHARDING_KEY in properties else "normal"
     found = {
         "messaging.message.id": message_id,
         "messaging.rocketmq.message.tag": properties.get(TAGS),
         "messaging.rocketmq.message.keys": properties.get(KEYS, "").split(),
         "messaging.rocketmq.message.group": properties.get(SHARDING_KEY),
         "messaging.rocketmq.message.delay_time_level": delay,
-        "messaging.rocketmq.message.type": "delay" if delay or timed else "fifo" if SHARDING_KEY in properties else "normal",
+        "messaging.rocketmq.message.delivery_timestamp": due_ms,
+        TYPE: "transaction" if TRAN_MSG in properties else kind,
     }
     return {name: value for name, value in found.items() if value}
 
@@ -118,7 +129,7 @@ class TracedProducer(Producer):
         """Takes the options of the message out of `options`."""
         own = {name: options.pop(name) for name in list(options) if name not in ("queue", "selector", "timeout")}
         message = self._message(topic, body, cast(Any, own))
-        about = _about(message.unique_key, decode_properties(message.properties))
+        about = _about(message.unique_key, decode_properties(message.properties), self._instance.host.wall_ms())
         with self._span(message.topic, about | {"messaging.message.body.size": len(message.body)}) as span:
             yield _carrying(message), span
 
@@ -142,7 +153,8 @@ class TracedProducer(Producer):
         self, topic: str | Message, body: Body = b"", *, check_after: int | None = None, **options: Any
     ) -> AsyncIterator[Transaction]:
         """The span covers the block."""
-        with self._sending(topic, body, options) as (message, _):
+        with self._sending(topic, body, options) as (message, span):
+            span.set_attribute(TYPE, "transaction")
             async with super().transaction(message, check_after=check_after, **options) as transaction:
                 yield transaction
 
@@ -196,7 +208,7 @@ class TracedDelivery(Delivery):
 
     def _begin_span(self, block: ExitStack) -> None:
         consumer = cast(Consumer, self.owner)
-        attributes = _about(self.message_id, self.properties) | {
+        attributes = _about(self.message_id, self.properties, self.born_ms) | {
             "messaging.consumer.group.name": consumer.group,
             "messaging.destination.partition.id": str(self.queue.queue_id),
             "messaging.rocketmq.consumption_model": "broadcasting" if consumer.options.broadcasting else "clustering",

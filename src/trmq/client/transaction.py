@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import attrs
 import trio
 
-from trmq.errors import ConfigError, ConnectionLost, MessageIllegal, RemoteRefused, SendFailed, TrmqError
+from trmq.errors import ConnectionLost, MessageIllegal, RemoteRefused, SendFailed, TrmqError
 from trmq.message import (
     PRODUCER_GROUP,
     TRAN_MSG,
@@ -49,8 +49,8 @@ class Transaction:
     True
     """
 
-    def __init__(self, sender: Sender, result: SendResult) -> None:
-        self._sender, self._result = sender, result
+    def __init__(self, sender: Sender, result: SendResult, group: str) -> None:
+        self._sender, self._result, self._group = sender, result, group
         self._outcome: int | None = None
         self._left_open = self._confirmed = False
 
@@ -100,19 +100,20 @@ class Transaction:
         if (address := sender.instance.master(topic, broker_name)) is None:
             raise ConnectionLost(f"broker {broker_name!r} has no master now", definite=True)
         _, phy = decode_message_id(result.offset_message_id)
-        header = EndTransaction(sender.group, result.offset, phy, outcome, key, topic, False, key)
+        header = EndTransaction(self._group, result.offset, phy, outcome, key, topic, False, key)
         answer = await sender.instance.remoting.request(address, RequestCode.END_TRANSACTION, header, timeout=sender.timeout)
         if answer.code != ResponseCode.SUCCESS:
             raise RemoteRefused(answer.code, answer.remark)
 
 
-def as_half(message: Message, group: str, check_after: int | None) -> Message:
-    added = {TRAN_MSG: "true", PRODUCER_GROUP: group}
+def as_half(message: Message, check_after: int | None) -> Message:
+    added = {TRAN_MSG: "true"}
     if check_after is not None:
         if not isinstance(check_after, int) or check_after < 1:
             raise MessageIllegal(f"check_after={check_after!r} must be a whole number of seconds, at least 1")
         added[CHECK_IMMUNITY] = str(check_after)
     properties = renamed(decode_properties(message.properties), HELD) | added
+    properties.pop(PRODUCER_GROUP, None)  # `begin` adds it
     return attrs.evolve(message, properties=encode_properties(properties).decode())
 
 
@@ -121,10 +122,10 @@ async def begin(
     sender: Sender, half: Message, queue: MessageQueue | None, selector: Selector | None, timeout: float | None
 ) -> AsyncIterator[Transaction]:
     checkers, key = sender.instance.feature(Checkers), half.unique_key
-    if sender.group not in checkers.by_group:
-        raise ConfigError("a transaction needs a checker, which tells the broker its outcome after a failure: use producer(checker=...)")
+    marks = checkers.marks(sender, half.topic)
+    half = attrs.evolve(half, properties=half.properties + encode_properties(marks).decode())
     with sender.in_use(key), checkers.running(key):
-        transaction = Transaction(sender, await sender.send(half, timeout=timeout, queue=queue, selector=selector))
+        transaction = Transaction(sender, await sender.send(half, timeout=timeout, queue=queue, selector=selector), marks[PRODUCER_GROUP])
         if (status := transaction.result.status) != SendStatus.SEND_OK:  # a failover could lose the message (ref:features#T1)
             await transaction.rollback()
             raise SendFailed(

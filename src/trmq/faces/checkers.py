@@ -36,6 +36,7 @@ def in_asyncio(loop: AbstractEventLoop, checker: Checker) -> Checker:
         except asyncio.CancelledError as error:
             raise RuntimeError("the checker was cancelled") from error
 
+    vars(check)["__wrapped__"] = checker  # the client needs its name
     return check
 
 
@@ -48,4 +49,5 @@ def in_thread(run: Callable[[Callable[[], object], float], Awaitable[Any]], chec
     async def check(message: Received) -> Any:
         return await run(partial(checker, message), 0.0)
 
+    vars(check)["__wrapped__"] = checker
     return check

@@ -19,6 +19,7 @@ from outcome import Outcome
 
 from trmq.client.scopes import open_scope
 from trmq.errors import ConfigError
+from trmq.real_host import SteadyClock
 
 from .calls import Block, Call, Closed, Workers, give_back
 from .ticks import Ticks
@@ -52,6 +53,7 @@ class Guest:
             run_sync_soon_threadsafe=self.loop.call_soon_threadsafe,
             run_sync_soon_not_threadsafe=self._ticks.schedule,
             host_uses_signal_set_wakeup_fd=True,
+            clock=SteadyClock(),
         )
         self.now = trio.lowlevel.current_clock().current_time
 

@@ -5,7 +5,7 @@ A feature that a platform lacks (directory sync and POSIX locks on Windows) is l
 
 from .cores import usable_cores
 from .disk import RealDisk
-from .environment import environment_credentials
+from .environment import environment_credentials, environment_name_servers
 from .file import RealFile
 from .limits import raise_file_limit
 from .locks import claim_folder
@@ -22,6 +22,7 @@ __all__ = [
     "SteadyClock",
     "claim_folder",
     "environment_credentials",
+    "environment_name_servers",
     "raise_file_limit",
     "usable_cores",
 ]

@@ -1,4 +1,4 @@
-"""The client's credentials in the environment."""
+"""The client's credentials and name servers in the environment."""
 
 from __future__ import annotations
 
@@ -16,3 +16,10 @@ def environment_credentials() -> Credentials | None:
     if bool(name) != bool(secret):
         raise ConfigError(f"only one of {ACCESS_KEY} and {SECRET_KEY} is set: set both, or none")
     return Credentials(name, secret) if name else None
+
+
+def environment_name_servers() -> str:
+    """The variable that Apache's clients and tools read. Raises `ConfigError` if it is not set."""
+    if not (text := os.environ.get("NAMESRV_ADDR", "").strip()):
+        raise ConfigError("no name server address: give namesrv as 'host:port', or set the variable NAMESRV_ADDR")
+    return text

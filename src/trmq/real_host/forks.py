@@ -1,4 +1,4 @@
-"""Keeps a forked child from holding the connections of its parent.
+"""Keeps a forked child from holding the connections of its parent, and from waiting for its parent's threads.
 
 A broker drops a member when its connection ends. A child's copy of the socket would keep a killed parent in its group.
 """
@@ -6,11 +6,31 @@ A broker drops a member when its connection ends. A child's copy of the socket w
 from __future__ import annotations
 
 import os
+import sys
 from weakref import WeakSet
 
 import trio
 
+from .locks import forget_locks
+
 _sockets: WeakSet[trio.socket.SocketType] = WeakSet()
+_pid = os.getpid()
+"""The process to which the state of this package belongs."""
+
+
+def notice_fork() -> None:
+    """Do the work of Python's hooks after a fork in C code, such as uWSGI's, which runs none.
+
+    The parent's sockets stay: the C code may have closed them, and their numbers may name other files by now.
+    """
+    global _pid
+    if _pid != os.getpid():
+        _pid = os.getpid()
+        _sockets.clear()
+        forget_locks()
+        # Trio would give the next job to an idle thread of the parent. It has no public call for this.
+        cache = getattr(sys.modules.get("trio._core._thread_cache"), "THREAD_CACHE", None)
+        getattr(cache, "_idle_workers", {}).clear()
 
 
 def keep_from_children(stream: trio.SocketStream) -> trio.SocketStream:
@@ -23,6 +43,8 @@ def _let_go() -> None:
 
     The parent's `epoll` is shared, but it knows a socket by its open file. So nothing that the child does later can unregister one.
     """
+    global _pid
+    _pid = os.getpid()
     if descriptors := [fd for sock in _sockets if (fd := sock.fileno()) >= 0]:
         first, *others = descriptors
         os.close(first)  # the process may have no free descriptor

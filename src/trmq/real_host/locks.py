@@ -22,7 +22,7 @@ _locking = threading.Lock()
 """Only one thread at a time takes or releases a lock file."""
 
 
-def _forget_locks() -> None:
+def forget_locks() -> None:
     """A forked child has none of its parent's POSIX locks, and not the thread that may hold `_locking`."""
     global _locking
     _locking = threading.Lock()
@@ -30,7 +30,7 @@ def _forget_locks() -> None:
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_forget_locks)
+    os.register_at_fork(after_in_child=forget_locks)
 
 
 class FileLocks:

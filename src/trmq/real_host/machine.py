@@ -19,7 +19,7 @@ from trmq.errors import ConfigError
 from trmq.host import Address, Buffer, T
 
 from .disk import RealDisk
-from .forks import keep_from_children
+from .forks import keep_from_children, notice_fork
 from .limits import open_files_max
 from .listener import RealListener
 from .os_errors import listen_error_message
@@ -33,6 +33,7 @@ class RealHost:
     """This machine. Implements `host.Host`. `root` is the folder of its disk, which the first write creates."""
 
     def __init__(self, root: str | os.PathLike[str], *, name: str = "") -> None:
+        notice_fork()
         self.name = name or socket.gethostname()
         self.disk = RealDisk(root)
         self.random = random.Random()

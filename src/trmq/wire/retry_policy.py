@@ -16,10 +16,13 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
-from trmq.message import DELAY_LEVELS_MS, FIRST_RETRY_LEVEL
+from trmq.message import DEAD_LETTER_REASON, DELAY_LEVELS_MS, FIRST_RETRY_LEVEL, PROPERTIES_BYTES_MAX, encode_properties
 
 BY_POLICY = "byRetryPolicy"
 """trmq's own field of a send-back: its `delayLevel` is only the policy's delay, rounded for a broker that ignores policies."""
+FAILURE = "trmqFailure"
+"""trmq's own field of a send-back and of a change of the invisible time: the handler's error, for a dead letter."""
+REASON_MAX = 500
 UNUSED = FIRST_RETRY_LEVEL - 1
 EXPONENT_MAX = 32
 Long = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
@@ -77,3 +80,14 @@ def level_for(delay_ms: int, levels_ms: Sequence[int] = DELAY_LEVELS_MS) -> int:
     """The shortest delay level that is not shorter than `delay_ms`, or else the longest."""
     levels = sorted((ms, level) for level, ms in enumerate(levels_ms, 1))
     return next((level for ms, level in levels if ms >= delay_ms), levels[-1][1])
+
+
+def as_reason(text: str) -> str:
+    """The text as the value of a property: short, and without control characters."""
+    return "".join(char if char.isprintable() else " " for char in text[:REASON_MAX])
+
+
+def with_reason(properties: dict[str, str], text: str) -> dict[str, str]:
+    """The properties of a dead letter, with the reason if there is one and they have room for it."""
+    added = properties | {DEAD_LETTER_REASON: as_reason(text)}
+    return added if text and len(encode_properties(added)) <= PROPERTIES_BYTES_MAX - REASON_MAX else properties

@@ -31,6 +31,7 @@ from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response, plain_ok
 from trmq.wire.headers.pop import AckMessage, ChangeInvisibleTime, ChangeInvisibleTimeResponse, PoppedMessage
 from trmq.wire.pop import MESSAGES_MAX, ORDERLY, BatchAck, BatchAckBody, Handle, real_topic
+from trmq.wire.retry_policy import as_reason
 
 from .lite import ack_lite, change_lite
 from .pop import check_invisible_time, leases_max
@@ -54,7 +55,7 @@ def ack_message(broker: BrokerState, conn: Connection, command: Command) -> Answ
 
 
 def change_invisible_time(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    """The message gets a new handle. In an orderly queue it keeps its handle."""
+    """The message gets a new handle. In an orderly queue it keeps its handle. A last attempt that has failed ends at once."""
     header = command.header(ChangeInvisibleTime)
     check_invisible_time(header.invisible_time)
     if header.lite_topic:
@@ -64,6 +65,8 @@ def change_invisible_time(broker: BrokerState, conn: Connection, command: Comman
     _check_handle(progress, offset, handle)
     pop_ms = handle.pop_ms if handle.revive_qid == ORDERLY else max(now_ms, handle.pop_ms + 1)
     lease = replace(progress.leases[offset], pop_ms=pop_ms, until=now + header.invisible_time / 1000, free=bool(header.suspend))
+    if header.trmq_failure and lease.counted >= broker.pops.times_max(progress.place.group):
+        lease = replace(lease, until=now, failure=as_reason(header.trmq_failure))
     end = _record(broker, [span(progress.place, offset, offset + 1, [(offset, lease)], now)])
     broker.pops.lend(progress, (offset,), lease)
     broker.pops.moved(progress)

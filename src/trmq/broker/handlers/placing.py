@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trmq.broker.detours import DETOUR_PROPERTIES
+from trmq.broker.detours import TIMED
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError
 from trmq.message import DELAY, DLQ_PREFIX, PRIORITY, RETRY_PREFIX, SHARDING_KEY
@@ -13,11 +13,11 @@ from trmq.wire.headers.send import SendMessage
 
 
 def by_priority(properties: dict[str, str], config: TopicConfig, queue_id: int) -> int:
-    """A message's priority is its queue id. A delayed, transactional or ordered message loses its priority."""
+    """A message's priority is its queue id. A delayed or ordered message loses its priority. In Apache, a transactional one does too."""
     text = properties[PRIORITY]
     if not text.isdecimal() or len(text) > 10:
         return queue_id
-    if SHARDING_KEY in properties or not DETOUR_PROPERTIES.isdisjoint(properties):
+    if SHARDING_KEY in properties or not TIMED.isdisjoint(properties):
         del properties[PRIORITY]
         return queue_id
     return min(int(text), max(0, config.write_queue_nums - 1))

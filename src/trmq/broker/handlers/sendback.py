@@ -53,7 +53,7 @@ from trmq.wire.codes import VERSION_MAX_RECONSUME_TIMES, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.send import ConsumerSendMsgBack
 from trmq.wire.names import dlq_topic, retry_topic
-from trmq.wire.retry_policy import BY_POLICY, level_for, policy_delay_ms
+from trmq.wire.retry_policy import BY_POLICY, level_for, policy_delay_ms, with_reason
 
 from .send import slow_to_index, wait_for_index
 
@@ -139,7 +139,7 @@ def _store_copy(
     if level is None:
         topic = dlq_topic(header.group)
         broker.topics.create(topic, DEAD_LETTER_QUEUES)
-        queue_id = 0
+        queue_id, properties = 0, with_reason(properties, header.trmq_failure or "")
     else:
         topic, queue_id = retry_topic(header.group), broker.host.random.randrange(group.retry_queue_nums)
         by_policy = not header.delay_level or BY_POLICY in command.ext

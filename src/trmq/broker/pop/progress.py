@@ -40,6 +40,8 @@ class Lease(msgspec.Struct, frozen=True, gc=False):
     """The `attemptId` of an orderly pop, "" if it has none. None for other pops."""
     free: bool = False
     """The consumer gave the message back without trying it, so this delivery does not count."""
+    failure: str = ""
+    """The handler's error in the last attempt. The journal lacks it, because the dead letter follows at once."""
 
     @property
     def counted(self) -> int:

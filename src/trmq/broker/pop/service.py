@@ -37,8 +37,9 @@ from trmq.remoting import Connection
 from trmq.signals import Broadcast, Signal
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import ResponseCode
-from trmq.wire.names import dlq_topic
+from trmq.wire.names import dlq_topic, retry_topic
 from trmq.wire.pop import asked_topic
+from trmq.wire.retry_policy import with_reason
 
 from .journal import PAUSE_S, QUEUE_ID, READER, UNUSABLE_PAUSE_S, UNWRITABLE, Journal, Replay, Span, record_at, restated
 from .progress import Lease, Place, Progress
@@ -154,6 +155,10 @@ class Pops:
             raise RemoteProtocolError("there is no room for more consumer offsets: delete unused groups", ResponseCode.SYSTEM_BUSY)
         self.note([Span(place, start, start, anew=True)])
         return self._add(Progress(place, start, queue.number))
+
+    def times_max(self, group: str) -> int:
+        """The deliveries before a message becomes a dead letter."""
+        return (self.groups.get(group) or SubscriptionGroupConfig(group)).retry_max_times + 1
 
     def lend(self, progress: Progress, offsets: Iterable[int], lease: Lease) -> None:
         self.leased -= len(progress.leases)
@@ -286,8 +291,7 @@ class Pops:
                 continue
             at, place = heapq.heappop(self._wakes)
             if (progress := self.table.get(place)) is not None and progress.wake_at == at:
-                group = self.groups.get(place.group) or SubscriptionGroupConfig(place.group)
-                spent = progress.expire(trio.current_time(), group.retry_max_times + 1, EXPIRED_A_STEP)
+                spent = progress.expire(trio.current_time(), self.times_max(place.group), EXPIRED_A_STEP)
                 self._spent.extend((progress, offset, progress.leases[offset]) for offset in dict.fromkeys(spent))
                 progress.wake_at = math.inf
                 self._schedule(progress)
@@ -332,7 +336,9 @@ class Pops:
         own = {name: value for name, value in message.properties.items() if name not in DETOUR_PROPERTIES}
         phy = max(0, message.phy_offset)  # no CRC covers this field
         origin = {ORIGIN_MESSAGE_ID: message_id(encode_host(message.store_host), phy)} | own
-        origin[RETRY_TOPIC] = asked_topic(topic, group)
+        if topic != retry_topic(group) or RETRY_TOPIC not in origin:
+            origin[RETRY_TOPIC] = asked_topic(topic, group)
+        origin = with_reason(origin, lease.failure)
         self.topics.create(dlq_topic(group), 1)
         draft = Draft.copy_of(message, dlq_topic(group), 0, origin, reconsume_times=message.reconsume_times + lease.counted)
         try:

@@ -24,7 +24,8 @@ async def reply(
     """Answer a message from `request`. Returns False if the requester is gone: an error would nack the request again and again."""
     added = _reply_properties(request)
     topic = request.properties[CLUSTER] + REPLY_TOPIC_SUFFIX
-    message = make_message(topic, body, sender.instance.new_key(), properties={**(properties or {}), **added})
+    instance = sender.instance
+    message = make_message(topic, body, instance.new_key(), instance.body_bytes_max, properties={**(properties or {}), **added})
     try:
         await sender.send(message, timeout=timeout, queue=await _queue(sender, request, topic), code=RequestCode.SEND_REPLY_MESSAGE_V2)
     except SendFailed as error:

@@ -76,7 +76,7 @@ def _make_request(instance: Instance, topic: str, body: Body, timeout: float, op
     key = instance.new_key()
     added = {CORRELATION_ID: key, REPLY_TO_CLIENT: instance.client_id, TTL: str(ceil(timeout * 1000))}
     options["properties"] = {**(options.get("properties") or {}), **added}
-    return make_message(topic, body, key, **options)
+    return make_message(topic, body, key, instance.body_bytes_max, **options)
 
 
 async def _send(sender: Sender, message: Message, queue: MessageQueue | None, selector: Selector | None, pending: PendingRequest) -> None:

@@ -102,6 +102,8 @@ class ChangeInvisibleTime(PoppedMessage):
     invisible_time: Int64
     suspend: bool | None = None
     lite_topic: str | None = None
+    trmq_failure: str | None = None
+    """See `retry_policy.FAILURE`."""
 
 
 class ChangeInvisibleTimeResponse(Header):

@@ -88,6 +88,8 @@ class ConsumerSendMsgBack(Header):
     origin_topic: str | None = None
     unit_mode: bool | None = None
     max_reconsume_times: Int32 | None = None
+    trmq_failure: str | None = None
+    """See `retry_policy.FAILURE`."""
 
 
 class EndTransaction(Header):

@@ -1,0 +1,32 @@
+"""Cleans the properties that a handler passes on from a received message to a new one.
+
+Some of them tell a broker what to do: TRAN_MSG would make the new message a half message, which the first producer's checker rolls back.
+Others describe the old message's way, and would be wrong for the new one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from trmq import message as names
+from trmq.wire.transaction import CHECK_IMMUNITY, CHECK_TIMES, RELEASED, TRANSACTION_ID
+
+STAMPS = frozenset({names.CLUSTER, names.MSG_REGION})
+"""Brokers add these to each message. Properties without them are the application's own work, and stay as they are."""
+OF_A_RETRY = frozenset({names.RETRY_TOPIC, names.ORIGIN_MESSAGE_ID, names.RECONSUME_TIME, names.MAX_RECONSUME_TIMES})
+CONTROL = frozenset(
+    {*STAMPS, names.TRACE_ON, names.REAL_TOPIC, names.REAL_QID, names.MIN_OFFSET, names.MAX_OFFSET, "CONSUME_START_TIME"}
+    | {names.TRAN_MSG, names.PRODUCER_GROUP, TRANSACTION_ID, CHECK_TIMES, CHECK_IMMUNITY, names.CHECKER, *RELEASED}
+    | {names.POP_CK, "1ST_POP_TIME", names.INNER_NUM, names.INNER_BASE, names.LITE_QUEUE, names.LITE_OFFSET, names.LITE_SINCE}
+    | {names.DEAD_LETTER_REASON, names.DEAD_LETTER_ID, names.DEAD_LETTER_AGAIN}
+)
+
+
+def without_control(properties: Mapping[str, str], topic: str) -> Mapping[str, str]:
+    """The properties for a new message of `topic`. A message for a retry or dead-letter topic keeps its origin."""
+    if names.CLUSTER not in properties and names.MSG_REGION not in properties:
+        return properties
+    dropped = CONTROL if topic.startswith((names.RETRY_PREFIX, names.DLQ_PREFIX)) else CONTROL | OF_A_RETRY
+    if names.TIMER_OUT_MS in properties:  # else the application has added a timer by hand
+        dropped |= names.TIMER_PROPERTIES
+    return {name: value for name, value in properties.items() if name not in dropped}
