@@ -268,7 +268,7 @@ PAID = {"paidAt": datetime(2030, 1, 31, tzinfo=UTC), "total": Decimal("9.90")}
         (list[Twin], [Twin(b"ann")], r"b'ann' would arrive as 'YW5u' @ \$\[0\].name$"),
         (set[str], {b"ann"}, "would change"),
         (dict[Any, int], {1: 2, "1": 3}, "2 entries would arrive as 1"),
-        (dict[str, Any], {"at": UUID(int=1), "part": float("nan")}, "nan would arrive as None"),
+        (dict[str, Any], {"at": UUID(int=1), "name": b"ann"}, "would arrive as 'YW5u'"),
         (Price, Price(1), "100 would arrive as 10000"),
         (Payment, Payment(**PAID, pin="1234"), r"\$.pin"),
         (Payment, Tipped(**PAID, tip=1), "the field tip would be lost"),

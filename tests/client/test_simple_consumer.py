@@ -185,6 +185,7 @@ async def test_retries_follow_a_group_that_changes_its_way_of_consuming(autojump
         async with mq.consumer("T", group="g", from_where="first") as consumer:
             for _ in range(2):
                 await (await anext(consumer)).nack(delay_level=2)
+                await trio.sleep(1)
         await producer.send("T", b"new")
         async with mq.simple_consumer("T", group="g", orderly=orderly) as simple:
             for _ in range(3):

@@ -66,8 +66,9 @@ async def outcome_of(outcomes: list[Outcome[Any]], ended: trio.Event, interrupt:
 
 @asynccontextmanager
 async def held(program: Program, opener: Callable[..., Any], *args: Any, **options: Any) -> AsyncIterator[Any]:
-    if inspect.iscoroutinefunction(options.get("checker")):
-        options["checker"] = getattr(program, "checker", program.handler)(options["checker"])
+    if inspect.iscoroutinefunction(checker := options.get("checker")):
+        options["checker"] = getattr(program, "checker", program.handler)(checker)
+        options["checker"].__wrapped__ = checker  # its name tells services apart
     async with program.hold(partial(opener, *args, **options)) as value:
         yield adapt(program, value)
 

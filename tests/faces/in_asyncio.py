@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from functools import partial
 from inspect import isawaitable
 from typing import Any
 from unittest import mock
@@ -34,7 +33,8 @@ def run_as_guest(main: Callable[..., Awaitable[Any]], *args: Any, **options: Any
             await asyncio.wait({running, guest.ended}, return_when=asyncio.FIRST_COMPLETED)
             return running.result()
 
-    with mock.patch.object(trio.lowlevel, "start_guest_run", partial(trio.lowlevel.start_guest_run, **options)):
+    start_guest = trio.lowlevel.start_guest_run
+    with mock.patch.object(trio.lowlevel, "start_guest_run", lambda main, **own: start_guest(main, **own | options)):
         return asyncio.run(host()).unwrap()
 
 
