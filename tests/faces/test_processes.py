@@ -293,7 +293,8 @@ trmq.sync.connect(namesrv).close()
 trio.run(trio.to_thread.run_sync, int)  # this leaves an idle thread, as the lookup of a host name does
 if not ctypes.PyDLL(None).fork():
     signal.alarm(60)
-    print(trmq.sync.connect(namesrv).producer().send("ForkedInC", "compressed in a thread" * 5000).status.name)
+    with trmq.sync.connect(namesrv) as mq:
+        print(mq.producer().send("ForkedInC", "compressed in a thread" * 5000).status.name)
     os._exit(0)
 print(os.wait()[1])
 """

@@ -53,7 +53,7 @@ from trmq.wire.names import check_topic
 from .forwarding import without_control
 from .namespace import short_name
 from .packing import decompress
-from .timer_options import with_timer
+from .timer_options import priority_text, with_timer
 
 BODY_BYTES_MAX = 4 << 20
 """The default of `max_message_size`."""
@@ -174,7 +174,7 @@ def make_message(
     if timed := delay is not None or deliver_at is not None:
         properties = with_timer(properties or {}, delay_level, delay, deliver_at)
     if priority is not None:
-        properties = {**(properties or {}), PRIORITY: _priority_text(priority, timed or bool(delay_level) or sharding_key is not None)}
+        properties = {**(properties or {}), PRIORITY: priority_text(priority, timed or bool(delay_level) or sharding_key is not None)}
     if lite_topic is not None:
         if (problem := check_lite_topic(lite_topic)) is not None or timed or delay_level or sharding_key is not None:
             raise MessageIllegal(problem or "a message with a lite_topic can have no delay and no sharding_key")
@@ -184,14 +184,6 @@ def make_message(
         if len(text) > SENT_PROPERTIES_BYTES_MAX // 4 and len(text.encode()) > SENT_PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the properties take {len(text.encode())} bytes; at most {SENT_PROPERTIES_BYTES_MAX} are allowed")
     return Message(topic, data, unique_key, text, lite_topic or sharding_key, flag, delay_level > 0 or timed, bool(lite_topic))
-
-
-def _priority_text(priority: int, has_own_queue: bool) -> str:
-    if not isinstance(priority, int) or not 0 <= priority < 1 << 31:
-        raise MessageIllegal(f"priority {priority!r} must be a whole number, 0 or more")
-    if has_own_queue:
-        raise MessageIllegal("a broker ignores the priority of a message with a delay or a sharding_key: give only one of them")
-    return f"{priority:d}"
 
 
 def _utf8(what: str, text: str) -> bytes:

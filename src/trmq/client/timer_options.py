@@ -1,4 +1,4 @@
-"""Turns a message's `delay` or `deliver_at` into Apache's timer properties."""
+"""Turns the options that set a message's turn (`delay`, `deliver_at`, `priority`) into Apache's properties."""
 
 from __future__ import annotations
 
@@ -29,3 +29,11 @@ def _ms(option: str, seconds: object) -> str:
     if not abs(seconds) < 1e11:
         raise MessageIllegal(f"{option}={seconds} is out of range: give seconds, not milliseconds")
     return str(math.ceil(round(seconds * 1000, 2)))
+
+
+def priority_text(priority: int, has_own_queue: bool) -> str:
+    if not isinstance(priority, int) or not 0 <= priority < 1 << 31:
+        raise MessageIllegal(f"priority {priority!r} must be a whole number, 0 or more")
+    if has_own_queue:
+        raise MessageIllegal("a broker ignores the priority of a message with a delay or a sharding_key: give only one of them")
+    return f"{priority:d}"

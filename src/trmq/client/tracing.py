@@ -27,7 +27,6 @@ from trmq.message import (
     SHARDING_KEY,
     TAGS,
     TIMER_DELAY_MS,
-    TIMER_DELAY_SEC,
     TIMER_DELIVER_MS,
     TIMER_OUT_MS,
     TRAN_MSG,
@@ -88,7 +87,7 @@ def _number(properties: Mapping[str, str], name: str) -> int:
 
 def _about(message_id: str, properties: Mapping[str, str], born_ms: int) -> dict[str, Any]:
     """The attributes of one message."""
-    delay, after_ms = _number(properties, DELAY), 1000 * _number(properties, TIMER_DELAY_SEC) or _number(properties, TIMER_DELAY_MS)
+    delay, after_ms = _number(properties, DELAY), _number(properties, TIMER_DELAY_MS)
     due_ms = (after_ms and born_ms + after_ms) or _number(properties, TIMER_DELIVER_MS) or _number(properties, TIMER_OUT_MS)
     kind = "delay" if delay or due_ms else "fifo" if SHARDING_KEY in properties else "normal"
     found = {
