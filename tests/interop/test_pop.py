@@ -78,6 +78,20 @@ def test_the_simple_consumer_pops(served: tuple[str, str]) -> None:
             assert [message.body for message in reader.getmany(9)] == [b"dead"]
 
 
+def test_a_simple_consumer_gets_the_retry_of_a_consumer(served: tuple[str, str]) -> None:
+    with trmq.sync.connect(served[1]) as mq, mq.producer() as producer:
+        mq.admin.create_topic("Changing", queues=1)
+        producer.send("Changing", "retried")
+        with mq.consumer("Changing", group="changing", from_where="first") as pulling:
+            pulling.receive(timeout=PATIENCE).nack(delay_level=2)
+        with mq.simple_consumer("Changing", group="changing") as consumer:
+            for times in 1, 2:
+                (message,) = consumer.receive(timeout=PATIENCE)
+                assert (message.body, message.reconsume_times) == (b"retried", times)
+                assert message.topic == "Changing"
+                consumer.change_invisible_time(message, 0.5) if times == 1 else consumer.ack(message)
+
+
 @pytest.mark.long
 def test_messages_that_apache_has_lent_come_again_after_a_takeover(tmp_path: Path) -> None:
     store = tmp_path / "store"
