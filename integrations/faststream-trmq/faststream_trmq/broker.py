@@ -20,6 +20,7 @@ from faststream._internal.parser import CodecProto
 from faststream._internal.types import BrokerMiddleware, CustomCallable
 from faststream.exceptions import IncorrectState
 from faststream.response import PublishType
+from faststream.security import BaseSecurity, SASLPlaintext
 from faststream.specification.schema import BrokerSpec
 
 import trmq
@@ -44,6 +45,20 @@ class _AccessLog(DefaultLoggerStorage):
         return logger
 
 
+def _secured(security: BaseSecurity | None) -> dict[str, Any]:
+    """The arguments of `trmq.aio.connect` that FastStream's `security` stands for."""
+    if security is None:
+        return {}
+    options: dict[str, Any] = {"tls": trmq.Tls(context=security.ssl_context)} if security.use_ssl else {}
+    if isinstance(security, SASLPlaintext):
+        options["credentials"] = trmq.Credentials(security.username, security.password)
+    elif security.get_requirement():
+        raise trmq.ConfigError(
+            f"RocketMQ has no {type(security).__name__}: give SASLPlaintext(username, password), or BaseSecurity for TLS"
+        )
+    return options
+
+
 class TrmqBroker(Decorators, BrokerUsecase[trmq.Received, trmq.Client, Config]):
     """A FastStream broker for the cluster of these name servers ("host:port;host:port").
 
@@ -57,6 +72,7 @@ class TrmqBroker(Decorators, BrokerUsecase[trmq.Received, trmq.Client, Config]):
         *,
         client_options: Mapping[str, Any] | None = None,
         producer_options: Mapping[str, Any] | None = None,
+        security: BaseSecurity | None = None,
         graceful_timeout: float | None = 15.0,
         ack_policy: AckPolicy = EMPTY,
         routers: Iterable[TrmqRouter] = (),
@@ -84,9 +100,12 @@ class TrmqBroker(Decorators, BrokerUsecase[trmq.Received, trmq.Client, Config]):
             fd_config=FastDependsConfig(use_fastdepends=apply_types, serializer=serializer, context=context or ContextRepo()),
             extra_context={"broker": self},
         )
-        config.producer = self.connection = Connection(namesrv, config, dict(client_options or {}), dict(producer_options or {}))
+        options, secured = dict(client_options or {}), _secured(security)
+        if twice := sorted(options.keys() & secured.keys()):
+            raise trmq.ConfigError(f"security and client_options both set {' and '.join(twice)}: remove one")
+        config.producer = self.connection = Connection(namesrv, config, options | secured, dict(producer_options or {}))
         urls = [f"rocketmq://{address}" for address in (namesrv.split(";") if isinstance(namesrv, str) else namesrv)]
-        about = BrokerSpec(url=urls, protocol="rocketmq", protocol_version="5", description=description, tags=(), security=None)
+        about = BrokerSpec(url=urls, protocol="rocketmq", protocol_version="5", description=description, tags=(), security=security)
         super().__init__(config=config, specification=about, routers=routers)
 
     async def _connect(self) -> trmq.Client:

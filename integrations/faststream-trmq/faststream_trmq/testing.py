@@ -51,7 +51,8 @@ class TestTrmqBroker(TestBroker[TrmqBroker, TrmqBroker], broker=TrmqBroker):
         topics = {topic for subscriber in broker.subscribers if isinstance(subscriber, Subscriber) for topic in subscriber.topics}
         topics |= {publisher.topic for publisher in broker.publishers if isinstance(publisher, Publisher)}
         replace(connection, "namesrv", stack.enter_context(trmq.testing.broker(topics=sorted(topics))).namesrv)
-        replace(connection, "client_options", connection.client_options | {"offsets_folder": stack.enter_context(TemporaryDirectory())})
+        local = {"offsets_folder": stack.enter_context(TemporaryDirectory()), "tls": False}  # the test's broker has no certificate
+        replace(connection, "client_options", connection.client_options | local)
         work = _Work(broker)
         replace(config, "broker_middlewares", (partial(_Waiting, work), *config.broker_middlewares))
         for subscriber in broker.subscribers:

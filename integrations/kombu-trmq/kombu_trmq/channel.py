@@ -19,12 +19,14 @@ import trmq.sync
 
 from . import envelope as envelopes
 from .bindings import is_forbidden
+from .cluster import logger
 from .envelope import Envelope
 from .feed import ExchangeFeed, Feed
 from .names import Binding, exchange_topic_of, topic_of
 from .session import Session
 
 TRANSIENT = 1
+NOT_AUTHENTICATED = "authentication failed"
 CLOSED = "direct", True
 """The one kind of exchange that is not open."""
 GET_WAIT_S = 0.5
@@ -111,7 +113,7 @@ class Channel(virtual.Channel):
 
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **options: Any) -> None:
         """The topic stays, because other processes may use it. Its messages are purged."""
-        if if_empty and self._size(queue):
+        if if_empty and self._count(queue):
             return
         self._purge(queue)
         for exchange, routing_key, arguments in list(self.state.queue_bindings(queue)):
@@ -128,6 +130,16 @@ class Channel(virtual.Channel):
         return queue in self._session.temporary or self._session.cluster.exists(self._topic(queue))
 
     def _size(self, queue: str) -> int:
+        """For the answer to a declaration, which must work with Pub or Sub alone."""
+        try:
+            return self._count(queue)
+        except trmq.RemoteRefused as error:
+            if not is_forbidden(error) or NOT_AUTHENTICATED in str(error):
+                raise
+            logger.warning("the size of queue %s is reported as 0: %s", queue, error)
+            return 0
+
+    def _count(self, queue: str) -> int:
         return 0 if queue in self._session.listeners else self._session.cluster.size(self._topic(queue))
 
     def _purge(self, queue: str) -> int:

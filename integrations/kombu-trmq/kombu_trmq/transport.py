@@ -14,6 +14,7 @@ from kombu.transport import virtual
 import trmq
 
 from .channel import Channel
+from .security import secured
 from .session import Session
 
 PORT = 9876
@@ -53,7 +54,7 @@ class Transport(virtual.Transport):
             places = [(client.hostname or "localhost", client.port), *((url.hostname, url.port) for url in map(urlsplit, client.alt))]
             namesrv = list(dict.fromkeys(f"{host}:{port or PORT}" for host, port in places))
             prefix = (client.virtual_host or "").strip("/") or "kombu"
-            self._session = Session(namesrv, prefix, client.transport_options, self.channels)
+            self._session = Session(namesrv, prefix, secured(client), self.channels)
             if inherited is not None:  # the declarations stay valid
                 self._session.temporary, self._session.listeners = inherited.temporary, {queue: {} for queue in inherited.listeners}
                 self._hub = None

@@ -81,6 +81,10 @@ class Contexts:
 
     def _load(self) -> ssl.SSLContext:
         tls, names, server = self._tls, self.names, self.names is SERVER_KEYS
+        if tls.context is not None:
+            if tls != Tls(context=tls.context):
+                raise ConfigError("Tls(context=) replaces the other arguments: give them to the context, and leave them out here")
+            return tls.context
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
         context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
         if server:

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 from os import PathLike
+from typing import TYPE_CHECKING
 
 import attrs
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
 
 
 @attrs.frozen(kw_only=True)
@@ -14,7 +18,7 @@ class Tls:
     `trust`: the authorities that sign the servers' certificates (default: those of the system). `certificate`, `key`, `key_password`: for
     servers that ask for a client certificate; `key` is not needed if the certificate's file has it. `check_hostname`: a server's
     certificate must name the address that the client dials. `verify=False` accepts any certificate, so anyone on the network can pose as
-    the server.
+    the server. `context`: a ready `ssl.SSLContext`, in place of all other arguments.
 
     >>> trmq.Tls(trust="ca.pem", certificate="billing.pem", key="billing.key").verify
     True
@@ -26,3 +30,4 @@ class Tls:
     key_password: str | None = attrs.field(default=None, repr=False)
     check_hostname: bool = True
     verify: bool = True
+    context: SSLContext | None = None
