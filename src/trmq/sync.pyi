@@ -250,13 +250,20 @@ class Admin:
     def groups(self) -> dict[str, dict[str, Any]]:
         """Settings of every consumer group, by name."""
 
+    def group(self, group: str) -> dict[str, Any] | None:
+        """Settings of one consumer group, or None if no broker has it. Unlike `groups`, this needs a right only on that group."""
+
     def create_group(self, group: str, *, cluster: str | None = None, retry_delays: Sequence[float] | None = None, **settings: Any) -> None:
         """Create or change a group on every master. `settings` use the protocol's names (`retryMaxTimes=3`); other settings stay.
 
-        `retry_delays`: the seconds before the first retry, the second, and so on. The last one repeats. Empty: the delay levels."""
+        `retry_delays`: the seconds before the first retry, the second, and so on. The last one repeats. Empty: the delay levels.
+        Raises `ConfigError` for an unknown setting."""
 
     def delete_group(self, group: str, *, clean_offsets: bool = True, cluster: str | None = None) -> None:
-        """Delete a group on every master, with its offsets, retry and dead-letter topics. Raises `ConnectionLost` if a master is down."""
+        """Delete a group on every master, with its offsets, retry and dead-letter topics. Raises `ConnectionLost` if a master is down.
+
+        The dead letters stay, with a warning, if the user may not delete their topic.
+        """
 
     def members(self, group: str) -> list[dict[str, Any]]:
         """The connections of a group's consumers (clientId, clientAddr, language, version); [] when it is offline."""
@@ -265,7 +272,7 @@ class Admin:
         """The state that one consumer reports. A broker relays it."""
 
     def progress(self, group: str, topic: str | None = None) -> list[QueueProgress]:
-        """Offsets and lag of every queue the group has consumed from; [] when no broker knows the group."""
+        """Offsets and lag of every queue the group has consumed from; [] and a warning for an unknown group or topic."""
 
     def dead_letters(self, group: str) -> int:
         """The number of messages in the group's dead-letter topic."""

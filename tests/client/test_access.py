@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 
 import pytest
 import trio
 from trio.testing import MockClock
 
 import trmq
-from broker.secured import ROOT, SECURED, user
+from broker.harness import running
+from broker.secured import ROOT, SECURED, create, grant, member, signing, user
 from client.lab import pair, take
 from trmq import entry
 from trmq.client.access import Permission, User
 from trmq.real_host import environment_credentials
+from trmq.wire.headers.admin import ONLY_GROUP
 
 
 async def test_pub_and_sub_suffice_for_a_whole_application(autojump_clock: MockClock) -> None:
@@ -115,3 +118,101 @@ async def test_the_rights_of_a_namespace_suffice_for_its_features(autojump_clock
                 await trio.sleep(5)
                 assert (await producer.request("T", b"ping", tag="ask")).body == b"pong"
         assert {count for broker in lab.brokers.values() for count in broker.guard.report().values()} == {"0"}
+
+
+async def test_a_refused_consumer_is_told_why_and_stops_no_other(autojump_clock: MockClock) -> None:
+    async with pair(slave=SECURED, **SECURED) as lab, lab.connect("admin", credentials=ROOT) as root, root.producer() as producer:
+        await member(lab, "shop", "Topic:orders Sub", "Group:* Sub")
+        for topic in "salaries", "orders":
+            await root.admin.create_topic(topic, queues=1)
+            await producer.send(topic, b"one")
+        async with (
+            lab.connect(credentials=user("shop")) as mq,
+            mq.consumer("salaries", group="refused", from_where="first"),
+            mq.consumer("orders", group="allowed", from_where="first") as allowed,
+        ):
+            assert (await take(allowed, 1))[0].body == b"one"
+            (problem,) = (await mq.health()).problems
+            assert "group refused" in problem
+            assert "must have Sub on Topic:salaries" in problem
+            await root.admin.access.allow("shop", "Topic:salaries", "Sub")
+            await trio.sleep(90)
+            assert await mq.health()
+
+
+@pytest.mark.parametrize("right", ["Create", "Update", "Get"])
+async def test_create_only_creates_and_update_only_changes(right: str, autojump_clock: MockClock) -> None:
+    async with pair(slave=SECURED, **SECURED) as lab, lab.connect("admin", credentials=ROOT) as root:
+        await member(lab, "shop", f"Topic:my-* {right}", f"Group:my-* {right}")
+        await root.admin.create_topic("my-old")
+        await root.admin.create_group("my-old")
+        async with lab.connect(credentials=user("shop")) as mq:
+            for name in "my-old", "my-new":
+                with suppress(trmq.RemoteRefused):
+                    await mq.admin.create_topic(name, queues=2, shrink=True)
+                with suppress(trmq.RemoteRefused):
+                    await mq.admin.create_group(name, retryMaxTimes=2)
+            for refused in mq.admin.groups, partial(mq.admin.group, "TOOLS_CONSUMER"):
+                with pytest.raises(trmq.RemoteRefused):
+                    await refused()
+        broker, done = lab.brokers["a"], {"Create": ["my-new"], "Update": ["my-old"], "Get": []}[right]
+        assert [name for name, one in broker.topics.table.items() if one.write_queue_nums == 2 and "my-" in name] == done
+        assert [name for name, one in broker.groups.table.items() if one.retry_max_times == 2] == done
+
+
+async def test_the_right_on_one_group_shows_and_deletes_only_it(autojump_clock: MockClock, caplog: pytest.LogCaptureFixture) -> None:
+    async with pair(slave=SECURED, **SECURED) as lab, lab.connect("admin", credentials=ROOT) as root:
+        raw = await member(lab, "shop", "Group:g Delete")
+        await root.admin.create_group("g")
+        await root.admin.create_topic("%DLQ%g")
+        assert b"TOOLS_CONSUMER" not in (await raw.ask(201, {ONLY_GROUP: "g"})).body
+        async with lab.connect(credentials=user("shop")) as mq:
+            await mq.admin.delete_group("g")
+            assert await mq.admin.group("g") is None
+        assert "%DLQ%g" in await root.admin.topics()
+        assert "its topic %DLQ%g stays" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("resource", "action", "told"),
+    [
+        ("Topic:orders", "Pub", ""),
+        ("Topic:*", "List", ""),
+        ("Cluster:*", "Get", ""),
+        ("*", "Pub", ""),
+        ("Group:g", "Pub", "only the actions"),
+        ("Topic:orders", "List", "Topic:*"),
+        ("Topic:a,b", "Pub", "such a name"),
+        ("Cluster:other", "Get", "belongs to"),
+        ("Topic:%RETRY%g", "Sub", "Group:NAME"),
+        ("Topic:SCHEDULE_TOPIC_XXXX", "Sub", "Super user"),
+    ],
+)
+async def test_an_entry_without_effect_gets_a_warning(resource: str, action: str, told: str, autojump_clock: MockClock) -> None:
+    async with running(**SECURED) as lab:
+        root = await signing(lab, ROOT)
+        await create(root, "shop")
+        answer = await grant(root, "shop", resource, action)
+        assert (answer.code, bool(answer.remark)) == (0, bool(told))
+        assert told in (answer.remark or "")
+
+
+async def test_policies_without_authorization_are_not_silent(autojump_clock: MockClock, caplog: pytest.LogCaptureFixture) -> None:
+    config = SECURED | {"authorization_enabled": False}
+    async with pair(slave=config, **config) as lab, lab.connect(credentials=ROOT) as root:
+        await root.admin.access.create_user("shop", "secret")
+        await root.admin.access.deny("shop", "*", "All")
+        assert any("authorizationEnabled=true" in one.message for one in caplog.records if one.name == "trmq.client")
+        lab.crash()
+        await lab.start_master(**config)
+        assert "the stored policies have no effect" in caplog.text
+
+
+async def test_a_mistyped_name_in_an_admin_call_is_named(autojump_clock: MockClock, caplog: pytest.LogCaptureFixture) -> None:
+    async with pair() as lab, lab.connect() as mq:
+        for name in "retries", "retry_max_times":
+            with pytest.raises(trmq.ConfigError, match="did you mean retryMaxTimes"):
+                await mq.admin.create_group("g", **{name: 2})
+        await mq.admin.create_group("idle")
+        assert [await mq.admin.progress(*names) for names in (["g"], ["idle"], ["idle", "typo"])] == [[]] * 3
+        assert [one.message.partition(" does")[0] for one in caplog.records if "no lag" in one.message] == ["group g", "topic typo"]

@@ -59,6 +59,7 @@ async def load_tables(broker: BrokerState) -> None:
     await take_over_pops(broker.store, broker.offsets, broker.metadata, from_apache=from_apache)
     await _save_delay(broker)
     _warn_of_replaced(broker)
+    broker.guard.warn_of_idle_policies()
     if not broker.is_slave:
         _warn_of_unserved(broker)
 

@@ -21,7 +21,7 @@ from .exit_codes import EXIT_DAMAGED, EXIT_FAILED, EXIT_TIMEOUT, fail
 from .message import fields
 from .options import Format, NameServer
 from .output import Output, printable, show, show_one
-from .session import with_client
+from .session import unless_denied, with_client
 
 
 @Parameter(name="*")
@@ -43,17 +43,19 @@ def _each(group: str, which: Which | None, namesrv: str | None, visit: Visit) ->
     since_ms, until_ms = (LONG_MAX if ms < 0 else ms for ms in map(moment_ms, (chosen.since, chosen.until)))
 
     async def work(mq: Client) -> int:
-        if group not in await mq.admin.groups():
-            return fail(f"group {group} does not exist")
-        missing = set(chosen.id)
+        missing, found = set(chosen.id), False
         letters = mq.admin.dead_letters_of(group, ids=chosen.id, topic=chosen.topic, since_ms=since_ms, until_ms=until_ms)
         try:
             async for letter in letters:
+                found = True
                 missing -= {letter.message_id, letter.offset_message_id}
                 if not await visit(letters, letter):
                     return 0
         except CorruptRecord as error:  # the others are still shown
             return fail(str(error), EXIT_DAMAGED)
+        with unless_denied(f"whether group {group} exists"):
+            if not found and await mq.admin.group(group) is None:
+                return fail(f"group {group} does not exist")
         return fail(f"group {group} has no dead letter {', '.join(sorted(missing))}") if missing else 0
 
     return with_client(work, namesrv)

@@ -11,7 +11,7 @@ from .common import moment_ms, when
 from .exit_codes import fail
 from .options import Change, Format, NameServer
 from .output import Output, show
-from .session import with_client
+from .session import unless_denied, with_client
 
 
 def list_group(*, all: bool = False, namesrv: NameServer = None, output: Format = Output.table) -> int:
@@ -22,17 +22,21 @@ def list_group(*, all: bool = False, namesrv: NameServer = None, output: Format 
         for name, settings in (await mq.admin.groups()).items():
             if is_system_group(name) and not all:
                 continue
-            progress = await mq.admin.progress(name)
-            rows.append(
-                {
-                    "group": name,
-                    "members": len(await mq.admin.members(name)),
-                    "lag": sum(p.lag for p in progress),
-                    "topics": ", ".join(sorted({p.queue.topic for p in progress if not p.queue.topic.startswith(RETRY_PREFIX)})),
-                    "retries": settings.get("retryMaxTimes"),
-                    "dead_letters": await mq.admin.dead_letters(name) if DLQ_PREFIX + name in topics else 0,
-                }
-            )
+            row = {
+                "group": name,
+                "members": None,
+                "lag": None,
+                "topics": None,
+                "retries": settings.get("retryMaxTimes"),
+                "dead_letters": None,
+            }
+            with unless_denied(f"the progress of group {name}"):
+                progress = await mq.admin.progress(name)
+                row["members"], row["lag"] = len(await mq.admin.members(name)), sum(p.lag for p in progress)
+                row["topics"] = ", ".join(sorted({p.queue.topic for p in progress if not p.queue.topic.startswith(RETRY_PREFIX)}))
+            with unless_denied(f"the number of dead letters of group {name}"):
+                row["dead_letters"] = await mq.admin.dead_letters(name) if DLQ_PREFIX + name in topics else 0
+            rows.append(row)
         show(rows, output, empty="no groups (yet); --all shows system groups")
 
     return with_client(work, namesrv)
@@ -81,10 +85,13 @@ def _seconds(text: str) -> list[float]:
 
 
 def show_group(group: str, *, topic: str | None = None, namesrv: NameServer = None, output: Format = Output.table) -> int:
-    """Offsets and lag per queue, and the members. (mqadmin consumerProgress -g, consumerConnection)"""
+    """Offsets and lag per queue, and the members. (mqadmin consumerProgress -g, consumerConnection)
+
+    "consumed up to" (in JSON: last_consumed) is the time at which the last consumed message was stored.
+    """
 
     async def work(mq: Client) -> int | None:
-        if group not in await mq.admin.groups():
+        if await mq.admin.group(group) is None:
             return fail(f"group {group} does not exist")
         progress = await mq.admin.progress(group, topic)
         rows = [
@@ -95,7 +102,7 @@ def show_group(group: str, *, topic: str | None = None, namesrv: NameServer = No
                 "broker_offset": p.broker_offset,
                 "consumer_offset": p.consumer_offset,
                 "lag": p.lag,
-                "last_consumed": when(p.last_ms),
+                "consumed_up_to" if output is Output.table else "last_consumed": when(p.last_ms),
             }
             for p in progress
         ]
@@ -107,8 +114,9 @@ def show_group(group: str, *, topic: str | None = None, namesrv: NameServer = No
                 output,
                 empty="no member is online",
             )
-            if dead := await mq.admin.dead_letters(group):
-                print(f"dead letters: {dead} (trmq dlq list {group})")
+            with unless_denied("the number of dead letters"):
+                if dead := await mq.admin.dead_letters(group):
+                    print(f"dead letters: {dead} (trmq dlq list {group})")
         return None
 
     return with_client(work, namesrv)
@@ -127,9 +135,10 @@ def reset_group(group: str, topic: str, to: str, *, yes: bool = False, namesrv: 
     ms = moment_ms(to)
 
     async def work(mq: Client) -> int | None:
-        for what, name, known in (("group", group, await mq.admin.groups()), ("topic", topic, await mq.admin.topics())):
-            if name not in known:
-                return fail(f"{what} {name} does not exist")
+        if await mq.admin.group(group) is None:
+            return fail(f"group {group} does not exist")
+        if topic not in await mq.admin.topics():
+            return fail(f"topic {topic} does not exist")
         if not yes:
             raise ConfigError(f"resetting {group} on {topic} skips or repeats messages; add --yes to do it")
         moved = await mq.admin.reset_offset(group, topic, to_ms=ms)
@@ -157,7 +166,7 @@ def delete_group(group: str, *, yes: bool = False, cluster: str | None = None, n
     """Delete a group, its offsets, retry and dead-letter topics; needs --yes. (mqadmin deleteSubGroup)"""
 
     async def work(mq: Client) -> int | None:
-        if group not in await mq.admin.groups():
+        if await mq.admin.group(group) is None:
             return fail(f"group {group} does not exist")
         if not yes:
             raise ConfigError(f"deleting group {group} loses its offsets and dead letters; add --yes to do it")

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Awaitable, Callable
+import sys
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import TypeVar
 
@@ -12,9 +14,13 @@ import trio
 
 from trmq.client import Client, connect
 from trmq.config import load_tls
+from trmq.errors import RemoteRefused
 from trmq.host import Host
+from trmq.plain_text import inert
 from trmq.real_host import RealHost, environment_credentials
 from trmq.tls import configured_host
+from trmq.wire.codes import ResponseCode
+from trmq.wire.signature import NOT_AUTHENTICATED
 
 from .exit_codes import EXIT_INTERRUPTED
 
@@ -29,6 +35,17 @@ def addresses(namesrv: str | None) -> str:
 def client_machine() -> Host:
     """This machine, with TLS if the variables `TRMQ_TLS_*` ask for it. Raises `ConfigError`."""
     return configured_host(RealHost(os.path.expanduser("~/.trmq/client")), load_tls(os.environ))
+
+
+@contextmanager
+def unless_denied(what: str) -> Iterator[None]:
+    """For an extra of a command that needs a further right. Without it, the command says what it leaves out, and goes on."""
+    try:
+        yield
+    except RemoteRefused as error:
+        if error.code != ResponseCode.NO_PERMISSION or error.remark == NOT_AUTHENTICATED:
+            raise
+        print(inert(f"cannot tell {what}: {error.remark}"), file=sys.stderr)
 
 
 def with_client(work: Callable[[Client], Awaitable[int | None]], namesrv: str | None) -> int:

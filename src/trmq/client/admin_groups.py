@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from difflib import get_close_matches
 from typing import Any
 
 import attrs
 
-from trmq.errors import ConfigError, RouteNotFound, TrmqError
+from trmq.errors import ConfigError, RemoteRefused, RouteNotFound, TrmqError
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue
 from trmq.wire import fastjson
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.admin import ONLY_GROUP
 from trmq.wire.lite import BIND_TOPIC
 from trmq.wire.names import check_group
 from trmq.wire.retry_policy import listed_policy
@@ -23,6 +26,8 @@ from .offset_reset import OffsetReset
 from .offsets import BrokerOffsets
 from .options import whole_ms
 from .routes import TopicRoute
+
+logger = logging.getLogger("trmq.client")
 
 DELAY_S_MAX = 365 * 86_400
 NEW_GROUP = {
@@ -38,11 +43,12 @@ NEW_GROUP = {
     "retryQueueNums": 1,
     "whichBrokerWhenConsumeSlowly": 1,
 }
+SETTINGS = (*NEW_GROUP, "attributes", "groupName", "groupRetryPolicy", "subscriptionDataSet")
 
 
 @attrs.frozen
 class QueueProgress:
-    """A group's progress in one queue. `lag` messages are not consumed yet."""
+    """A group's progress in one queue. `lag` messages are not consumed yet. `last_ms`: when the last consumed message was stored."""
 
     queue: MessageQueue
     broker_offset: int
@@ -58,8 +64,15 @@ class QueueProgress:
 class GroupAdmin(TopicAdmin):
     async def groups(self) -> dict[str, dict[str, Any]]:
         """Settings of every consumer group, by name."""
+        return await self._group_table({})
+
+    async def group(self, group: str) -> dict[str, Any] | None:
+        """Settings of one consumer group, or None if no broker has it. Unlike `groups`, this needs a right only on that group."""
+        return (await self._group_table({ONLY_GROUP: group})).get(group)
+
+    async def _group_table(self, fields: Mapping[str, str]) -> dict[str, dict[str, Any]]:
         found: dict[str, dict[str, Any]] = {}
-        for answer in (await self._groups.ask(await self._broker_groups(), RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)).values():
+        for answer in (await self._groups.ask(await self._broker_groups(), RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG, fields)).values():
             found |= fastjson.loads(answer.body).get("subscriptionGroupTable") or {}
         return dict(sorted(found.items()))
 
@@ -69,11 +82,12 @@ class GroupAdmin(TopicAdmin):
         """Create or change a group on every master. `settings` use the protocol's names (`retryMaxTimes=3`); other settings stay.
 
         `retry_delays`: the seconds before the first retry, the second, and so on. The last one repeats. Empty: the delay levels.
+        Raises `ConfigError` for an unknown setting.
 
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
         ...         await mq.admin.create_group("billing", retryMaxTimes=3, retry_delays=[1, 30])
-        ...         print((await mq.admin.groups())["billing"]["retryMaxTimes"])
+        ...         print((await mq.admin.group("billing"))["retryMaxTimes"])
         ...         for topic in ("orders", "%DLQ%billing"):
         ...             await mq.admin.create_topic(topic, queues=1)
         ...         await producer.send("orders", b"o-17")
@@ -92,6 +106,7 @@ class GroupAdmin(TopicAdmin):
         False
         """
         require(check_group(group))
+        _check_settings(settings)
         if retry_delays is not None:
             if not all(0 <= delay <= DELAY_S_MAX for delay in retry_delays):
                 raise ConfigError(f"retry_delays={retry_delays}: give seconds from 0 to {DELAY_S_MAX}")
@@ -100,13 +115,16 @@ class GroupAdmin(TopicAdmin):
             settings["attributes"] = {**settings["attributes"], f"+{BIND_TOPIC}": full_name(self._instance.namespace, parent)}
         defaults = {**NEW_GROUP, "groupName": group}
         for address in await self._available_masters(cluster, f"group {group}"):
-            answer = await self._instance.ask(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
+            answer = await self._instance.ask(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG, {ONLY_GROUP: group})
             before = (fastjson.loads(answer.body).get("subscriptionGroupTable") or {}).get(group, defaults)
             body = fastjson.dumps({**before, "attributes": {}, **settings}, quoted_keys=True)  # "attributes" lists only changes
             await self._instance.ask(address, RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {}, body)
 
     async def delete_group(self, group: str, *, clean_offsets: bool = True, cluster: str | None = None) -> None:
-        """Delete a group on every master, with its offsets, retry and dead-letter topics. Raises `ConnectionLost` if a master is down."""
+        """Delete a group on every master, with its offsets, retry and dead-letter topics. Raises `ConnectionLost` if a master is down.
+
+        The dead letters stay, with a warning, if the user may not delete their topic.
+        """
         require(check_group(group))
         for address in self._groups.every_master(await self._broker_groups(cluster)):
             fields = {"groupName": group, "cleanOffset": "true" if clean_offsets else "false"}
@@ -116,6 +134,10 @@ class GroupAdmin(TopicAdmin):
                 await self.delete_topic(topic, cluster=cluster)
             except RouteNotFound:
                 pass
+            except RemoteRefused as error:
+                if error.code != ResponseCode.NO_PERMISSION:
+                    raise
+                logger.warning("group %s is deleted, but its topic %s stays: %s", group, topic, error.remark)
 
     async def members(self, group: str) -> list[dict[str, Any]]:
         """The connections of a group's consumers (clientId, clientAddr, language, version); [] when it is offline."""
@@ -141,7 +163,7 @@ class GroupAdmin(TopicAdmin):
         raise next(iter(told.failures.values()))
 
     async def progress(self, group: str, topic: str | None = None) -> list[QueueProgress]:
-        """Offsets and lag of every queue the group has consumed from; [] when no broker knows the group."""
+        """Offsets and lag of every queue the group has consumed from; [] and a warning for an unknown group or topic."""
         fields = {"consumerGroup": group}
         if topic is not None:
             fields["topic"] = topic
@@ -156,6 +178,10 @@ class GroupAdmin(TopicAdmin):
         for answer in answers.values():
             for queue, stats in (fastjson.loads(answer.body).get("offsetTable") or {}).items():
                 found.append(_progress(queue, stats))
+        if not found and await self.group(group) is None:
+            logger.warning("group %s does not exist, so it shows no lag: check its name", group)
+        elif not found and topic is not None and topic not in await self.topics():
+            logger.warning("topic %s does not exist, so group %s shows no lag in it: check its name", topic, group)
         return sorted(found, key=lambda progress: progress.queue)
 
     async def dead_letters(self, group: str) -> int:
@@ -226,6 +252,16 @@ class GroupAdmin(TopicAdmin):
             raise ConfigError(f"group {source_group} has no offsets in topic {topic}: check both names")
         await OffsetReset(self._instance, target_group, route, -1, True).move(offsets)
         return offsets
+
+
+def _check_settings(settings: Mapping[str, Any]) -> None:
+    """A broker drops a field that it does not know."""
+    folded = {name.lower(): name for name in (*SETTINGS, "retry_delays", "cluster")}
+    for name in settings:
+        if name not in SETTINGS:
+            near = get_close_matches(name.lower(), folded, 1)
+            remedy = f"did you mean {folded[near[0]]}?" if near else f"the settings are {', '.join(SETTINGS)}"
+            raise ConfigError(f"{name} is not a setting of a group; {remedy}")
 
 
 def _ordinary(route: TopicRoute) -> TopicRoute:

@@ -143,10 +143,11 @@ class TopicAdmin(ClusterAdmin):
             if error.code != ResponseCode.TOPIC_NOT_EXIST:
                 raise
             return 0, 0  # the broker restarted with an empty store, and the name servers still have the route
-        if broker:  # name servers may know it by another address
-            names = {(await self.broker_config(broker)).get("brokerName")}
-        else:
-            names = {info.broker_name for info in await self.cluster() if cluster in (None, info.cluster)}
+        names = {
+            info.broker_name for info in await self.cluster() if (info.address == broker if broker else cluster in (None, info.cluster))
+        }
+        if broker and not names:  # name servers know it by another address
+            names = {(await self.broker_config(broker)).get("brokerName", "")}
         there = [each for each in stats if each.queue.broker_name in names]
         most = 1 + max((each.queue.queue_id for each in there), default=-1)
         return most, sum(each.max_offset - each.min_offset for each in there if queues is not None and each.queue.queue_id >= queues)

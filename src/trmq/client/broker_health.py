@@ -17,7 +17,7 @@ Restarted brokers may swap addresses, as containers do, and routes show that onl
 the client asks for the name of the broker that answers at a lost address, and uses that broker only for its own group.
 
 Heartbeats and unregister requests go to a broker one at a time, and a heartbeat is built when its turn comes. So the last request that a
-broker gets is up to date.
+broker gets is up to date. A broker refuses a whole heartbeat if the user lacks one right. Each group is then introduced alone.
 
 Source: `MQClientInstance#findBrokerAddressInSubscribe`, `PullAPIWrapper#recalculatePullFromWhichNode`; ref:client#4.1. Upholds P-SLV-2,
 P-SLV-4.
@@ -37,7 +37,7 @@ from trmq.errors import ConnectionLost, RequestTimeout
 from trmq.remoting import Connection, RemotingClient
 from trmq.signals import Broadcast
 from trmq.wire.codes import RequestCode, ResponseCode
-from trmq.wire.signature import BROKER_NAME
+from trmq.wire.signature import BROKER_NAME, NOT_AUTHENTICATED
 
 from .lost_brokers import ANSWER, PROBE, LostBrokers
 from .routes import MASTER, UNLISTED, TopicRoute
@@ -48,6 +48,8 @@ QUIET, QUIET_ALONE = 1.0, 3.0
 UNREACHABLE_HINT = "; if it runs, set its brokerIP1 to an address that this machine can reach (in Docker: the host's, with the same port)"
 INTRODUCED, NAMED, REFUSED = "groups", "named", "refused"
 """Keys in a connection's `state`: the consumer groups that the broker knows, and whether it was asked for its name."""
+DENIED = "denied"
+"""A key in a connection's `state`: group -> the remark with which the broker refused it for want of a right."""
 NAME = re.compile(rb"^brokerName=([^\r\n]+)", re.MULTILINE)
 """Finds the name in a broker's configuration."""
 
@@ -63,11 +65,16 @@ class BrokerChoice:
 
 
 class HeartbeatBodies:
-    """`full()` returns a heartbeat body and the consumer groups in it. `empty` is a body without groups."""
+    """`full()` returns a heartbeat body and the consumer groups in it. `empty` is a body without groups.
 
-    def __init__(self, full: Callable[[], tuple[bytes, frozenset[str]]], empty: bytes) -> None:
+    `parts()` returns a body for each consumer group, and under "" one for all producers."""
+
+    def __init__(
+        self, full: Callable[[], tuple[bytes, frozenset[str]]], empty: bytes, parts: Callable[[], dict[str, bytes]] = dict
+    ) -> None:
         self.full = full
         self.empty = empty
+        self.parts = parts
 
 
 class BrokerHealth:
@@ -98,7 +105,7 @@ class BrokerHealth:
         """Lost brokers whose last probe failed at once: the machine is up, but the process is not."""
         self._pauses: dict[str, trio.CancelScope] = {}
         """The pause before the next probe of each lost broker."""
-        self.refusal = ""
+        self._refusal = ""
         """The reason of the last refused heartbeat."""
         self._checking: set[str] = set()
         self._watched: set[str] = set()
@@ -213,6 +220,13 @@ class BrokerHealth:
         """Whether the broker at the other end was told of this consumer group."""
         return group in conn.state.get(INTRODUCED, ())
 
+    def refusal(self, group: str) -> str | None:
+        """Why a broker refuses this client as a member of the group, if one has said so."""
+        if self._refusal.startswith(f"group {group}:"):
+            return self._refusal
+        connected = filter(None, map(self._remoting.connected, sorted(self._met)))
+        return next(filter(None, (conn.state.get(DENIED, {}).get(group) for conn in connected)), None)
+
     def turn(self, address: str) -> trio.Lock:
         """The lock that is held during a heartbeat or an unregister request to this broker."""
         return self._turns.setdefault(address, trio.Lock())
@@ -227,12 +241,21 @@ class BrokerHealth:
                 return False
             body, groups = self._bodies.full()
             answers = await self._beat(conn, body, groups)
+            if answers and any(remark != NOT_AUTHENTICATED for remark in conn.state.get(DENIED, {}).values()):
+                answers = await self._introduce_singly(conn)
             if answers:
                 self._met.add(address)
                 if address in self._lost:
                     with suppress(ConnectionLost, RequestTimeout):
                         await self._learn_name(conn, address)
             return answers
+
+    async def _introduce_singly(self, conn: Connection) -> bool:
+        if len(parts := self._bodies.parts()) > 1:
+            for group, body in parts.items():
+                if not await self._beat(conn, body, frozenset({group}), whole=False):
+                    return False
+        return True
 
     async def check_name(self, address: str, broker_name: str) -> None:
         """Check that the broker at `address` belongs to this group. Raises `ConnectionLost`, `RequestTimeout`."""
@@ -250,7 +273,7 @@ class BrokerHealth:
             if (found := NAME.search(answer.body)) is not None:
                 self._names[address] = found[1].decode("utf-8", "replace").strip()
 
-    async def _beat(self, conn: Connection, body: bytes, groups: frozenset[str] | None = None) -> bool:
+    async def _beat(self, conn: Connection, body: bytes, groups: frozenset[str] | None = None, *, whole: bool = True) -> bool:
         heard = conn.heard
         try:
             answer = await conn.request(RequestCode.HEART_BEAT, {}, body, timeout=ANSWER)
@@ -260,13 +283,16 @@ class BrokerHealth:
         except ConnectionLost as error:
             logger.debug("heartbeat: %s", error)
             return False
+        if groups is not None:
+            others = {} if whole else {group: remark for group, remark in conn.state[DENIED].items() if group not in groups}
+            conn.state[DENIED] = others | dict.fromkeys(groups if answer.code == ResponseCode.NO_PERMISSION else (), answer.remark)
         if answer.code != ResponseCode.SUCCESS:
-            self.refusal = answer.remark or ""
+            self._refusal = answer.remark or ""
             level = logging.WARNING if answer.code == ResponseCode.NO_PERMISSION and REFUSED not in conn.state else logging.INFO
             conn.state[REFUSED] = True
             logger.log(level, "a heartbeat was refused: %s (code %d)", answer.remark, answer.code)
         elif groups is not None:
-            conn.state[INTRODUCED] = groups
+            conn.state[INTRODUCED] = groups if whole else groups.union(conn.state.get(INTRODUCED, ()))
         return True
 
     def suspect(self, address: str) -> None:

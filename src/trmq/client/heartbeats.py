@@ -52,17 +52,21 @@ class RegisteredConsumer(Protocol):
 def heartbeat_bodies(client_id: str, consumers: Mapping[str, RegisteredConsumer], producers: Mapping[str, int]) -> HeartbeatBodies:
     """Each full heartbeat names the groups that the two mappings hold at that moment."""
 
-    def full() -> tuple[bytes, frozenset[str]]:
+    def body(some: Iterable[RegisteredConsumer], producer_groups: Iterable[str]) -> bytes:
         data = {
             "clientID": client_id,
             "heartbeatFingerprint": 0,
             "withoutSub": False,
-            "consumerDataSet": [consumer.heartbeat() for consumer in consumers.values()],
-            "producerDataSet": [{"groupName": group} for group in producers],
+            "consumerDataSet": [consumer.heartbeat() for consumer in some],
+            "producerDataSet": [{"groupName": group} for group in producer_groups],
         }
-        return fastjson.dumps(data, quoted_keys=True), frozenset(consumers)
+        return fastjson.dumps(data, quoted_keys=True)
 
-    return HeartbeatBodies(full, fastjson.dumps({"clientID": client_id, "consumerDataSet": [], "producerDataSet": []}, quoted_keys=True))
+    def parts() -> dict[str, bytes]:
+        return {group: body([consumer], ()) for group, consumer in consumers.items()} | ({"": body((), producers)} if producers else {})
+
+    empty = fastjson.dumps({"clientID": client_id, "consumerDataSet": [], "producerDataSet": []}, quoted_keys=True)
+    return HeartbeatBodies(lambda: (body(consumers.values(), producers), frozenset(consumers)), empty, parts)
 
 
 @attrs.define(eq=False)

@@ -131,12 +131,13 @@ class Rebalancer:
         members = await group_members(self._instance, self._options.group, route, self._consumer.stall_warnings.conflict)
         if members is None:
             return None
-        if not members:
-            self._consumer.stall_warnings.unknown()
-            return None
-        me, refusal = self._instance.client_id, self._instance.health.refusal
-        if me not in members and refusal.startswith(f"group {self._options.group}:"):
+        me = self._instance.client_id
+        if me not in members and (refusal := self._instance.health.refusal(self._options.group)):
             self._consumer.stall_warnings.left_out(refusal)
+        elif not members:
+            self._consumer.stall_warnings.unknown()
+        if not members:
+            return None
         return self._strategy(sorted(route.subscribe), sorted(members), me) if me in members else ()
 
     def _log_queues(self, topic: str, count: int) -> None:

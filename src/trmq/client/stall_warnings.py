@@ -58,7 +58,7 @@ class StallWarnings:
             self._tell(f"{topic} {code}", f"group {self._group} gets no messages of topic {topic}: {remark}")
 
     def left_out(self, reason: str) -> None:
-        """The group has members, but a broker has refused this one."""
+        """A broker has refused this member of the group."""
         self._tell("left out", f"this consumer of group {self._group} gets no messages: a broker refuses it ({reason})", LASTS_A_ROUND)
 
     def unknown(self) -> None:

@@ -14,6 +14,7 @@ import hmac
 import logging
 import math
 from collections import Counter
+from collections.abc import Callable
 
 import attrs
 import trio
@@ -37,6 +38,7 @@ QUIET_S = 10.0
 CHECKED = "".join(("checked", " by the broker"))  # an object that no decoder returns
 """Replaces a valid signature. So a request that had to wait is not taken for a replay, and one that is relayed to a consumer does not give
 the signature away."""
+NOT_AUTHORIZING = "policies have no effect, and every user may do everything: set authorizationEnabled=true on the broker"
 
 
 @attrs.define
@@ -55,6 +57,11 @@ class Guard:
         self._refused, self._untold = Counter[str](), Counter[str]()
         self._quiet_until: dict[str, float] = {}
         users.on_loss = self._disconnect
+
+    def warn_of_idle_policies(self) -> None:
+        """Call it when the users are loaded."""
+        if not self.authorizes and any(user.entries for user in self._users.table.values()):
+            logger.warning("the stored %s", NOT_AUTHORIZING)
 
     # --- who
 
@@ -122,6 +129,13 @@ class Guard:
         """For a handler that finds the real topic itself, as in a record. Raises `RemoteProtocolError`."""
         if self.limits(command):
             self.require(conn, command, self.caller(command), on_topic(actions, topic), hidden=hidden)
+
+    def check_change(
+        self, conn: Connection, command: Command, on: Callable[[tuple[str, ...], str], Need], name: str, old: object, new: object
+    ) -> None:
+        """A new topic or group needs Create, and a change needs Update. Either may repeat what is. Raises `RemoteProtocolError`."""
+        if old != new and self.limits(command):
+            self.require(conn, command, self.caller(command), on(("Create" if old is None else "Update",), name))
 
     def may_be_told(self, conn: Connection, topic: str, *actions: str) -> bool:
         """For a request of the broker that shows a client a message of `topic`."""

@@ -19,20 +19,25 @@ from trmq.errors import RemoteProtocolError
 from trmq.message import CHECK_MAX_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, RETRY_PREFIX, SCHEDULE_TOPIC, TRACE_TOPIC
 from trmq.wire.bodies.access import ACTIONS, KINDS, PolicyEntryInfo
 from trmq.wire.codes import ResponseCode
-from trmq.wire.names import SYSTEM_TOPIC_PREFIX
+from trmq.wire.names import SYSTEM_TOPIC_PREFIX, check_group
 
 RESOURCE_CHARS_MAX, SOURCE_IPS_MAX = 300, 100
 DETOUR_TOPICS = frozenset({SCHEDULE_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, CHECK_MAX_TOPIC})
 REGION_TRACE_PREFIX = f"{SYSTEM_TOPIC_PREFIX}TRACE_DATA_"
 NEVER_ASKED = {"Namespace:": "Topic:NAMESPACE%* and Group:NAMESPACE%*", f"Topic:{RETRY_PREFIX}": "Group:NAME, which owns its retry topic"}
 """No request needs these resources. Each comes with the one that is meant."""
+ASKED = {"Topic": "Pub Sub Create Update Delete Get List", "Group": "Sub Create Update Delete Get List", "Cluster": "Update Get"}
+"""The actions that some request needs on each kind of resource."""
 
 
 class Need(NamedTuple):
-    """One of `actions` on `resource`, such as `Topic:orders`. `Topic:*` stands for the list of all topics."""
+    """One of `actions` on `resource`, such as `Topic:orders`. `Topic:*` stands for the list of all topics.
+
+    Each action in `implied_by` is enough too. It is judged alone, so a Deny of it refuses nothing that `actions` allow."""
 
     actions: tuple[str, ...]
     resource: str
+    implied_by: tuple[str, ...] = ()
 
 
 SUPER = Need((), "")
@@ -84,20 +89,46 @@ class Policy:
         self._prefixes = sorted({len(resource) - 1 for _, resource in self._entries if resource.endswith("*")}, reverse=True)
 
     def allows(self, need: Need, ip: str) -> bool:
-        actions, resource = need
+        if self._decide(need.actions, need.resource, ip):
+            return True
+        return any(self._decide((action,), need.resource, ip) for action in need.implied_by)
+
+    def _decide(self, actions: tuple[str, ...], resource: str, ip: str) -> bool:
         for is_default in (False, True):
             if (entry := self._entries.get((is_default, resource))) is not None and entry.fits(actions, ip):
                 return entry.allows
             for length in self._prefixes:
                 if (entry := self._entries.get((is_default, resource[:length] + "*"))) is not None and entry.fits(actions, ip):
                     return entry.allows
-        return need == (("Pub",), f"Topic:{TRACE_TOPIC}")  # clients hide a refusal of their traces (ref:features#A4)
+        return (actions, resource) == (("Pub",), f"Topic:{TRACE_TOPIC}")  # clients hide a refusal of their traces (ref:features#A4)
 
 
 def may_have_lost(old: Iterable[Entry], new: Iterable[Entry]) -> bool:
     """False if `new` surely allows all that `old` did."""
     before, after = set(old), set(new)
     return any(entry.allows for entry in before - after) or any(not entry.allows for entry in after - before)
+
+
+def without_effect(entry: Entry, cluster: str) -> str | None:
+    """Why no request to a broker of `cluster` is ever judged by this entry, with the remedy. None if some request is."""
+    kind, _, name = entry.resource.partition(":")
+    stem = name.removesuffix("*")
+    for prefix, instead in NEVER_ASKED.items():
+        if entry.resource.startswith(prefix):
+            return f"no request needs it: name {instead}"
+    if kind not in ASKED:
+        return None
+    if kind == "Cluster" and not (cluster == name or (stem != name and cluster.startswith(stem))):
+        return f"this broker belongs to Cluster:{cluster}"
+    if kind != "Cluster" and stem and check_group(stem) is not None:
+        return f"no {kind.lower()} can have such a name: use letters, digits and % | - _"
+    if kind == "Topic" and stem == name and is_internal(name):
+        return "only a Super user may use this topic"
+    if kind == "Topic" and name != "*" and set(entry.actions) == {"List"}:
+        return "List is for all topics: name Topic:*"
+    if not {"All", *ASKED[kind].split()}.intersection(entry.actions):
+        return f"a {kind.lower()} has only the actions {ASKED[kind].replace(' ', ', ')}"
+    return None
 
 
 @lru_cache(maxsize=1024)

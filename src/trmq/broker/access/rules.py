@@ -22,6 +22,7 @@ from trmq.broker.requests import Request
 from trmq.wire.bodies import client
 from trmq.wire.bodies.group import SubscriptionGroupConfig, SubscriptionGroupList
 from trmq.wire.bodies.route import CreateTopicListBody
+from trmq.wire.headers.admin import ONLY_GROUP
 from trmq.wire.lite import LiteSubscriptions
 from trmq.wire.pop import BatchAckBody, asked_topic
 
@@ -61,6 +62,15 @@ ALSO_WITH = {
     "Update": "UPDATE_CONSUMER_OFFSET",
 }
 """Further actions that allow a request. Apache asks Get for the ends of a queue, which every consumer needs."""
+IMPLIED_BY = {
+    "Create": "GET_TOPIC_CONFIG",
+    "Update": "GET_TOPIC_CONFIG GET_TOPIC_STATS_INFO UPDATE_AND_CREATE_TOPIC UPDATE_AND_CREATE_TOPIC_LIST "
+    "UPDATE_AND_CREATE_SUBSCRIPTIONGROUP UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST",
+    "Sub": "GET_TOPIC_STATS_INFO",
+}
+"""The requests that the use of a right takes (`Need.implied_by`). Handlers tell Create from Update, with `Guard.check_change`."""
+ABOUT_A_GROUP = ("List", "Create", "Update", "Delete", "Sub")
+"""Beside Get, these show whether one group exists, and its settings."""
 
 
 def _heartbeat(body: client.HeartbeatData) -> Named:
@@ -120,6 +130,15 @@ ONLY_SUPER = Rule(lambda _: (SUPER,))
 
 
 def rule_of(request: Request, cluster: str) -> Rule:
+    rule, name = _own_rule(request, cluster), request.code.name
+    if name == "GET_ALL_SUBSCRIPTIONGROUP_CONFIG":
+        return Rule(lambda ext: [Need(("Get",), f"Group:{ext[ONLY_GROUP]}", ABOUT_A_GROUP)] if ONLY_GROUP in ext else rule.needs(ext))
+    if implied := tuple(action for action, names in IMPLIED_BY.items() if name in names.split()):
+        return Rule(lambda asked: (need if need is SUPER else need._replace(implied_by=implied) for need in rule.needs(asked)), rule.body)
+    return rule
+
+
+def _own_rule(request: Request, cluster: str) -> Rule:
     name = request.code.name
     actions = (request.action, *(action for action, names in ALSO_WITH.items() if name in names.split()))
     if request.resource == "super":

@@ -17,7 +17,8 @@ from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
-from trmq.broker.access.policy import SUPER, Entry, Need, checked_entry, checked_resource, invalid, is_default_type, one_of
+from trmq.broker.access.guard import NOT_AUTHORIZING
+from trmq.broker.access.policy import SUPER, Entry, Need, checked_entry, checked_resource, invalid, is_default_type, one_of, without_effect
 from trmq.broker.access.users import PATH, TOO_LARGE, USER_BYTES_MAX, User
 from trmq.broker.replication import TELL_S
 from trmq.broker.state import BrokerState
@@ -93,7 +94,20 @@ def update_acl(broker: BrokerState, conn: Connection, command: Command) -> Steps
     if (old := _changeable(broker, conn, command, _name_of(subject))) is None:
         raise invalid(f"The subject of {subject[:200]} is not exist.")
     entries = {entry.key: entry for entry in old.entries} | given
-    return _save(broker, conn, command, replace(old, entries=tuple(entries.values())))
+    user = replace(old, entries=tuple(entries.values()))
+    return _save(broker, conn, command, user, warning=_without_effect(broker, user, given.values()))
+
+
+def _without_effect(broker: BrokerState, user: User, entries: Iterable[Entry]) -> str | None:
+    """Such entries are stored, because Apache's policies have them, and an operator writes policies before switching them on."""
+    if not broker.guard.authorizes:
+        return NOT_AUTHORIZING
+    if user.is_super:
+        return f"the policies of {user.name} have no effect, because a Super user may do everything: make it a Normal user"
+    for entry in entries:
+        if (reason := without_effect(entry, broker.config.broker_cluster_name)) is not None:
+            return f"the entry for {entry.resource} has no effect: {reason}"
+    return None
 
 
 def delete_acl(broker: BrokerState, conn: Connection, command: Command) -> Answer:
@@ -170,7 +184,9 @@ def _require_super(broker: BrokerState, conn: Connection, command: Command) -> N
             broker.guard.require(conn, command, broker.users.account(command.ext[ON_BEHALF_OF]), SUPER)
 
 
-def _save(broker: BrokerState, conn: Connection, command: Command, user: User, password: bytes | None = None) -> Job:
+def _save(
+    broker: BrokerState, conn: Connection, command: Command, user: User, password: bytes | None = None, warning: str | None = None
+) -> Job:
     if user.is_super:
         _require_super(broker, conn, command)
     if password is None:
@@ -178,10 +194,10 @@ def _save(broker: BrokerState, conn: Connection, command: Command, user: User, p
             raise invalid(f"{user.name} was sealed with other innerClientAuthenticationCredentials: give that user a new password")
         password = account.secret
     broker.users.save(user, password)
-    return _when_safe(broker, conn, command, user.name)
+    return _when_safe(broker, conn, command, user.name, warning)
 
 
-def _when_safe(broker: BrokerState, conn: Connection, command: Command, name: str) -> Job:
+def _when_safe(broker: BrokerState, conn: Connection, command: Command, name: str, warning: str | None = None) -> Job:
     caller = broker.guard.caller(command)
     logger.info("request %d from %s (%s) changed the user %r", command.code, conn.peer[0], caller and caller.user.name, name[:128])
 
@@ -192,7 +208,7 @@ def _when_safe(broker: BrokerState, conn: Connection, command: Command, name: st
         replication, config = broker.replication, broker.config
         copies = await replication.tables_copied((PATH,), TELL_S if config.elects else config.slave_timeout / 1000)
         slaves = max(len(replication.joined), len(replication.policy.registered), config.broker_role == "SYNC_MASTER")
-        if (remark := None if config.elects or copies >= slaves else NOT_COPIED) is not None:
+        if (remark := "; ".join(filter(None, (warning, None if config.elects or copies >= slaves else NOT_COPIED))) or None) is not None:
             logger.warning("user %r: %s", name[:128], remark)
         return encode_response(command, ResponseCode.SUCCESS, {REPLICATED: "true"}, remark=remark)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from trmq.broker import attributes, offsets
+from trmq.broker.access.policy import on_group
 from trmq.broker.deletion import GROUP
 from trmq.broker.offset_keys import of_group
 from trmq.broker.state import BrokerState
@@ -20,6 +21,7 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.exponents import count_fractions
 from trmq.wire.fastjson import read_standard
 from trmq.wire.headers.admin import (
+    ONLY_GROUP,
     DeleteSubscriptionGroup,
     GetAllSubscriptionGroup,
     GetAllSubscriptionGroupResponse,
@@ -46,7 +48,7 @@ CONTAINERS_MAX = 100_000
 
 def update_group(broker: BrokerState, conn: Connection, command: Command) -> Steps:
     _check_containers(command.body)
-    broker.groups.update(_checked(broker, (yield from decode_in_steps(command.body, SubscriptionGroupConfig))))
+    broker.groups.update(_checked(broker, conn, command, (yield from decode_in_steps(command.body, SubscriptionGroupConfig))))
     return encode_response(command, ResponseCode.SUCCESS)
 
 
@@ -56,7 +58,7 @@ def update_groups(broker: BrokerState, conn: Connection, command: Command) -> St
     asked = yield from decode_in_steps(command.body, SubscriptionGroupList)
     wanted, values = [], 0
     for config in asked.group_config_list:
-        wanted.append(_checked(broker, config))
+        wanted.append(_checked(broker, conn, command, config))
         values += _repeated_values(config)
         if values > VALUES_A_STEP or not len(wanted) % GROUPS_A_STEP:
             values = 0
@@ -86,7 +88,7 @@ def _repeated_values(config: SubscriptionGroupConfig) -> int:
     return len(found)
 
 
-def _checked(broker: BrokerState, config: SubscriptionGroupConfig) -> SubscriptionGroupConfig:
+def _checked(broker: BrokerState, conn: Connection, command: Command, config: SubscriptionGroupConfig) -> SubscriptionGroupConfig:
     complaint = check_group(config.group_name)
     if complaint is None and not 0 <= config.retry_queue_nums <= QUEUES_MAX:  # the queue count of its retry topic
         complaint = f"retryQueueNums of group {config.group_name} is {config.retry_queue_nums}, it must lie between 0 and {QUEUES_MAX}"
@@ -108,7 +110,9 @@ def _checked(broker: BrokerState, config: SubscriptionGroupConfig) -> Subscripti
     config = msgspec.structs.replace(config, group_retry_policy=policy, subscription_data_set=subscriptions)
     known = broker.groups.get(config.group_name)
     kept = attributes.changed(known.attributes if known else {}, config.attributes, attributes.GROUP_VALUES)
-    return msgspec.structs.replace(config, attributes=kept)
+    config = msgspec.structs.replace(config, attributes=kept)
+    broker.guard.check_change(conn, command, on_group, config.group_name, known, config)
+    return config
 
 
 def _numbers_fit(config: SubscriptionGroupConfig) -> bool:
@@ -155,6 +159,8 @@ def all_groups(broker: BrokerState, conn: Connection, command: Command) -> Steps
     """Every group with the table's version; slaves copy from this."""
     header = command.header(GetAllSubscriptionGroup)
     table, version, forbidden = broker.groups.table, broker.groups.version, broker.groups.forbidden
+    if (only := command.ext.get(ONLY_GROUP)) is not None:
+        table = {only: table[only]} if only in table else {}
     names = page(list(table), version, header.data_version, header.group_seq, header.max_group_num)
     body = SubscriptionGroupWrapper(
         data_version=version,

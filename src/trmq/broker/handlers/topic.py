@@ -11,6 +11,7 @@ import msgspec
 import trio
 
 from trmq.broker import attributes
+from trmq.broker.access.policy import on_topic
 from trmq.broker.deletion import WITH_DELETED, removal
 from trmq.broker.state import BrokerState
 from trmq.broker.stats import TOPIC_PUT_NUMS
@@ -66,6 +67,7 @@ def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Ans
         attributes=attributes.changed(known.attributes if known else {}, attributes.parse(header.attributes), attributes.TOPIC_VALUES),
     )
     check_config(broker, config)
+    broker.guard.check_change(conn, command, on_topic, header.topic, known, config)
     if config == known and broker.changes is None:  # under elections, no committed record may have it yet
         return encode_response(command, ResponseCode.SUCCESS)
     _update(broker, config)
@@ -83,6 +85,7 @@ def update_topics(broker: BrokerState, conn: Connection, command: Command) -> St
         kept = attributes.changed(known.attributes if known else {}, config.attributes, attributes.TOPIC_VALUES)
         config = msgspec.structs.replace(config, attributes=kept)
         check_config(broker, config)
+        broker.guard.check_change(conn, command, on_topic, config.topic_name, known, config)
         if config != known or broker.changes is not None:
             wanted.append(config)
     for number, config in enumerate(wanted, 1):

@@ -7,6 +7,9 @@ from __future__ import annotations
 
 from .base import Header, Int32, Int64
 
+ONLY_GROUP = "trmqOnlyGroup"
+"""A field of 201: return only this group. Apache's broker returns all. Request 352 is no alternative, because it creates the group."""
+
 
 class CreateTopic(Header):
     """17 UPDATE_AND_CREATE_TOPIC, 513 UPDATE_AND_CREATE_STATIC_TOPIC. `attributes` reads `+k=v,-k`."""
