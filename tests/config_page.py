@@ -17,7 +17,8 @@ read Apache's files unchanged:
 
 * An unknown key is refused. The error lists all such problems, each with the most similar key.
 * An Apache key that trmq does not need is ignored, and listed once at the start. So is another server's key, and one that Apache ignores.
-* An Apache key that asks for a missing feature (`enableSlaveActingMaster=true`, `aclEnable=true`, `metricsExporterType=PROM`) is refused.
+* An Apache key that asks for a missing feature (`enableSlaveActingMaster=true`, `aclEnable=true`) is refused.
+  `metricsExporterType` and `tls.test.mode.enable` only get a warning.
 * A file is UTF-8 or UTF-16. Its comments may also be in GBK or Latin-1.
 * As for Apache, a comment behind a value, quotes and `$VARIABLES` are a part of the value. trmq warns, or names that cause in its error.
 * Apache ignores `mapedFileSizeCommitLog` and `mapedFileSizeConsumeQueue`. trmq does so for a store with files of the default size.

@@ -132,7 +132,6 @@ def test_the_name_servers_environment_is_its_own() -> None:
         ("transientStorePoolEnable=true", ["lose acknowledged messages"]),
         ("aclEnable=true", ["authenticationEnabled", "open"]),
         ("authenticationEnabled=TRUE", ["innerClientAuthenticationCredentials"]),
-        ("tls.test.mode.enable=true", ["tls.server.certPath"]),
     ],
 )
 def test_a_mistake_is_named_with_its_remedy(text: str, named: list[str]) -> None:
@@ -296,3 +295,11 @@ def test_a_change_of_the_configuration_has_a_length() -> None:
     """An unknown key is compared with all known keys, which is slow for a long key."""
     with pytest.raises(ConfigError, match="may have 16384 characters"):
         changed(BrokerConfig(), "x" * 20_000 + "=1", "update")
+
+
+def test_keys_that_an_earlier_release_took_still_start_a_server() -> None:
+    loaded = load_broker("metricsExporterType=PROM\ntls.test.mode.enable=true", flags={"enableControllerInNamesrv": "false"})
+    assert [warning.split()[3] for warning in loaded.warnings] == ["metricsExporterType=PROM", "tls.test.mode.enable=true"]
+    assert len(load_namesrv(flags={"authenticationEnabled": "false", "defaultMessageRequestMode": "pull"}).unneeded) == 2
+    with pytest.raises(ConfigError, match="authenticationEnabled"):
+        load_namesrv(flags={"authenticationEnabled": "true"})

@@ -413,3 +413,13 @@ def test_a_change_of_a_group_keeps_what_it_does_not_name(server: Server) -> None
     for switch in ("--no-enabled", "--enabled"):
         assert cli(server, "group", "create", "kept", switch).code == 0
     assert [row["retries"] for row in rows(server, "group", "list") if row["group"] == "kept"] == [3]
+
+
+def test_consume_goes_on_at_the_offsets_of_the_former_default_group(server: Server) -> None:
+    """It does so once. The words are those that earlier releases took."""
+    assert cli(server, "topic", "create", "inherited", "--queues", 1, "--no-order").code == 0
+    assert cli(server, "produce", "inherited", "--empty-key", "--no-jsonl", stdin=b"1\n2\n3\n").code == 0
+    words = "consume", "inherited", "--from", "FIRST", "--no-peek", "--count", 1
+    assert [cli(server, *words, *more).out for more in (["--group", "trmq_consume"], [], [])] == ["1\n", "2\n", "3\n"]
+    assert "consumed up to" in cli(server, "group", "show", "trmq_consume").out
+    assert rows(server, "group", "show", "trmq_consume", "--topic", "inherited")[0]["last_consumed"]

@@ -83,7 +83,7 @@ def test_apaches_file_is_read_and_other_sources_override_it(tmp_path):
     assert load_tls({"TRMQ_TLS_ENABLE": "true", "TRMQ_LISTEN_PORT": "not for clients"}).dials_tls
 
 
-@pytest.mark.parametrize("line", ["tls.config.file=none", "tls.protocols=TLSv1.1", "tls.test.mode.enable=true", "haTrustedAddresses=a:1"])
+@pytest.mark.parametrize("line", ["tls.config.file=none", "tls.protocols=TLSv1.1", "haTrustedAddresses=a:1"])
 def test_a_bad_value_is_refused_with_its_key(line):
     with pytest.raises(trmq.ConfigError, match=f"line 1: {line.partition('=')[0]}"):
         load_broker(line)

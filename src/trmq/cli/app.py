@@ -10,8 +10,8 @@ from .commands import EPILOGUE, NOUN_HELP, NOUNS, SUMMARY, VERBS, unknown_comman
 from .exit_codes import EXIT_USAGE, fail
 
 
-def build() -> App:
-    """The command tree. It lists the servers only for the help."""
+def build(*, negations: bool = False) -> App:
+    """The command tree. It lists the servers only for the help. With `negations`, each flag has a `--no-` or `--empty-` form."""
     app = App(
         name="trmq",
         help=SUMMARY,
@@ -19,7 +19,7 @@ def build() -> App:
         help_format="plaintext",
         version=version_text,
         result_action="return_value",
-        default_parameter=Parameter(negative=()),
+        default_parameter=None if negations else Parameter(negative=()),
     )
     for verb, (module, text) in VERBS.items():
         app.command(f"{module}:{verb}", name=verb, help=text, help_epilogue="")
@@ -33,8 +33,9 @@ def build() -> App:
 
 def run_tool(arguments: list[str]) -> object:
     """Run a command and return its result, or the exit code of a usage error."""
+    negations = any(word.startswith(("--no-", "--empty-")) for word in arguments)  # accepted, but they would double the help
     try:
-        return build()(arguments or ["--help"], exit_on_error=False, print_error=False)
+        return build(negations=negations)(arguments or ["--help"], exit_on_error=False, print_error=False)
     except UnknownCommandError as error:  # its own text would import every command
         return fail(unknown_command((error.unused_tokens or [""])[0], arguments[0] if arguments[0] in NOUNS else None), EXIT_USAGE)
     except CycloptsError as error:

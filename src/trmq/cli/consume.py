@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import stat
 import sys
+from contextlib import suppress
 from typing import Any
 
 import trio
 
 from trmq.client import Client, Consumer, FromWhere, Reader, SimpleConsumer, Sql
-from trmq.errors import ConfigError
+from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, RequestTimeout, TrmqError
 from trmq.plain_text import inert
 
 from .bodies import Bodies
@@ -21,6 +22,8 @@ from .session import with_client
 
 GROUP_CHARS_MAX = 120
 """The longest group name that every broker accepts."""
+FORMER_GROUP = "trmq_consume"
+"""The default group of earlier releases, for all topics."""
 
 
 def consume(
@@ -90,6 +93,8 @@ def consume(
     async def take(mq: Client) -> None:
         """Consume as a group member. A message that could not be printed is not acknowledged, so the group gets it again."""
         await mq.admin.cluster()  # fail now if the cluster is unreachable; the consumer would wait for it
+        if group is None and not broadcasting:
+            await inherit_offsets(mq, name, topic)
         if pop:
             if broadcasting or since_ms is not None:
                 raise ConfigError("--pop goes neither with --broadcasting nor with a time in --from")
@@ -110,6 +115,24 @@ def consume(
             await put_all(reader, count, bodies, output)
 
     return with_client(work, namesrv)
+
+
+async def inherit_offsets(mq: Client, group: str, topic: str) -> None:
+    """Give a default group without offsets those of `FORMER_GROUP`, so that no message is skipped or comes again."""
+
+    async def has_offsets(name: str) -> bool:
+        return await mq.admin.group(name) is not None and any(one.queue.topic == topic for one in await mq.admin.progress(name))
+
+    inherits = False
+    with suppress(RemoteRefused, ConnectionLost, RequestTimeout):  # consuming needs neither these rights nor every broker
+        inherits = await has_offsets(FORMER_GROUP) and not await has_offsets(group)
+    if inherits:
+        try:
+            await mq.admin.create_group(group)
+            await mq.admin.clone_offsets(FORMER_GROUP, group, topic)
+        except TrmqError as error:
+            raise ConfigError(f"the offsets of group {FORMER_GROUP} could not be copied ({error}): give --group {FORMER_GROUP}") from None
+        print(f"group {group} goes on at the offsets of group {FORMER_GROUP}", file=sys.stderr)
 
 
 async def put_arriving(
@@ -156,7 +179,7 @@ def put(message: Any, output: Output) -> None:
 
 def beginning(text: str) -> tuple[FromWhere, int | None]:
     """Convert `--from` into the arguments of `Client.consumer`."""
-    ms = moment_ms({"first": "earliest", "last": "latest"}.get(text, text))
+    ms = moment_ms({"first": "earliest", "last": "latest"}.get(text.lower(), text))
     if ms <= 0:
         return (FromWhere.FIRST if ms == 0 else FromWhere.LAST), None
     return FromWhere.TIMESTAMP, ms

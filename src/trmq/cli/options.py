@@ -13,6 +13,6 @@ Format = Annotated[Output, Parameter(name=["--output", "-o"], help="table, json 
 TextOrJson = Annotated[Literal["text", "json"], Parameter(name=["--output", "-o"])]
 Settings = Annotated[list[str] | None, Parameter(name="--set", negative="", consume_multiple=False)]
 Switch = Annotated[bool, Parameter(negative=None)]
-"""A flag that is on unless `--no-NAME` is given. Flags that are off by default have no such form."""
+"""A flag that is on unless `--no-NAME` is given. The help shows that form only for such flags."""
 Change = Annotated[bool | None, Parameter(negative=None)]
 """`--NAME`, `--no-NAME`, or None to keep the current value."""

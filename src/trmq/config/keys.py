@@ -2,7 +2,7 @@
 
 `PROMISES` change a broker's guarantees: safety, stored data or permissions. Ignoring them would mislead the operator, so only harmless
 values are accepted. All other keys tune parts that trmq does not have (thread pools, buffers, mmap), or belong to a feature that one of the
-`PROMISES` switches on. They are ignored, and listed once at the start.
+`PROMISES` switches on. They are ignored, and listed once at the start. A few `PROMISES` only warn.
 
 Source: the setters and fields of BrokerConfig, MessageStoreConfig, NettyServerConfig, NettyClientConfig, AuthConfig,
 NamesrvConfig, ControllerConfig and JraftConfig of 5.5.0.
@@ -17,6 +17,8 @@ class Promise(NamedTuple):
     harmless: tuple[str, ...]
     """The accepted values, in lower case. Apache's default is one of them, unless it is unsafe."""
     why: str
+    warns: bool = False
+    """Another value gets a warning and no error, because it endangers neither data nor access."""
 
 
 def _own_class(name: str) -> Promise:
@@ -38,7 +40,9 @@ PROMISES: dict[str, Promise] = {
     "authenticationMetadataProvider": _own_class("authentication.provider.LocalAuthenticationMetadataProvider"),
     "authorizationProvider": _own_class("authorization.provider.DefaultAuthorizationProvider"),
     "authorizationMetadataProvider": _own_class("authorization.provider.LocalAuthorizationMetadataProvider"),
-    "tls.test.mode.enable": Promise(("false",), "trmq makes no certificate itself; set it to false, and set tls.server.certPath"),
+    "tls.test.mode.enable": Promise(
+        ("false",), "trmq makes no certificate itself; set it to false, and set tls.server.certPath", warns=True
+    ),
     "socksProxyConfig": Promise(("", "{}"), "connections are made directly"),
     "storeType": Promise(("default",), "the store has one format, Apache's default one, without RocksDB"),
     "configManagerVersion": Promise(("v1",), "the store has one format, Apache's default one, without RocksDB"),
@@ -70,7 +74,7 @@ PROMISES: dict[str, Promise] = {
     "useServerSideResetOffset": Promise(("true",), "offsets are reset in the broker"),
     "fetchNameSrvAddrByDnsLookup": Promise(("false",), "list the name servers in namesrvAddr"),
     "fetchNamesrvAddrByAddressServer": Promise(("false",), "list the name servers in namesrvAddr"),
-    "metricsExporterType": Promise(("disable", "0"), "metrics are not exported yet, and alerts may depend on them"),
+    "metricsExporterType": Promise(("disable", "0"), "metrics are not exported yet, and alerts may depend on them", warns=True),
     "clusterTest": Promise(("false",), "the name server answers from its own tables only"),
 }
 

@@ -143,9 +143,9 @@ def _from_settings(kind: type[C], settings: list[Setting]) -> Loaded[C]:
             if (attribute := attributes(kind).get(key)) is not None:
                 values[attribute.name], origins[key] = read_value(attribute, setting), setting.origin
                 warnings += _warnings(attribute, setting)
-            elif key in _others(kind) or (setting.in_file and key in _ANY_SERVER):
+            elif key in _others(kind) or (key in _ANY_SERVER and (setting.in_file or _asks_nothing(setting))):
                 if key in keys.PROMISES:
-                    refuse_unless_default(setting)
+                    warnings += _broken_promise(setting)
                 unneeded[setting.key] = None
             elif not setting.commented:
                 raise ConfigError(f"{setting.origin}: {unknown(kind, setting.key)}")
@@ -158,6 +158,23 @@ def _from_settings(kind: type[C], settings: list[Setting]) -> Loaded[C]:
         raise ConfigError("\n".join(problems))
     old_sizes = tuple(setting for setting in settings if setting.in_file and setting.key in ALIASES)
     return Loaded(kind(**values), origins, tuple(unneeded), tuple(warnings), old_sizes)
+
+
+def _asks_nothing(setting: Setting) -> bool:
+    """Whether another server's key is switched off, or has its default."""
+    attribute = _BROKER.get(setting.key) or _NAMESRV.get(setting.key)
+    return setting.value.lower() in ("false", in_java(attribute.default).lower() if attribute else None)
+
+
+def _broken_promise(setting: Setting) -> list[str]:
+    """The warning for a key of `PROMISES`, if it needs one. Raises `ConfigError`."""
+    try:
+        refuse_unless_default(setting)
+    except ConfigError as error:
+        if not keys.PROMISES[setting.key].warns:
+            raise
+        return [str(error)]
+    return []
 
 
 def _warnings(attribute: attrs.Attribute[Any], setting: Setting) -> Iterator[str]:
