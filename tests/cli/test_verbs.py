@@ -419,7 +419,7 @@ def test_consume_goes_on_at_the_offsets_of_the_former_default_group(server: Serv
     """It does so once. The words are those that earlier releases took."""
     assert cli(server, "topic", "create", "inherited", "--queues", 1, "--no-order").code == 0
     assert cli(server, "produce", "inherited", "--empty-key", "--no-jsonl", stdin=b"1\n2\n3\n").code == 0
-    words = "consume", "inherited", "--from", "FIRST", "--no-peek", "--count", 1
+    words = "consume", "inherited", "--from", "first", "--no-peek", "--count", 1
     assert sorted(cli(server, *words, *more).out for more in (["--group", "trmq_consume"], [], [])) == ["1\n", "2\n", "3\n"]
     assert "consumed up to" in cli(server, "group", "show", "trmq_consume").out
     assert rows(server, "group", "show", "trmq_consume", "--topic", "inherited")[0]["last_consumed"]

@@ -179,7 +179,7 @@ def put(message: Any, output: Output) -> None:
 
 def beginning(text: str) -> tuple[FromWhere, int | None]:
     """Convert `--from` into the arguments of `Client.consumer`."""
-    ms = moment_ms({"first": "earliest", "last": "latest"}.get(text.lower(), text))
+    ms = moment_ms({"first": "earliest", "last": "latest"}.get(text, text))
     if ms <= 0:
         return (FromWhere.FIRST if ms == 0 else FromWhere.LAST), None
     return FromWhere.TIMESTAMP, ms

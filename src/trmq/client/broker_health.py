@@ -37,6 +37,7 @@ from trmq.errors import ConnectionLost, RequestTimeout
 from trmq.remoting import Connection, RemotingClient
 from trmq.signals import Broadcast
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command
 from trmq.wire.signature import BROKER_NAME, NOT_AUTHENTICATED
 
 from .lost_brokers import ANSWER, PROBE, LostBrokers
@@ -241,21 +242,15 @@ class BrokerHealth:
                 return False
             body, groups = self._bodies.full()
             answers = await self._beat(conn, body, groups)
-            if answers and any(remark != NOT_AUTHENTICATED for remark in conn.state.get(DENIED, {}).values()):
-                answers = await self._introduce_singly(conn)
+            if answers and _lacks_a_right(conn) and len(parts := self._bodies.parts()) > 1:
+                for group, part in parts.items():
+                    answers = answers and await self._beat(conn, part, frozenset({group}), whole=False)
             if answers:
                 self._met.add(address)
                 if address in self._lost:
                     with suppress(ConnectionLost, RequestTimeout):
                         await self._learn_name(conn, address)
             return answers
-
-    async def _introduce_singly(self, conn: Connection) -> bool:
-        if len(parts := self._bodies.parts()) > 1:
-            for group, body in parts.items():
-                if not await self._beat(conn, body, frozenset({group}), whole=False):
-                    return False
-        return True
 
     async def check_name(self, address: str, broker_name: str) -> None:
         """Check that the broker at `address` belongs to this group. Raises `ConnectionLost`, `RequestTimeout`."""
@@ -283,16 +278,9 @@ class BrokerHealth:
         except ConnectionLost as error:
             logger.debug("heartbeat: %s", error)
             return False
-        if groups is not None:
-            others = {} if whole else {group: remark for group, remark in conn.state[DENIED].items() if group not in groups}
-            conn.state[DENIED] = others | dict.fromkeys(groups if answer.code == ResponseCode.NO_PERMISSION else (), answer.remark)
         if answer.code != ResponseCode.SUCCESS:
             self._refusal = answer.remark or ""
-            level = logging.WARNING if answer.code == ResponseCode.NO_PERMISSION and REFUSED not in conn.state else logging.INFO
-            conn.state[REFUSED] = True
-            logger.log(level, "a heartbeat was refused: %s (code %d)", answer.remark, answer.code)
-        elif groups is not None:
-            conn.state[INTRODUCED] = groups if whole else groups.union(conn.state.get(INTRODUCED, ()))
+        _note_answer(conn, answer, groups, whole=whole)
         return True
 
     def suspect(self, address: str) -> None:
@@ -339,3 +327,20 @@ class BrokerHealth:
             if not await self._beat(conn, self._bodies.empty) and not conn.closed:
                 self.lost(address)
         self._watched.discard(address)
+
+
+def _note_answer(conn: Connection, answer: Command, groups: frozenset[str] | None, *, whole: bool) -> None:
+    """Remember which groups a heartbeat has introduced. `whole`: it named all groups of the client."""
+    if groups is not None:
+        others = {} if whole else {group: remark for group, remark in conn.state[DENIED].items() if group not in groups}
+        conn.state[DENIED] = others | dict.fromkeys(groups if answer.code == ResponseCode.NO_PERMISSION else (), answer.remark)
+    if answer.code != ResponseCode.SUCCESS:
+        level = logging.WARNING if answer.code == ResponseCode.NO_PERMISSION and REFUSED not in conn.state else logging.INFO
+        conn.state[REFUSED] = True
+        logger.log(level, "a heartbeat was refused: %s (code %d)", answer.remark, answer.code)
+    elif groups is not None:
+        conn.state[INTRODUCED] = groups if whole else groups.union(conn.state.get(INTRODUCED, ()))
+
+
+def _lacks_a_right(conn: Connection) -> bool:
+    return any(remark != NOT_AUTHENTICATED for remark in conn.state.get(DENIED, {}).values())
