@@ -45,7 +45,7 @@ def connect(
     `credentials`: the user that signs all requests (default: the variables TRMQ_ACCESS_KEY and TRMQ_SECRET_KEY, if they are set).
     `offsets_folder`: where broadcasting consumers keep their progress (default `~/.rocketmq_offsets`, as in Java's client).
     `default_topic_queues`: queues per broker of a topic that a send creates. `drain_timeout`: seconds that each producer and consumer gets
-    to close cleanly. `tracing`: make OpenTelemetry spans, with the global tracer provider (True) or with this one; it needs `trmq[otel]`.
+    to close cleanly. `tracing`: make OpenTelemetry spans, with the global tracer provider (True) or with this one (the extra `otel`).
     `namespace`: brokers see this client's topics and groups as "namespace%name". `message_trace`: write each send and delivery to
     RocketMQ's trace topic (True), or to this topic.
     `stop_on_sigterm`: SIGTERM calls `Client.stop`, and does not end the process. Without it, the client touches no signal handler.

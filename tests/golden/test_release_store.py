@@ -54,7 +54,8 @@ async def gets(opening, wanted):
 async def test_every_feature_goes_on(stores, tables):
     if tables == "log":  # the broker must then read each kind of change
         shutil.rmtree(stores / "voter/config")
-        for name in "tables-position", "users.json", "users.json.bak", "deleted-topics.json", "deleted-topics.json.bak":
+        (stores / "voter/trmq/tables-position").write_bytes(b"0\n")
+        for name in "users.json", "users.json.bak", "deleted-topics.json", "deleted-topics.json.bak":
             (stores / "voter/trmq" / name).unlink(missing_ok=True)
     with write.broker(stores / "voter", write.voter()) as namesrv, trio.fail_after(120):
         async with trmq.connect(namesrv, credentials=trmq.Credentials(*write.ROOT_USER)) as mq:

@@ -7,7 +7,6 @@ delay_level, delay, deliver_at, sharding_key. `consume -o jsonl | produce --json
 from __future__ import annotations
 
 import json
-import random
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
@@ -25,7 +24,7 @@ from trmq.message import MessageQueue
 from .input_lines import Line, lines, parse
 from .options import Format, NameServer
 from .output import Output, end_output
-from .session import with_client
+from .session import client_machine, with_client
 
 IN_FLIGHT = 256
 Numbered = tuple[int, Message]
@@ -99,7 +98,7 @@ class LineSender:
     def __init__(self, producer: Producer, sent: LineTracker, output: Output | None, jsonl: bool = False) -> None:
         self._producer, self._sent, self._output, self._jsonl = producer, sent, output, jsonl
         self._failed_brokers: set[str] = set()
-        self._turn = count(random.getrandbits(16))
+        self._turn = count(client_machine().random.getrandbits(16))  # so that short inputs use all queues
 
     async def send_all(self, to_message: Callable[[bytes, int], Message]) -> MessageIllegal | None:
         """Send standard input. At an invalid line, finish the earlier sends and return the line's error."""

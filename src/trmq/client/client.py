@@ -295,7 +295,7 @@ async def connect(
     if trace_topic and (problem := check_topic(trace_topic)) is not None:
         raise ConfigError(f"message_trace: {problem}")
     if tracing and find_spec("opentelemetry") is None:
-        raise ConfigError("tracing needs OpenTelemetry: install trmq[otel]")
+        raise ConfigError("tracing needs OpenTelemetry: install trmq with the extra [otel]")
     async with open_scope() as nursery:
         shielded = trio.CancelScope(shield=True)
         opened, instances = trio.open_memory_channel[Instance](1)

@@ -46,7 +46,7 @@ def decompress(body: bytes, sys_flag: int) -> bytes:
         return _unpack(zlib.decompressobj(), body, UNPACKED_BYTES_MAX)
     except ImportError as error:
         name = "lz4" if kind == COMPRESSION_LZ4 else "zstd"
-        raise MessageIllegal(f"the body is compressed with {name}: install trmq[{name}] to read it") from error
+        raise MessageIllegal(f"the body is compressed with {name}: install trmq with the extra [{name}] to read it") from error
     except Exception as error:
         raise MessageIllegal(f"the compressed body cannot be read: {error}") from error
 
