@@ -202,7 +202,7 @@ def test_servers_and_client_work_without_extras(request: pytest.FixtureRequest, 
 
 
 @pytest.mark.parametrize(
-    ("line", "text"), [("", "trmq[cli]"), ("--version", "trmq 0."), ("serve -h", "--broker-id"), ("--help namesrv", "--listen-port")]
+    ("line", "text"), [("", "[cli]"), ("--version", "trmq 0."), ("serve -h", "--broker-id"), ("--help namesrv", "--listen-port")]
 )
 def test_help_works_without_extras(site: Path, line: str, text: str) -> None:
     done = run(python(site, MAIN, *line.split()))

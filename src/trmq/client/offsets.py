@@ -6,6 +6,7 @@ Source: `RemoteBrokerOffsetStore`; ref:client#5.
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Protocol
@@ -86,12 +87,21 @@ class BrokerOffsets:
         """Topic -> broker name -> since when the group consumes the topic. A broker that has answered is not asked again."""
         self._told: dict[tuple[str, str], tuple[Connection | None, int]] = {}
         """(Topic, broker name) -> the earliest time, as its master was told on this connection."""
+        self._entered: set[tuple[str, str]] = set()
+        """(Topic, broker name) where the group is known to have an offset."""
+        self._entering: defaultdict[tuple[str, str], trio.Lock] = defaultdict(trio.Lock)
+
+    def _entry(self, queue: MessageQueue) -> tuple[str, str]:
+        return queue.topic, self._instance.home(queue)
 
     def _fields(self, queue: MessageQueue) -> dict[str, str]:
         return {"consumerGroup": self._group, "topic": queue.topic, "queueId": str(queue.queue_id), "bname": queue.broker_name}
 
     async def read(self, queue: MessageQueue) -> int | None:
-        return await self._query(queue, {"setZeroIfNotFound": "false"})
+        offset = await self._query(queue, {"setZeroIfNotFound": "false"})
+        if offset is not None:
+            self._entered.add(self._entry(queue))
+        return offset
 
     def trail(self, queue: MessageQueue) -> Trail:
         return Trail()  # an offset that a broker keeps always refers to that broker's log
@@ -164,7 +174,18 @@ class BrokerOffsets:
 
     async def store(self, queue: MessageQueue, offset: int, trail: Trail | None = None) -> None:
         """Commit one offset. Without a trail it counts as chosen by the application, not reached by reading. Raises `RemoteRefused`,
-        `ConnectionLost`, `RequestTimeout`."""
+        `ConnectionLost`, `RequestTimeout`.
+
+        The group's first commit in a topic goes alone. Of two first commits that it handles at once, Apache's broker may keep only one."""
+        if (entry := self._entry(queue)) not in self._entered:
+            async with self._entering[entry]:
+                if entry not in self._entered:
+                    await self._store(queue, offset, trail)
+                    self._entered.add(entry)
+                    return
+        await self._store(queue, offset, trail)
+
+    async def _store(self, queue: MessageQueue, offset: int, trail: Trail | None) -> None:
         why = {OFFSET_CHOSEN: "true"} if trail is None else {**trail.fields(), **self._final}
         code, fields = RequestCode.UPDATE_CONSUMER_OFFSET, {**self._fields(queue), "commitOffset": str(offset), **why}
         master = await self._returned(queue) or self._unlisted(queue)
