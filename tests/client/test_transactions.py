@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -10,7 +11,6 @@ from trio.testing import MockClock
 
 import trmq
 from client.lab import ClusterRig, running
-from trmq.client.messages import RESERVED
 from trmq.message import decode_properties
 from trmq.record import decode_records
 
@@ -150,11 +150,25 @@ async def test_without_a_group_no_other_service_rolls_a_transaction_back(autojum
         assert delivered(lab) == [b"x"]
 
 
-async def test_a_half_message_in_the_default_group_itself_is_still_checked(autojump_clock: MockClock) -> None:
-    """Earlier releases wrote such messages."""
-    async with running() as lab, lab.connect() as mq, mq.producer(checker=Checker(True).check, check_topics=["T"]) as producer:
+@pytest.mark.parametrize("topics", [["T"], []])
+async def test_a_half_message_in_the_default_group_itself_is_still_checked(
+    autojump_clock: MockClock, caplog: pytest.LogCaptureFixture, topics: list[str]
+) -> None:
+    """Earlier releases wrote such messages. A checker of other topics may commit one, but not roll it back."""
+    checker = Checker(None if topics else False, True)
+    async with running() as lab, lab.connect() as mq, mq.producer(checker=checker.check, check_topics=topics) as producer:
+        assert ("give group= or check_topics=" in caplog.text) == (not topics)
         await producer.send("T", b"x", properties={"TRAN_MSG": "true", "PGROUP": "trmq_producer"})
         assert delivered(lab) == []
+        await trio.sleep(90)
+        assert delivered(lab) == [b"x"]
+
+
+async def test_a_mock_can_be_a_checker(autojump_clock: MockClock) -> None:
+    """A mock has each attribute, so it seems to wrap functions without end."""
+    async with running() as lab, lab.connect() as mq, mq.producer(checker=AsyncMock(return_value=True), check_topics=["T"]) as producer:
+        async with producer.transaction("T", b"x") as transaction:
+            transaction.leave_open()
         await trio.sleep(60)
         assert delivered(lab) == [b"x"]
 
@@ -167,5 +181,5 @@ async def test_a_forwarded_message_has_only_the_applications_properties(autojump
         async with mq.consumer("T", group="g", from_where="first") as consumer:
             await (await anext(consumer)).nack()
             retried = await anext(consumer)
-        passed = {name: value for name, value in retried.properties.items() if name not in RESERVED}
+        passed = {name: value for name, value in retried.properties.items() if name not in ("UNIQ_KEY", "WAIT")}
         assert decode_properties(producer.prepare("U", b"y", properties=passed).properties).keys() == {"UNIQ_KEY", "WAIT", "tenant"}

@@ -16,6 +16,7 @@ import zlib
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any
 
 import attrs
@@ -53,12 +54,13 @@ def refuse_plain(checker: object) -> None:
         raise ConfigError(f"checker {getattr(checker, '__name__', checker)} must be an async function: write 'async def'")
 
 
-def _name_of(checker: object) -> str:
+def _name_of(checker: Any) -> str:
     """The same in each process of a service."""
-    while (inner := getattr(checker, "__wrapped__", None) or getattr(checker, "func", None)) is not None:  # a face, or `partial`
-        checker = inner
-    named: Any = checker if hasattr(checker, "__qualname__") else type(checker)
-    return f"{zlib.crc32(f'{named.__module__}.{named.__qualname__}'.encode()):08x}"
+    while isinstance(checker := inspect.unwrap(checker), partial):  # a face wraps it too
+        checker = checker.func
+    named = checker if hasattr(checker, "__qualname__") else type(checker)
+    name = f"{getattr(named, '__module__', None)}.{named.__qualname__}"
+    return f"{zlib.crc32(name.encode()):08x}"
 
 
 @attrs.frozen(eq=False)
@@ -87,6 +89,8 @@ class Checkers:
         self, sender: Sender, checker: Checker, topics: Sequence[str], *, task_status: trio.TaskStatus[trio.CancelScope]
     ) -> None:
         """Answer the group's checks until the returned scope is cancelled."""
+        if sender.group == self._default_group and not topics:
+            logger.warning("after a restart, this checker may miss open transactions: give group= or check_topics=")
         async with trio.open_nursery() as nursery:
             self.by_group.setdefault(sender.group, []).append(entry := _Entry(sender, checker, _name_of(checker), nursery))
             try:
@@ -151,27 +155,31 @@ class Checkers:
             logger.warning("a broker's check of transaction %s cannot be read: %s", header.msg_id, error)
             return
         set_namespace([message], self._instance.namespace)
-        # a half message of an earlier release is in the default group itself
-        entries = self.by_group.get(self._group_for(message.properties.get(PRODUCER_GROUP, ""), message.full_topic))
-        if not entries:
+        group = message.properties.get(PRODUCER_GROUP, "")
+        # A half message of an earlier release is in the default group itself. Without an answer, the broker would discard it.
+        of_topic = self.by_group.get(self._group_for(group, message.full_topic))
+        if not (entries := of_topic or self.by_group.get(group)):
             logger.warning("a broker asks for the outcome of transaction %s, but this producer has no checker for it", message.message_id)
         elif message.message_id not in self._running and self._waiting_bytes < WAITING_BYTES_MAX:
             entry = next((each for each in reversed(entries) if each.name == message.properties.get(CHECKER)), entries[-1])
+            own = bool(of_topic) and message.properties.get(CHECKER, entry.name) == entry.name
             self._waiting_bytes += size
-            entry.nursery.start_soon(self._check, entry, message, header, connection, size)
+            entry.nursery.start_soon(self._check, entry.checker, own, message, header, connection, size)
 
-    async def _check(self, entry: _Entry, message: Received, header: CheckTransactionState, connection: Connection, size: int) -> None:
+    async def _check(
+        self, checker: Checker, own: bool, message: Received, header: CheckTransactionState, connection: Connection, size: int
+    ) -> None:
         key, found = message.message_id, None
         try:
             async with self._turns:
                 with trio.fail_after(CHECK_S):
-                    found = await entry.checker(message)
+                    found = await checker(message)
         except Exception:
             logger.exception("the checker failed for transaction %s; the broker will ask again", key)
         finally:
             self._waiting_bytes -= size
-        if found is False and message.properties.get(CHECKER, entry.name) != entry.name:
-            logger.warning("transaction %s began with another checker, so it is not rolled back: give each service its own group=", key)
+        if found is False and not own:
+            logger.warning("transaction %s may be another checker's, so it is not rolled back: give each service its own group=", key)
         elif isinstance(found, bool):
             place = message.properties[PRODUCER_GROUP], header.tran_state_table_offset, header.commit_log_offset
             outcome = TRANSACTION_COMMIT if found else TRANSACTION_ROLLBACK
