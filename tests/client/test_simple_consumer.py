@@ -177,6 +177,18 @@ async def test_a_busy_member_keeps_no_message_from_an_idle_one(autojump_clock: M
             assert [(one.body, one.reconsume_times) for one in await idle.receive(timeout=3)] == [(b"quick", 0)]
 
 
+async def test_a_loop_keeps_the_batch_that_it_works_on(autojump_clock: MockClock) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await producer.send_batch("T", [b"x"] * 32)
+        pops = set()
+        async with mq.simple_consumer("T", group="g", from_where="first", batch=32, invisible=300) as consumer:
+            for _ in range(32):
+                async with await anext(consumer) as message:
+                    pops.add(message.handle.pop_ms)
+                    await trio.sleep(0.5)
+        assert len(pops) == 1
+
+
 @pytest.mark.parametrize("orderly", [False, True])
 async def test_retries_follow_a_group_that_changes_its_way_of_consuming(autojump_clock: MockClock, orderly: bool) -> None:
     async with running() as lab, lab.connect() as mq, mq.producer() as producer:

@@ -32,7 +32,8 @@ logger = logging.getLogger("trmq.client")
 
 POLL_MS = 10_000
 KEPT_SHARE, KEPT_S_MAX = 0.1, 1.0
-"""A message may wait here for this part of its invisible time, and for at most so many seconds. Another member may be idle."""
+"""A message may wait here for this part of its invisible time, and for at most so many seconds for each message of a loop's batch.
+Another member may be idle."""
 WRONG = frozenset({ResponseCode.SUBSCRIPTION_PARSE_FAILED, ResponseCode.INVALID_PARAMETER, ResponseCode.REQUEST_CODE_NOT_SUPPORTED})
 """The refusals that waiting cannot end. The application gets them."""
 
@@ -58,10 +59,11 @@ class PopBuffer:
         decisions: PopDecisions,
         asked: list[tuple[PopMessage, frozenset[str]]],
         adopt: Callable[[Delivery], None],
+        batch: int,
     ) -> None:
         self.stopped = False
         self._requests, self._decisions, self._asked, self._adopt = requests, decisions, asked, adopt
-        self._instance = requests.instance
+        self._instance, self._kept_s_max = requests.instance, KEPT_S_MAX * batch
         self._sources: dict[tuple[str, str], _Source] = {}
         self._messages: deque[tuple[float, Delivery]] = deque()
         """Each with the time at which it goes back."""
@@ -142,7 +144,7 @@ class PopBuffer:
             self._changed.notify_all()
 
     def _add(self, source: _Source, messages: list[Delivery]) -> None:
-        until = trio.current_time() + min(KEPT_S_MAX, source.asked.invisible_time / 1000 * KEPT_SHARE)
+        until = trio.current_time() + min(self._kept_s_max, source.asked.invisible_time / 1000 * KEPT_SHARE)
         for message in messages:
             if self.stopped:
                 self._decisions.give_back(message)

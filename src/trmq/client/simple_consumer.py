@@ -97,7 +97,7 @@ class SimpleConsumer:
         if self._reads_retries and all(one.topic != self._retry_topic for one in options.subscriptions):
             self._subscriptions.append(subscribe(self._retry_topic, "*", instance.host.wall_ms()))
         self._buffer = PopBuffer(
-            self._requests, self._decisions, [(self._pop_of(one), one.tags) for one in self._subscriptions], self._adopt
+            self._requests, self._decisions, [(self._pop_of(one), one.tags) for one in self._subscriptions], self._adopt, options.batch
         )
 
     def _pop_of(self, one: Subscription) -> PopMessage:
