@@ -433,8 +433,8 @@ def is_model(kind: Any) -> bool:
 
 
 def _has_model(kind: Any) -> bool:
-    """Whether this is a model, or a union with one."""
-    return any(map(_has_model, get_args(kind))) if _is_union(kind) or get_origin(kind) is Annotated else is_model(kind)
+    """Whether this is a model, or a union with one. `Model | None` is left to cattrs, which uses the application's hooks for the model."""
+    return any(map(_has_model, get_args(kind))) if _has_choices(kind) or get_origin(kind) is Annotated else is_model(kind)
 
 
 def _model_reader(kind: Any) -> Hook:

@@ -7,11 +7,13 @@ from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum, IntEnum, StrEnum
 from fractions import Fraction
+from math import isnan, nan
 from typing import Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import attrs
+import cattrs
 import pydantic
 import pytest
 
@@ -302,3 +304,20 @@ def test_pydantic_models_are_typed_messages(format: str, caplog: pytest.LogCaptu
     assert Codec(Payment, "json", None).encode(values[0]) == b'{"paidAt":"2030-01-31T00:00:00Z","total":"9.90","pin":null}'
     with pytest.raises(trmq.MessageIllegal, match=r"does not fit Reminder: days\.0: Input should be a valid integer"):
         Codec(Reminder, "json", None).decode(b'{"days": ["x"]}')
+
+
+def test_a_nan_that_arrives_as_nan_is_sent() -> None:
+    codec = Codec(list[float], "msgpack", cattrs.Converter())
+    assert isnan(codec.decode(codec.encode([nan]))[0])
+
+
+def test_hooks_for_a_model_also_serve_an_optional_one() -> None:
+    converter = trmq.make_converter()
+    converter.register_structure_hook(Reminder, lambda days, _: Reminder(days=days))
+    converter.register_unstructure_hook(Reminder, lambda reminder: reminder.days)
+    values = [Reminder(days=[7]), None]
+    for codec, body in (
+        (Codec(list[Reminder | None], "json", converter), b"[[7],null]"),
+        (Codec(list[Reminder | None], "json", None), b'[{"days":[7]},null]'),
+    ):
+        assert (codec.encode(values), codec.decode(body)) == (body, values)

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import fields, is_dataclass
 from datetime import datetime
 from enum import IntEnum
-from math import isfinite
+from math import isfinite, isnan
 from typing import Any, NamedTuple
 
 import attrs
@@ -68,6 +68,8 @@ def changes(sent: Any, arrived: Any, place: str = "$") -> Iterator[Change]:
 def _equal(sent: Any, arrived: Any) -> bool:
     """An hour that the end of summer time repeats equals no time of another zone. An array has no single answer."""
     if isinstance(sent, datetime) and isinstance(arrived, datetime) and sent.isoformat() == arrived.isoformat():
+        return True
+    if isinstance(sent, float) and isinstance(arrived, float) and isnan(sent) and isnan(arrived):
         return True
     try:
         return bool(sent == arrived)
