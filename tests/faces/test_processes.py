@@ -288,7 +288,9 @@ def test_the_examples_of_the_page_run(names: str) -> None:
 
 FORKS_IN_C = """
 import ctypes, os, signal, trio, trmq.sync
+from trmq.real_host import RealHost
 
+host = RealHost(".")
 trmq.sync.connect(namesrv).close()
 trio.run(trio.to_thread.run_sync, int)  # this leaves an idle thread, as the lookup of a host name does
 if not ctypes.PyDLL(None).fork():
@@ -297,9 +299,13 @@ if not ctypes.PyDLL(None).fork():
         print(mq.producer().send("ForkedInC", "compressed in a thread" * 5000).status.name)
     os._exit(0)
 print(os.wait()[1])
+if not ctypes.PyDLL(None).fork():
+    signal.alarm(60)
+    os._exit("127.0.0.1" not in trio.run(host.resolve, "localhost"))
+print(os.wait()[1])
 """
 
 
 def test_a_child_can_send_after_a_fork_without_the_hooks_of_python(names: str) -> None:
     """uWSGI forks that way."""
-    assert run(FORKS_IN_C, names) == ["SEND_OK", "0"]
+    assert run(FORKS_IN_C, names) == ["SEND_OK", "0", "0"]

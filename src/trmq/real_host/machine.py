@@ -50,6 +50,7 @@ class RealHost:
     async def connect(self, address: Address) -> RealStream | trio.SocketStream:
         """Connect over TCP, IPv4 or IPv6, without Nagle's delay. Raises `OSError`."""
         ip, port = address
+        notice_fork()
         try:
             with unless_no_thread():
                 return fast_stream(keep_from_children(await _open_stream(ip, port)))
@@ -58,6 +59,7 @@ class RealHost:
         raise OSError(f"{ip} cannot be looked up: no more threads can be started; raise the limit of processes (ulimit -u)")
 
     async def resolve(self, name: str) -> list[str]:
+        notice_fork()  # this host may be older than the fork
         try:
             found = await trio.socket.getaddrinfo(name, 0, type=socket.SOCK_STREAM)
         except (UnicodeError, RuntimeError) as error:  # no valid name, or no thread can be started
