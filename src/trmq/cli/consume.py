@@ -12,7 +12,7 @@ from typing import Any
 import trio
 
 from trmq.client import Client, Consumer, FromWhere, Reader, SimpleConsumer, Sql
-from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, RequestTimeout, TrmqError
+from trmq.errors import ConfigError, RemoteRefused, RouteNotFound, TrmqError
 from trmq.plain_text import inert
 
 from .bodies import Bodies
@@ -52,7 +52,8 @@ def consume(
     Parameters
     ----------
     group
-        Consumer group. Its members share the messages, and need the same topic and filter. Default: trmq_consume_TOPIC.
+        Consumer group. Its members share the messages, and need the same topic and filter. Default: trmq_consume_TOPIC,
+        which begins at the offsets of the group trmq_consume if that has any.
     filter
         Tags, as "paid || refunded".
     sql
@@ -119,21 +120,25 @@ def consume(
 
 
 async def inherit_offsets(mq: Client, group: str, topic: str) -> None:
-    """Give a default group without offsets those of `FORMER_GROUP`, so that no message is skipped or comes again."""
+    """Give a default group without offsets those of `FORMER_GROUP`, so that no message is skipped or comes again.
 
-    async def has_offsets(name: str) -> bool:
-        return await mq.admin.group(name) is not None and any(one.queue.topic == topic for one in await mq.admin.progress(name))
-
-    inherits = False
-    with suppress(RemoteRefused, ConnectionLost, RequestTimeout):  # consuming needs neither these rights nor every broker
-        inherits = await has_offsets(FORMER_GROUP) and not await has_offsets(group)
-    if inherits:
-        try:
-            await mq.admin.create_group(group)
-            await mq.admin.clone_offsets(FORMER_GROUP, group, topic)
-        except TrmqError as error:
-            raise ConfigError(f"the offsets of group {FORMER_GROUP} could not be copied ({error}): give --group {FORMER_GROUP}") from None
-        print(f"group {group} goes on at the offsets of group {FORMER_GROUP}", file=sys.stderr)
+    Consuming needs neither these rights nor every broker, so a failure is only reported."""
+    admin, former = mq.admin, None
+    try:
+        with suppress(RemoteRefused):  # the usual answer to a user with rights on its own group
+            former = await admin.group(FORMER_GROUP)
+        if former is None:
+            return
+        if await admin.group(group) is None:
+            await admin.create_group(group)
+        elif any(one.queue.topic == topic for one in await admin.progress(group)):
+            return
+        with suppress(ConfigError, RouteNotFound):  # it has no offsets in this topic
+            await admin.clone_offsets(FORMER_GROUP, group, topic)
+            print(f"group {group} goes on at the offsets of group {FORMER_GROUP}; give --peek to read all messages", file=sys.stderr)
+    except TrmqError as error:
+        problem = f"offsets that an earlier release may have left in group {FORMER_GROUP} are not used ({error})"
+        print(inert(f"{problem}: to go on at them, give --group {FORMER_GROUP}"), file=sys.stderr)
 
 
 async def put_arriving(
