@@ -275,7 +275,7 @@ class Admin:
         """The state that one consumer reports. A broker relays it."""
 
     def progress(self, group: str, topic: str | None = None) -> list[QueueProgress]:
-        """Offsets and lag of every queue the group has consumed from; [] and a warning for an unknown group or topic."""
+        """Offsets and lag of every queue the group has consumed from, or of `topic`. Warns if an unknown name is why there is none."""
 
     def dead_letters(self, group: str) -> int:
         """The number of messages in the group's dead-letter topic."""

@@ -219,3 +219,23 @@ async def test_a_mistyped_name_in_an_admin_call_is_named(autojump_clock: MockClo
         await mq.admin.create_group("idle")
         assert [await mq.admin.progress(*names) for names in (["g"], ["idle"], ["idle", "typo"])] == [[]] * 3
         assert [one.message.partition(" does")[0] for one in caplog.records if "no lag" in one.message] == ["group g", "topic typo"]
+
+
+async def test_create_alone_may_repeat_a_creation(autojump_clock: MockClock) -> None:
+    """A service creates its topic at each start."""
+    async with pair(slave=SECURED, **SECURED) as lab:
+        await member(lab, "shop", "Topic:mine Create")
+        async with lab.connect(credentials=user("shop")) as mq:
+            for _ in range(2):
+                await mq.admin.create_topic("mine", queues=2)
+            with pytest.raises(trmq.RemoteRefused, match="must have Update on Topic:mine"):
+                await mq.admin.create_topic("mine", queues=3)
+
+
+async def test_progress_needs_no_right_to_list_groups(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Apache's brokers, and those of earlier releases, do not know the field that names one group."""
+    monkeypatch.setattr("trmq.client.admin_groups.ONLY_GROUP", "unknownField")
+    async with pair(slave=SECURED, **SECURED) as lab:
+        await member(lab, "shop", "Group:idle Get")
+        async with lab.connect(credentials=user("shop")) as mq:
+            assert await mq.admin.progress("idle") == []

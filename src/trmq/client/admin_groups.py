@@ -163,7 +163,7 @@ class GroupAdmin(TopicAdmin):
         raise next(iter(told.failures.values()))
 
     async def progress(self, group: str, topic: str | None = None) -> list[QueueProgress]:
-        """Offsets and lag of every queue the group has consumed from; [] and a warning for an unknown group or topic."""
+        """Offsets and lag of every queue the group has consumed from, or of `topic`. Warns if an unknown name is why there is none."""
         fields = {"consumerGroup": group}
         if topic is not None:
             fields["topic"] = topic
@@ -178,10 +178,11 @@ class GroupAdmin(TopicAdmin):
         for answer in answers.values():
             for queue, stats in (fastjson.loads(answer.body).get("offsetTable") or {}).items():
                 found.append(_progress(queue, stats))
-        if not found and await self.group(group) is None:
-            logger.warning("group %s does not exist, so it shows no lag: check its name", group)
-        elif not found and topic is not None and topic not in await self.topics():
-            logger.warning("topic %s does not exist, so group %s shows no lag in it: check its name", topic, group)
+        with suppress(TrmqError):  # Apache's brokers show a group only to a user who may list all
+            if not found and await self.group(group) is None:
+                logger.warning("group %s does not exist, so it shows no lag: check its name", group)
+            elif not found and topic is not None and topic not in await self.topics():
+                logger.warning("topic %s does not exist, so group %s shows no lag in it: check its name", topic, group)
         return sorted(found, key=lambda progress: progress.queue)
 
     async def dead_letters(self, group: str) -> int:

@@ -63,7 +63,7 @@ ALSO_WITH = {
 }
 """Further actions that allow a request. Apache asks Get for the ends of a queue, which every consumer needs."""
 IMPLIED_BY = {
-    "Create": "GET_TOPIC_CONFIG",
+    "Create": "GET_TOPIC_CONFIG GET_TOPIC_STATS_INFO",
     "Update": "GET_TOPIC_CONFIG GET_TOPIC_STATS_INFO UPDATE_AND_CREATE_TOPIC UPDATE_AND_CREATE_TOPIC_LIST "
     "UPDATE_AND_CREATE_SUBSCRIPTIONGROUP UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST",
     "Sub": "GET_TOPIC_STATS_INFO",
