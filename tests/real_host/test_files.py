@@ -112,6 +112,18 @@ def test_so_it_is_where_the_file_system_refuses_such_reads(disk: RealDisk, monke
         assert disk.root not in maps.read(), "a mapping keeps the space of a removed file"
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="asks Linux for the pages in memory")
+def test_nobody_waits_there_for_bytes_that_were_cut_off(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(real_file, "RWF_NOWAIT", 0)
+    file = disk.open("segment")
+    for offset in 0, 8 << 20:
+        file.write_at(offset, b"whole")
+    os.truncate(os.path.join(disk.root, "segment"), 2)
+    disk.memory_only = True
+    assert [file.read_at(0, 9 << 20), file.read_at(8 << 20, 5)] == [b"wh", b""]
+    file.close()
+
+
 def test_without_pread_each_call_seeks(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(real_file, "calls", positional.Seeking())
     file = disk.open("segment", 8)

@@ -133,7 +133,9 @@ class RealFile:
 
             self._pages = PageCache(self._fd)
         if not self._pages.holds(offset, len(data)):
-            raise BlockingIOError
+            there = min(len(data), os.fstat(self._fd).st_size - offset)  # less if the file was truncated
+            if there > 0 and not self._pages.holds(offset, there):
+                raise BlockingIOError
         found = calls.pread(self._fd, len(data), offset)
         data[: len(found)] = found
         return len(found)
