@@ -60,7 +60,7 @@ def test_delayed_messages_stand_under_the_topic_that_they_are_for(tmp_path: Path
     path.write_bytes(
         record("SCHEDULE_TOPIC_XXXX", 0, b"delivered", **later)
         + record("SCHEDULE_TOPIC_XXXX", 1, b"later", **later)
-        + record("orders", 0, b"delivered", __SHARDINGKEY="o-17")
+        + record("orders", 0, b"delivered", __SHARDINGKEY="o-17", **later)
     )
     rows = [json.loads(line) for line in trmq("store", "tail", path, "--topic", "orders", "-o", "jsonl").out.splitlines()]
     assert [(row["body"], row.get("delay_level"), row["sharding_key"]) for row in rows] == [("later", 4, None), ("delivered", None, "o-17")]
@@ -72,7 +72,7 @@ def test_a_delayed_message_is_hidden_only_by_its_own_copy(tmp_path: Path) -> Non
     path.write_bytes(
         record("%RETRY%g", 0, b"before", **retry) + record("SCHEDULE_TOPIC_XXXX", 0, b"waits", **retry) + record("%DLQ%h", 0, b"other")
     )
-    assert [message.body for message in undelivered(path)] == [b"before", b"waits", b"other"]
+    assert [message.body for message, _ in undelivered(path)] == [b"before", b"waits", b"other"]
 
 
 def test_a_body_that_cannot_be_unpacked_hides_no_other(tail: Path, capsys: pytest.CaptureFixture[str]) -> None:

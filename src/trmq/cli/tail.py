@@ -48,28 +48,30 @@ def tail_store(file: Path, *, topic: str | None = None, output: Format = Output.
     if not path.is_file():
         raise ConfigError(f"{path} is not a file: give a file trmq/tail-<from>-<to>.log of a store")
     bodies = Bodies()
-    found = (message for message in undelivered(path) if topic in (None, message.topic) and bodies.readable(message))
+    found = ((message, level) for message, level in undelivered(path) if topic in (None, message.topic) and bodies.readable(message))
     if output is Output.jsonl:
-        for message in found:
-            print(as_json(_fields(message)))
+        for message, level in found:
+            print(as_json(_fields(message, level)))
     elif output is Output.json:
-        show([_fields(message) for message in found], output)
+        show([_fields(message, level) for message, level in found], output)
     else:
-        rows = [_row(message) for message in found]
+        rows = [_row(message) for message, _ in found]
         show(rows, output, empty="no message" if topic is None else f"no message of topic {topic}")
     return bodies.code
 
 
-def _fields(message: Received) -> dict[str, Any]:
+def _fields(message: Received, level: str) -> dict[str, Any]:
     """The fields for `trmq produce --jsonl`. A delayed message keeps its delay level, and a timer its time."""
-    later: dict[str, Any] = {"delay_level": int(message.properties[DELAY])} if message.properties.get(DELAY, "").isdigit() else {}
+    later: dict[str, Any] = {"delay_level": int(level)} if level.isdigit() else {}
     if code := timer_code(message.properties, message.store_ms):
         later["deliver_at"] = datetime.fromtimestamp((code >> KIND_BITS) / 1000, UTC).isoformat()
     return message.as_dict() | later | {"body": printable(message.body)}
 
 
-def undelivered(path: Path) -> Iterator[Received]:
-    """The messages of the file. A delayed message gets its real topic, and is skipped if the file also holds its delivered copy."""
+def undelivered(path: Path) -> Iterator[tuple[Received, str]]:
+    """The messages of the file. A delayed message gets its real topic, and is skipped if the file also holds its delivered copy.
+
+    Each comes with the level that it still has to wait for, or "". A delivered copy has DELAY too, but has waited already."""
     last = {_identity(message): number for number, message in enumerate(messages_of(path))}
     recalled = {message.message_id for message in messages_of(path) if TIMER_DEL_UNIQKEY in message.properties}
     for number, message in enumerate(messages_of(path)):
@@ -77,12 +79,13 @@ def undelivered(path: Path) -> Iterator[Received]:
             continue
         if message.queue.topic == TIMER_TOPIC and (TIMER_OUT_MS not in message.properties or message.message_id in recalled):
             continue
+        level = message.properties.get(DELAY, "") if message.queue.topic == SCHEDULE_TOPIC else ""
         if message.queue.topic in (SCHEDULE_TOPIC, TIMER_TOPIC):
             queue = message.properties.get(REAL_QID, "")
             message.queue = MessageQueue(message.properties.get(REAL_TOPIC, ""), "", int(queue) if queue.isdigit() else 0)
             if last.get(_identity(message), -1) > number:
                 continue
-        yield message
+        yield message, level
 
 
 def _identity(message: Received) -> tuple[str, str, int, int]:
