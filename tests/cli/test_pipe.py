@@ -90,6 +90,35 @@ async def test_each_queue_has_its_lines_in_order_and_a_dead_broker_is_passed_ove
     assert all(found == list(range(len(found))) for found in offsets.values())
 
 
+@pytest.mark.parametrize("brokers", ["a", "ab"])
+async def test_produce_outlives_a_restart_of_each_broker(
+    brokers: str, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Each broker dies with lines in flight. In the end all brokers get lines again."""
+
+    async def numbers() -> AsyncIterator[bytes]:
+        for name in ["", *brokers, ""]:
+            for number in range(20):
+                yield b"%d" % number
+            if name:
+                lab.world.host(f"broker-{name}").pause()
+                await trio.sleep(0.5)
+                lab.crash(name)
+                await trio.sleep(0.5)
+                await lab.start_broker(name)
+            await trio.sleep(60)
+
+    given: list[Work] = []
+    monkeypatch.setattr(produce, "with_client", lambda work, namesrv: given.append(work) or 0)
+    monkeypatch.setattr(produce, "lines", numbers)
+    async with running(*brokers) as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=2)
+        produce.produce("T", output=Output.jsonl)
+        await given[0](mq)
+    printed = [json.loads(line)["broker"] for line in capsys.readouterr().out.splitlines()]
+    assert (len(printed), set(printed[-20:])) == (20 * (len(brokers) + 2), set(brokers))
+
+
 async def lines(lab: ClusterRig) -> AsyncIterator[bytes]:
     """Eight lines, and then none for an hour. The broker dies after the fifth."""
     for number in range(1, 9):

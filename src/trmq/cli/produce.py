@@ -27,6 +27,8 @@ from .output import Output, end_output
 from .session import client_machine, with_client
 
 IN_FLIGHT = 256
+AVOID_S = 30.0
+"""How long a broker gets no lines after it has failed."""
 Numbered = tuple[int, Message]
 
 
@@ -45,7 +47,7 @@ def produce(
 ) -> int:
     """Send each line of standard input as a message, and print its id, broker, queue and offset.
 
-    Each queue stores its lines in the order of the input.
+    Each queue stores its lines in the order of the input, except for a line without a sharding key that needs a second try.
     Empty lines are skipped. Input with a byte order mark, such as UTF-16, is sent as UTF-8.
     If a send fails, the command stops reading, waits for the sends in flight, and lists the lines that were not sent.
 
@@ -97,7 +99,7 @@ class LineSender:
 
     def __init__(self, producer: Producer, sent: LineTracker, output: Output | None, jsonl: bool = False) -> None:
         self._producer, self._sent, self._output, self._jsonl = producer, sent, output, jsonl
-        self._failed_brokers: set[str] = set()
+        self._avoid_until: dict[str, float] = {}
         self._turn = count(client_machine().random.getrandbits(16))  # so that short inputs use all queues
 
     async def send_all(self, to_message: Callable[[bytes, int], Message]) -> MessageIllegal | None:
@@ -135,7 +137,7 @@ class LineSender:
                 begun.append((number, message, queue, await self._producer.enqueue(message, queue=queue)))
             for number, message, queue, pending in begun:
                 try:
-                    result = await self._result(message, queue, pending, queues)
+                    result = await self._result(message, queue, pending)
                 except TrmqError as error:
                     self._sent.failed(number, error)
                     continue
@@ -147,25 +149,24 @@ class LineSender:
         """Without queues a round has one line, whose send looks for the route and reports what is wrong. So has the first round."""
         with suppress(TrmqError):
             queues = await self._producer.queues(topic) if self._sent.count else ()
-            return [queue for queue in queues if queue.broker_name not in self._failed_brokers] or queues
+            now = trio.current_time()
+            return [queue for queue in queues if self._avoid_until.get(queue.broker_name, now) <= now] or queues
         return ()
 
-    async def _result(
-        self, message: Message, queue: MessageQueue | None, pending: PendingSend, queues: Sequence[MessageQueue]
-    ) -> SendResult:
-        """A line that its broker did not take goes to another broker, behind the later lines of this round."""
+    async def _result(self, message: Message, queue: MessageQueue | None, pending: PendingSend) -> SendResult:
+        """A send to a fixed queue has one try. After it, a line gets the usual tries at any queue, behind the later lines of this round."""
         try:
             return await pending.result()
         except SendFailed as first:
             if queue is None or self._sent.problem is not None:
                 raise
-            self._failed_brokers.add(queue.broker_name)
-            if not (others := [other for other in queues if other.broker_name not in self._failed_brokers]):
-                raise
+            self._avoid_until[queue.broker_name] = trio.current_time() + AVOID_S
             try:
-                return await self._producer.send(message, queue=others[next(self._turn) % len(others)])
+                result = await self._producer.send(message)
             except TrmqError as second:
                 raise (first if first.unknown else second) from None
+            self._avoid_until.pop(result.queue.broker_name, None)
+            return result
 
 
 async def _put(channel: trio.MemorySendChannel[Numbered], line: Numbered) -> None:
