@@ -7,6 +7,7 @@ delay_level, delay, deliver_at, sharding_key. `consume -o jsonl | produce --json
 from __future__ import annotations
 
 import json
+import logging
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
@@ -73,11 +74,13 @@ def produce(
     sent, given = LineTracker(), Line("", tag, key, delay=delay, deliver_at=deliver_at)
 
     async def work(mq: Client) -> int | None:
+        logging.getLogger("trmq.client").addFilter(_not_of_outbox)
         try:
             async with mq.producer(group=group) as producer:
                 sender = LineSender(producer, sent, None if quiet else output, jsonl)
                 problem = await sender.send_all(partial(parse, producer, topic, jsonl=jsonl, given=given))
         finally:
+            logging.getLogger("trmq.client").removeFilter(_not_of_outbox)
             if sent.problem is None and (sent.missing or sent.unsure):  # Ctrl-C
                 print(f"trmq: {sent.report(topic)}", file=sys.stderr)
         if not quiet and output is Output.table and (sent.count or problem is None) and sent.problem is None:
@@ -90,6 +93,11 @@ def produce(
         return None
 
     return with_client(work, namesrv)
+
+
+def _not_of_outbox(record: logging.LogRecord) -> bool:
+    """The outbox warns of outcomes that a program may never look at. This command reports each one itself."""
+    return record.module != "outbox"
 
 
 class LineSender:
