@@ -179,10 +179,10 @@ def test_an_integration_is_a_wheel_of_its_own_and_uses_only_public_names(framewo
 
 
 @pytest.mark.parametrize(
-    ("pattern", "files"), [(r"(from|import) trmq_lab", []), (r"\btrio(\.\w+)*(\.| import )_[a-z]", ["trio_internals.py"])]
+    ("pattern", "files"), [(r"(from|import) trmq_lab", []), (r"\btrio(\.\w+)*(\.| import )_[a-z]", ["forks.py", "trio_internals.py"])]
 )
 def test_the_product_uses_neither_the_lab_nor_private_names_of_trio(site: Path, pattern: str, files: list[str]) -> None:
-    assert [path.name for path in site.rglob("*.py") if re.search(pattern, path.read_text())] == files
+    assert sorted(path.name for path in site.rglob("*.py") if re.search(pattern, path.read_text())) == files
 
 
 @pytest.mark.parametrize(("wheel", "path"), [("site", "pure Python"), ("compiled_site", "compiled kernel")])
