@@ -27,7 +27,7 @@ read Apache's files unchanged:
 `--set KEY=VALUE` sets any key. `trmq config check FILE` judges a file as the start does. `trmq config show FILE` prints the effective
 values and their sources. `trmq config keys` prints the tables below.
 
-Apache's default store is `~/store`. trmq does not take it unasked: it warns if that folder has a log, and `--store ~/store` serves it.
+Apache's default store is `~/store`. trmq does not take it unasked: it warns if that folder has one, and `--store ~/store` serves it.
 If `storePathCommitLog` lies outside the store, `trmq serve` links it there as `commitlog`. From then on, the tools for a store find it
 without an option. A folder that seems to be another store's log is refused.
 

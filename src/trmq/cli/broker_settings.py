@@ -24,13 +24,18 @@ APACHE_STORE = "~/store"
 def broker_settings(file: Path | None, flags: Mapping[str, object]) -> Loaded[BrokerConfig]:
     """This changes no file. Raises `ConfigError`."""
     loaded = _with_old_sizes(load_broker(*text_of(file, "broker.conf"), environment=os.environ, flags=flags))
-    if not loaded.config.store_path_root_dir and log_files(folder_of(Path(APACHE_STORE)) / LINK):
+    if not loaded.config.store_path_root_dir and _is_store(folder_of(Path(APACHE_STORE))):
         warning = (
             f"{APACHE_STORE} has the store of an Apache broker, but this broker uses {store_of(loaded.config)}: "
             f"to serve its messages, stop that broker and give --store {APACHE_STORE}"
         )
         loaded = attrs.evolve(loaded, warnings=(*loaded.warnings, warning))
     return loaded
+
+
+def _is_store(folder: Path) -> bool:
+    """A store without messages has no log yet, but it has topics."""
+    return bool(log_files(folder / LINK)) or os.path.isfile(folder / "config/topics.json")
 
 
 def _with_old_sizes(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
