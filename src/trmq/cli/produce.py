@@ -25,7 +25,7 @@ from trmq.message import MessageQueue
 from .input_lines import Line, lines, parse
 from .options import Format, NameServer
 from .output import Output, end_output
-from .session import client_machine, with_client
+from .session import with_client
 
 IN_FLIGHT = 256
 AVOID_S = 30.0
@@ -108,7 +108,8 @@ class LineSender:
     def __init__(self, producer: Producer, sent: LineTracker, output: Output | None, jsonl: bool = False) -> None:
         self._producer, self._sent, self._output, self._jsonl = producer, sent, output, jsonl
         self._avoid_until: dict[str, float] = {}
-        self._turn = count(client_machine().random.getrandbits(16))  # so that short inputs use all queues
+        self._last: MessageQueue | None = None
+        """The queue of the latest line without a sharding key. The producer chooses the first, and the others follow in turn."""
 
     async def send_all(self, to_message: Callable[[bytes, int], Message]) -> MessageIllegal | None:
         """Send standard input. At an invalid line, finish the earlier sends and return the line's error."""
@@ -137,10 +138,11 @@ class LineSender:
         while self._sent.problem is None and (ready or await _take(waiting, ready)):
             queues = await self._queues(ready[0][1].topic)
             keys, begun = set[str | None](), list[tuple[int, Message, MessageQueue | None, PendingSend]]()
+            turn = count(queues.index(self._last) + 1 if self._last in queues else 0)
             while ready and (queues or not begun) and ((key := ready[0][1].sharding_key) is None or key not in keys):
                 number, message = ready.popleft()
                 keys.add(key)
-                queue = queues[next(self._turn) % len(queues)] if queues and key is None else None
+                queue = queues[next(turn) % len(queues)] if queues and key is None else None
                 self._sent.begin(number)
                 begun.append((number, message, queue, await self._producer.enqueue(message, queue=queue)))
             for number, message, queue, pending in begun:
@@ -150,6 +152,8 @@ class LineSender:
                     self._sent.failed(number, error)
                     continue
                 self._sent.arrived(number)
+                if message.sharding_key is None:
+                    self._last = result.queue
                 if self._output is not None:
                     print_result(result, self._output, self._sent)
 
