@@ -6,7 +6,6 @@ on behind it. So `handlers.send` stays the meaning, and tests compare the bytes 
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
@@ -16,7 +15,7 @@ import msgspec
 from trmq import kernel
 from trmq.errors import LogError
 from trmq.host import Held
-from trmq.log.index_files import UNIT_SIZE
+from trmq.log.index_files import UNIT, UNIT_SIZE
 from trmq.message import MSG_REGION, TRACE_ON, WRITE
 from trmq.remoting import Connection
 from trmq.wire.codes import VERSION, RequestCode
@@ -35,8 +34,6 @@ if TYPE_CHECKING:
 
 SEND_CODES = frozenset(map(int, (RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE)))
 NO_REQUEST = Command(0, 0)
-
-SIZE_IN_UNIT = struct.Struct(">8xi8x")
 
 
 class SendRuns:
@@ -76,7 +73,7 @@ class SendRuns:
         for queue, _, _, _, some in units:
             topic_puts[queue.topic] += len(some) // UNIT_SIZE
             if queue.topic != first:
-                size = sum([size for (size,) in SIZE_IN_UNIT.iter_unpack(some)])
+                size = sum([size for _, size, _ in UNIT.iter_unpack(some)])
                 topic_bytes[first] -= size
                 topic_bytes[queue.topic] += size
         return RunAnswer(NO_REQUEST, answers or None, ends[-1], sends.waits, ends)
