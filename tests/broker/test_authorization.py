@@ -13,7 +13,7 @@ from broker.harness import bodies, running
 from broker.secured import DENIED, ROOT, SECURED, create, grant, member, signing, user
 from trmq.broker.access import rules
 from trmq.broker.access.policy import SUPER, Entry, Need, Policy, on_topic
-from trmq.broker.requests import REQUESTS, parse
+from trmq.broker.requests import REQUESTS
 from trmq.wire.codes import RequestCode
 
 EVERYTHING = {"topic": "T", "consumerGroup": "g", "group": "g", "groupName": "g", "clientId": "c", "clientID": "c"}
@@ -62,7 +62,7 @@ async def test_each_line_needs_the_rights_that_it_names(autojump_clock: MockCloc
 
 
 def test_a_new_line_needs_a_super_user_until_it_is_listed() -> None:
-    (line,) = parse("heading\nGET_KV_CONFIG GetTopicConfig topic.topic_config any both Get:topic steps")
+    line = REQUESTS[RequestCode.GET_TOPIC_CONFIG]._replace(code=RequestCode.GET_KV_CONFIG)
     assert list(rules.rule_of(line, "C").needs({"topic": "T"})) == [SUPER]
 
 

@@ -15,6 +15,7 @@ from trio.testing import MockClock
 
 from broker.harness import bodies, running
 from broker.stopping import does_not_serve, stops
+from patching import replace_handler
 from trmq.broker.handlers import pull
 from trmq.broker.metadata import Metadata
 from trmq.errors import ConnectionLost, DiskFull
@@ -319,7 +320,7 @@ def first_full_table_ends_the_stop(patch: pytest.MonkeyPatch) -> None:
 
 
 def pulls_wait_on_the_loop(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(pull, "pull_message", pull.try_pull)
+    replace_handler(patch, pull.pull_message, pull.try_pull)
 
 
 def segments_are_renamed_in(patch: pytest.MonkeyPatch) -> None:

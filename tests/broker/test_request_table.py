@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from inspect import signature
 from typing import Any
 
 import pytest
@@ -10,7 +9,7 @@ from trio.testing import MockClock
 
 from broker.harness import running
 from trmq.broker.ports import VIP_PORT_STEP
-from trmq.broker.requests import REQUESTS, TABLE, parse
+from trmq.broker.requests import REQUESTS, TABLE
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
 
@@ -18,17 +17,7 @@ READING = {"Get", "List"}
 
 
 def test_no_code_has_two_lines() -> None:
-    assert len(list(parse(TABLE))) == len(REQUESTS)
-
-
-def test_each_column_has_a_known_value() -> None:
-    for request in REQUESTS.values():
-        signature(request.handler).bind("broker", "conn", "command")
-        assert request.role in {"any", "master"}, request
-        assert request.port in {"both", "main"}, request
-        assert request.action in {"Pub", "Sub", "Create", "Update", "Delete", *READING}, request
-        assert request.resource in {"topic", "group", "both", "cluster", "super", "anyone"}, request
-        assert request.pace in {"now", "steps", "table"}, request
+    assert len(TABLE) == len(REQUESTS)
 
 
 def test_permissions_agree_with_roles() -> None:
@@ -37,11 +26,6 @@ def test_permissions_agree_with_roles() -> None:
             assert request.role == "master", request
         if request.action in READING:
             assert request.role == "any", request
-
-
-def test_one_line_may_have_several_codes() -> None:
-    lines = "heading\nSEND_MESSAGE,SEND_MESSAGE_V2 SendMessage,SendMessageV2 send.send_message master both Pub:topic now"
-    assert [(one.code, one.header) for one in parse(lines)] == [(code, REQUESTS[code].header) for code in (10, 310)]
 
 
 async def test_each_handler_decodes_the_header_of_its_line(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:

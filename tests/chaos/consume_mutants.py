@@ -9,6 +9,7 @@ import attrs
 from msgspec.structs import replace
 
 from chaos.mutants import MUTANTS, Patch, mutant
+from patching import replace_handler
 from property.mutants import wrap
 from trmq.broker import metadata
 from trmq.broker.clients import Clients
@@ -253,7 +254,7 @@ def with_put(patch: Patch, change: Any) -> None:
         finally:
             del broker.put
 
-    wrap(patch, sendback, "send_back", send_back)
+    replace_handler(patch, sendback.send_back, lambda *request: send_back(sendback.send_back, *request))
 
 
 @mutant("P-RTY-1", scenarios=("handlers_fail",))
@@ -273,7 +274,7 @@ def sendback_failure_is_forgotten(patch: Patch) -> None:
 @mutant("P-RTY-3", scenarios=("handlers_fail",))
 def taken_back_and_dropped(patch: Patch) -> None:
     """A send-back is answered with success and not stored."""
-    patch.setattr(sendback, "send_back", lambda broker, conn, command: sendback.encode_response(command, ResponseCode.SUCCESS))
+    replace_handler(patch, sendback.send_back, lambda broker, conn, command: sendback.encode_response(command, ResponseCode.SUCCESS))
 
 
 @mutant("P-RTY-4", scenarios=("handlers_fail",))

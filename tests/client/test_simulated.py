@@ -11,6 +11,7 @@ import trio
 import trio.testing
 
 import trmq
+from patching import replace_handler
 from trmq.broker.handlers import offset
 from trmq.broker.offsets import OffsetTable
 from trmq.broker.service import Broker
@@ -268,7 +269,7 @@ async def test_what_nobody_waited_for_does_not_undo_the_offset_of_a_handover(
         lab.nursery.start_soon(late, args, options)
         return True
 
-    monkeypatch.setattr(offset, "update_consumer_offset", handle)
+    replace_handler(monkeypatch, offset.update_consumer_offset, handle)
     monkeypatch.setattr(OffsetTable, "commit", told)
     async with running() as lab, lab.connect("one") as one, lab.connect("two") as two, one.producer(group="p") as producer:
         await one.admin.create_topic("T", queues=2)

@@ -36,7 +36,11 @@ logger = logging.getLogger("trmq.replica")
 FULL_DISK_S = 1.0
 """A master that cannot write resigns after this time. The pause keeps a group with only full disks from electing without end."""
 NEED_THE_WHOLE_LOG = (
-    *(code for code, request in REQUESTS.items() if request.role == "master" or request.module in (pull, offset)),
+    *(
+        code
+        for code, request in REQUESTS.items()
+        if request.role == "master" or request.handler.__module__ in (pull.__name__, offset.__name__)
+    ),
     RequestCode.GET_ALL_CONSUMER_OFFSET,
     RequestCode.GET_ALL_DELAY_OFFSET,
 )
