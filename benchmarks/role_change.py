@@ -25,10 +25,10 @@ import trio
 from ordinary import ORDINARY
 
 import trmq
-from trmq.broker.refusals import while_leaving
-from trmq.broker.requests import REQUESTS
+from trmq.broker.server.refusals import while_leaving
+from trmq.broker.server.requests import REQUESTS
 from trmq.broker.service import Broker
-from trmq.cli.garbage import expect_objects
+from trmq.cli.servers.garbage import expect_objects
 from trmq.config import BrokerConfig
 from trmq.real_host import RealHost
 from trmq.real_host.limits import raise_file_limit

@@ -63,7 +63,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    if item.path.parent.name in SLOW:
+    if item.nodeid.split("/")[1] in SLOW:
         item.add_marker("slow")
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trmq.broker.requests import REQUESTS
+from trmq.broker.server.requests import REQUESTS
 
 
 def replace_handler(patch, old, new):

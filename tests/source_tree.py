@@ -25,7 +25,12 @@ class Source:
     @property
     def module(self) -> str:
         """The dotted name: "trmq.log.store"."""
-        return ".".join(self.path.removesuffix(".py").split("/")[1:]).removesuffix(".__init__")
+        return ".".join(self.parts).removesuffix(".py").removesuffix(".__init__")
+
+    @property
+    def parts(self) -> list[str]:
+        """The path from the top-level package on."""
+        return self.path.split("/")[2 if self.path.startswith("integrations/") else 1 :]
 
     @property
     def name(self) -> str:
@@ -44,7 +49,7 @@ class Source:
     @cached_property
     def imports(self) -> list[str]:
         """The full name of each imported thing. Imports in functions, under TYPE_CHECKING and by `import_module("...")` count too."""
-        package, found = self.path.split("/")[1:-1], []
+        package, found = self.parts[:-1], []
         for node in self.nodes:
             if isinstance(node, ast.Import):
                 found += [alias.name for alias in node.names]

@@ -153,7 +153,7 @@ class Stub(ast.NodeTransformer):
         return found
 
     def text(self) -> str:
-        self.classes += [trmq.client.admin.Admin, trmq.client.access.Access, Delivery]
+        self.classes += [trmq.client.admin.Admin, trmq.client.admin.Access, Delivery]
         nodes = [self.kind(kind) for kind in self.classes]  # the list grows meanwhile
         for node in nodes:
             if node.name in self.opened:

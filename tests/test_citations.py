@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from trmq.cli import run
-from trmq.cli.spec import NAMES
+from trmq.cli.tools.spec import NAMES
 from trmq.verify.judge import AS_SEEN, RULES, new_finding
 from trmq_specs.checker import CLAUSES
 from trmq_specs.citations import ANCHOR, ARTICLES, CITATION, TITLES, with_titles

@@ -22,9 +22,9 @@ import trmq
 import trmq.sync
 import trmq.testing
 from process.server import Server, wait_until
-from trmq.client.access import Access
-from trmq.client.admin import Admin
-from trmq.client.elections import Elections
+from trmq.client.admin.access import Access
+from trmq.client.admin.admin import Admin
+from trmq.client.admin.elections import Elections
 
 ROOT = Path(__file__).parent.parent
 SOURCE, DOCS = ROOT / "src", ROOT / "docs"
@@ -195,7 +195,7 @@ def test_the_site_builds_without_a_warning_and_without_the_network(tmp_path: Pat
 
 def test_examples_name_only_loopback_addresses_and_install_from_the_clone() -> None:
     pages = [*ROOT.glob("README*.md"), *DOCS.glob("*.md"), *DOCS.glob("how-to/*.md"), *DOCS.glob("zh/*.md")]
-    pages += [*ROOT.glob("examples/*.md"), *ROOT.glob("integrations/*/README.md"), *SOURCE.glob("trmq/cli/*.py")]
+    pages += [*ROOT.glob("examples/*.md"), *ROOT.glob("integrations/*/README.md"), *SOURCE.glob("trmq/cli/**/*.py")]
     elsewhere = re.compile(r"(?<![\d.])(?!127\.|0\.0\.0\.0)\d{1,3}(?:\.\d{1,3}){3}(?!\.?\d)")
     from_an_index = re.compile(r"pip install[^`\n]*? ['\"]?(?:\w+-)?trmq(?:\[|['\"]?(?:\s|`|$))", re.MULTILINE)
     assert [(page.name, found) for page in pages for found in elsewhere.findall(page.read_text())] == []

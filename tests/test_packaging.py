@@ -16,7 +16,7 @@ from hatchling.builders.wheel import WheelBuilder
 
 from crate import CRATE, need_cargo
 from process.server import SMALL_STORE_ENV, Finished
-from trmq.cli.commands import NOUNS, VERBS
+from trmq.cli.base.commands import NOUNS, VERBS
 
 pytestmark = pytest.mark.slow
 

@@ -15,12 +15,12 @@ HOMES = {
     "flag bits as numbers": (r"flags? & ~?\d", set()),
     "the record's fixed size": (r"[=<>+] 91\b", {"record.py"}),
     "the record's magic numbers": (rf"\b({0xDAA320A7}|{0xDAA320AB}|{0xCBD43194})\b", {"record.py"}),
-    "the queue unit": (r"'>qiq'", {"log/index_files.py"}),
+    "the queue unit": (r"'>qiq'", {"log/base/index_files.py"}),
     "system topics": (r"'(TBW102|SCHEDULE_TOPIC_XXXX|SELF_TEST_TOPIC|%RETRY%|%DLQ%|RMQ_SYS_|rmq_sys_\w)|_REPLY_TOPIC'", {"message.py"}),
     "system groups": (r"'(TOOLS_CONSUMER|CLIENT_INNER_PRODUCER|CID_)", {"wire/names.py"}),
     "tag expressions": (r"'TAG'|(= |split\()'\|\|'", {"message_filter.py"}),
     "atomic file replacement": (r"['}]\.(new|tmp)'", {"durable_file.py"}),
-    "timer properties": (r"\bTIMER_DELAY_SEC\b", {"message.py", "log/timer_code.py"}),
+    "timer properties": (r"\bTIMER_DELAY_SEC\b", {"message.py", "log/base/timer_code.py"}),
 }
 """Subject -> a pattern for the code without docstrings and comments, and the files in which it is found."""
 

@@ -14,9 +14,9 @@ import trio
 from trio.testing import MockClock
 
 import test_log_output as output
-from broker import test_delay
+from broker.features import test_delay
 from real_host import test_files, test_network
-from trmq.broker.detours import RealTopics
+from trmq.broker.write.detours import RealTopics
 from trmq.errors import DiskFailed
 from trmq.log_output import BackgroundHandler
 from trmq.real_host import RealDisk, RealFile, listener, os_errors

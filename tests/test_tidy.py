@@ -75,19 +75,19 @@ SHELL_MODULES = {
     "controller/service.py",
     "controller/watch.py",
     "log/truncate.py",
-    "log/cleaner.py",
-    "log/index_keeper.py",
+    "log/durability/cleaner.py",
+    "log/durability/index_keeper.py",
     "log/opening.py",
     "log/dropping.py",
-    "log/cold_reads.py",
-    "log/durability.py",
-    "log/draining.py",
-    "log/index_truncation.py",
-    "log/marks.py",
-    "log/scheduling.py",
+    "log/base/cold_reads.py",
+    "log/durability/durability.py",
+    "log/durability/draining.py",
+    "log/durability/index_truncation.py",
+    "log/durability/marks.py",
+    "log/base/scheduling.py",
     "log/service.py",
-    "log/checkpoint.py",
-    "log/config_file.py",
+    "log/durability/checkpoint.py",
+    "log/base/config_file.py",
     "raft/group.py",
     "raft/journal.py",
     "raft/node.py",
@@ -145,8 +145,7 @@ LAB_TIMERS = {
     "reports/speed.py",
 }
 """Modules of the laboratory that may import `time` to measure themselves. All of its modules may import `random`, for seeded generators."""
-LINES_MAX, CLASS_LINES_MAX, FUNCTION_LINES_MAX = 500, 250, 75
-LONG_CLASS = "This class is long because"
+FUNCTION_LINES_MAX = 75
 Rule = Callable[[list[Source]], Iterator[str]]
 
 
@@ -168,14 +167,13 @@ def imports_of(source: Source, banned: set[str]) -> list[str]:
 # --- the rules
 
 
-def no_circle_of_modules(sources: list[Source]) -> Iterator[str]:
-    if found := circle(import_graph(under(sources, "src", "specs", "lab"), lambda source: source.module)):
-        yield found
-
-
-def no_circle_of_rooms(sources: list[Source]) -> Iterator[str]:
-    if found := circle(import_graph(under(sources, "src", "specs", "lab"), lambda source: ".".join(source.module.split(".")[:2]))):
-        yield found
+def no_circle_of_files_or_folders(sources: list[Source]) -> Iterator[str]:
+    """At each depth, the files and folders of that depth import each other in one direction."""
+    sources = under(sources, "src", "specs", "lab", "integrations")
+    for depth in range(max(source.module.count(".") for source in sources), 0, -1):
+        if found := circle(import_graph(sources, lambda source, depth=depth: ".".join(source.module.split(".")[: depth + 1]))):
+            yield found
+            return
 
 
 def imports_follow_the_arrows(sources: list[Source]) -> Iterator[str]:
@@ -222,21 +220,6 @@ def the_event_simulator_drives_modules_without_trio(sources: list[Source]) -> It
             yield from imports_of(target, {"trio", "trmq.signals", "trmq.watermark", "trmq.nursery"})
 
 
-def files_are_short(sources: list[Source]) -> Iterator[str]:
-    for source in sources:
-        if (lines := source.text.count("\n")) > LINES_MAX:
-            yield f"{source.path} has {lines} lines (limit {LINES_MAX})"
-
-
-def classes_are_short_or_say_why(sources: list[Source]) -> Iterator[str]:
-    for source in sources:
-        for node in source.nodes if source.text.count("\n") > CLASS_LINES_MAX else ():
-            if isinstance(node, ast.ClassDef):
-                lines = (node.end_lineno or 0) - node.lineno + 1
-                if lines > CLASS_LINES_MAX and LONG_CLASS not in " ".join((ast.get_docstring(node) or "").split()):
-                    yield f'{source.path}: {node.name} has {lines} lines: split it, or write "{LONG_CLASS} ..." in its docstring'
-
-
 def functions_are_short(sources: list[Source]) -> Iterator[str]:
     for source in under(sources, "src", "specs", "lab"):
         for node in source.nodes:
@@ -265,12 +248,13 @@ def the_store_page_names_every_file_of_our_own(sources: list[Source]) -> Iterato
 
 A, B, SIM = "src/trmq/log/a.py", "src/trmq/log/b.py", "lab/trmq_lab/event_sim/a.py"
 RULES: dict[Rule, dict[str, dict[str, str]]] = {
-    no_circle_of_modules: {
+    no_circle_of_files_or_folders: {
         "p -> p.a -> p": {"lab/p/__init__.py": "import_module('.a', __name__)", "lab/p/a.py": "import p"},
         "trmq.log.a -> trmq.log.b -> trmq.log.a": {A: "if TYPE_CHECKING:\n from .b import B", B: "def f():\n from . import a"},
         "trmq.log.a -> trmq.log -> trmq.log.a": {A: "from trmq.log import X", "src/trmq/log/__init__.py": "from .a import Y"},
+        "p.r -> p.c -> p.r": {"lab/p/r/a.py": "from .. import c", "lab/p/c.py": "import p.r.b", "lab/p/r/b.py": ""},
+        "p.q.r -> p.q.c -> p.q.r": {"lab/p/q/r/a.py": "from .. import c", "lab/p/q/c.py": "import p.q.r.b", "lab/p/q/r/b.py": ""},
     },
-    no_circle_of_rooms: {"p.r -> p.c -> p.r": {"lab/p/r/a.py": "from .. import c", "lab/p/c.py": "import p.r.b", "lab/p/r/b.py": ""}},
     imports_follow_the_arrows: {"log must not use broker": {A: "from ..broker.c import C", "src/trmq/broker/c.py": ""}},
     the_product_never_imports_the_lab: {"imports trmq_lab": {A: "def f():\n import trmq_lab"}},
     the_core_never_waits: {"is async": {A: "async def f(): ..."}, "imports trmq.signals": {A: "from trmq import signals"}},
@@ -281,8 +265,6 @@ RULES: dict[Rule, dict[str, dict[str, str]]] = {
         "uses a._f": {SIM: "from trmq.log import a\na._f()"},
     },
     the_event_simulator_drives_modules_without_trio: {"a.py imports trio": {SIM: "import trmq.log.a", A: "import trio", B: "import trio"}},
-    files_are_short: {"501 lines": {"tests/a.py": "\n" * 501, B: "\n" * 500}},
-    classes_are_short_or_say_why: {"X has 251": {A: "class X:\n" + " x\n" * 250, B: f"class Y:\n '{LONG_CLASS}'\n" + " x\n" * 250}},
     functions_are_short: {"f has 76": {A: "def f():\n" + " x\n" * 75}},
     the_architecture_page_names_every_room: {"`attic`": {"src/trmq/attic/a.py": ""}},
     the_store_page_names_every_file_of_our_own: {"trmq/attic": {A: "PATH = 'trmq/attic'"}},

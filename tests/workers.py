@@ -17,10 +17,10 @@ WAITING = (
     "real/",
     "verify/",
     "integrations/",
-    "cli/test_demo.py",
-    "cli/test_dev.py",
-    "cli/test_serve.py",
-    "cli/test_serve_groups.py",
+    "cli/servers/test_demo.py",
+    "cli/servers/test_dev.py",
+    "cli/servers/test_serve.py",
+    "cli/servers/test_serve_groups.py",
     "cli/test_switch.py",
 )
 """Folders and files whose tests mostly wait."""

@@ -1,6 +1,6 @@
 //! The properties of a message (`name 0x01 value 0x02`, repeated), and the hashes that the indexes take from them.
 //!
-//! The meaning: `trmq.message.decode_properties`, `trmq.log.dispatch.index_keys`, `trmq.log.key_index.key_hash`.
+//! The meaning: `trmq.message.decode_properties`, `trmq.log.base.dispatch.index_keys`, `trmq.log.index.key_index.key_hash`.
 
 use crate::bytes::need;
 

@@ -1,6 +1,6 @@
 //! Cuts a run of plain sends out of a read, and does all the work on them that does not depend on the broker's state.
 //!
-//! The meaning: `trmq.wire.frame`, `trmq.wire.batch`, `trmq.broker.handlers.send`.
+//! The meaning: `trmq.wire.frame`, `trmq.wire.batch`, `trmq.broker.handlers.produce.send`.
 
 use std::ops::Range;
 

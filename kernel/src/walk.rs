@@ -1,6 +1,6 @@
 //! Walks over stored records, for a slave and for recovery. Each walk ends before the first record that is damaged or unusual.
 //!
-//! The meaning: `trmq.log.scan.parse_record`, `trmq.log.unit_gatherer`, `trmq.replica.transfer.SlaveEnd`.
+//! The meaning: `trmq.log.commitlog.scan.parse_record`, `trmq.log.unit_gatherer`, `trmq.replica.transfer.SlaveEnd`.
 
 use crate::bytes::need;
 use crate::gathered::Gathered;

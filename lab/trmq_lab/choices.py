@@ -6,8 +6,8 @@ from typing import Any
 
 import trio
 
-from trmq.client.messages import Message
-from trmq.client.sender import Sender
+from trmq.client.send.sender import Sender
+from trmq.client.values.messages import Message
 
 
 class Choices:

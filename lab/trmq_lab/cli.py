@@ -9,9 +9,9 @@ from typing import Any
 
 import attrs
 
-from trmq.cli.common import text_of
-from trmq.cli.exit_codes import EXIT_VIOLATED
-from trmq.cli.options import Switch, TextOrJson
+from trmq.cli.base.common import text_of
+from trmq.cli.base.exit_codes import EXIT_VIOLATED
+from trmq.cli.base.options import Switch, TextOrJson
 from trmq.errors import ConfigError
 from trmq_lab.atlas import draw
 from trmq_lab.judging import CRASH, Judged, Level, Play, breaks, judge, player

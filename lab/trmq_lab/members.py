@@ -17,9 +17,9 @@ import attrs
 import trio
 
 import trmq
-from trmq.client.delivery import Delivery
-from trmq.client.filters import Subscription
-from trmq.client.process_queue import ProcessQueue
+from trmq.client.values.delivery import Delivery
+from trmq.client.values.filters import Subscription
+from trmq.client.values.process_queue import ProcessQueue
 from trmq.message import ORIGIN_MESSAGE_ID, RETRY_TOPIC, UNIQ_KEY, encode_host, message_id
 from trmq.record import decode_record
 from trmq.sim.world import SimHost

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trmq.broker.settings import store_config
+from trmq.broker.base.settings import store_config
 from trmq.config import BrokerConfig
 from trmq.host import Host
 from trmq.log import open_store

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from trmq.broker.transitions import RoleChange
+from trmq.broker.base.transitions import RoleChange
 from trmq_lab.injector import Injector
 from trmq_specs.history import RoleChangeRequested
 

@@ -6,41 +6,29 @@
 from types import ModuleType
 
 from . import (
-    access,
     ack,
     arrival,
     bad_input,
     checker,
     controller,
-    delay,
     delivery,
-    dispatch,
     duplicates,
     elections,
-    filters,
-    flush,
     ha_transfer,
     healing,
-    key_index,
-    lite,
-    log_format,
     loss,
     once,
     order,
-    pop,
     raft,
     rebalance,
-    recovery,
-    retention,
     retry,
     route,
     selection,
     slave_read,
-    special_topics,
-    timer,
-    transactions,
 )
 from .clause import ELECTED, REGISTRY
+from .features import access, delay, filters, lite, pop, special_topics, timer, transactions
+from .store import dispatch, flush, key_index, log_format, recovery, retention
 
 STORE_PAGES = (log_format, flush, recovery, dispatch, key_index, retention)
 """The pages about one broker's store."""

@@ -30,7 +30,7 @@ from itertools import count
 from math import inf
 
 from .clause import Witnesses, clause
-from .delay import due_at
+from .features.delay import due_at
 from .history import (
     BrokerStarted,
     ConsumerJoined,

@@ -22,8 +22,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from .clause import Witnesses, clause
-from .delay import CLOCK_S, PUNCTUAL_S, due_at
 from .delivery import DEAD, RETRY, GroupQueue, RetryCopies, memberships
+from .features.delay import CLOCK_S, PUNCTUAL_S, due_at
 from .history import (
     ConsumerJoined,
     ConsumerLeft,

@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Any
 
 from . import client, entry
-from .client.access import Access as _Access
-from .client.admin import Admin as _Admin
+from .client.admin.access import Access as _Access
+from .client.admin.admin import Admin as _Admin
 from .faces.blocking import class_for, opened
 from .faces.proxies import arguments_of, is_live
 from .faces.trio_thread import InUse, TrioThread

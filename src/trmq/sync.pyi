@@ -7,20 +7,20 @@ from typing import Any, Generic, Literal, Self, Unpack, overload
 from cattrs import BaseConverter
 from opentelemetry.trace import TracerProvider
 
-from trmq.client.access import Permission, User
-from trmq.client.admin_cluster import BrokerInfo
-from trmq.client.admin_groups import QueueProgress
-from trmq.client.admin_topics import QueueStats
+from trmq.client.admin.access import Permission, User
+from trmq.client.admin.admin_cluster import BrokerInfo
+from trmq.client.admin.admin_groups import QueueProgress
+from trmq.client.admin.admin_topics import QueueStats
+from trmq.client.admin.dead_letters import DeadLetter, Resent
 from trmq.client.client import Format
 from trmq.client.consuming import Topics
-from trmq.client.dead_letters import DeadLetter, Resent
-from trmq.client.delivery import V
+from trmq.client.core.routes import TopicRoute
 from trmq.client.health_check import Health
-from trmq.client.messages import Body, Message, MessageOptions, Received, SendResult
-from trmq.client.options import ConsumerSettings, FromWhere
-from trmq.client.routes import TopicRoute
-from trmq.client.sender import Selector
+from trmq.client.send.sender import Selector
 from trmq.client.topic import T
+from trmq.client.values.delivery import V
+from trmq.client.values.messages import Body, Message, MessageOptions, Received, SendResult
+from trmq.client.values.options import ConsumerSettings, FromWhere
 from trmq.credentials import Credentials
 from trmq.host import Host
 from trmq.message import MessageQueue

@@ -15,7 +15,7 @@ from typing import ParamSpec, TypeVar
 import trio
 from outcome import Outcome, acapture
 
-from .client.serving import check_serving
+from .client.consume.serving import check_serving
 from .errors import ConfigError
 from .faces.calls import Call, give_back
 

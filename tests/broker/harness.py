@@ -8,8 +8,8 @@ from typing import Any
 
 import trio
 
+from trmq.broker.roles.slave_role import SlaveRole
 from trmq.broker.service import Broker
-from trmq.broker.slave_role import SlaveRole
 from trmq.config import BrokerConfig
 from trmq.message import encode_properties
 from trmq.record import decode_records

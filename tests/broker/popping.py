@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from broker.harness import BrokerRig, Client
-from trmq.log.index_files import UNIT_SIZE
-from trmq.log.queue_index import QueueIndex
+from trmq.log.base.index_files import UNIT_SIZE
+from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.message import StoredMessage
 from trmq.record import decode_records
 from trmq.wire.codes import RequestCode, ResponseCode

@@ -8,8 +8,8 @@ import pytest
 from trio.testing import MockClock
 
 from broker.harness import running
-from trmq.broker.ports import VIP_PORT_STEP
-from trmq.broker.requests import REQUESTS, TABLE
+from trmq.broker.server.ports import VIP_PORT_STEP
+from trmq.broker.server.requests import REQUESTS, TABLE
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
 

@@ -7,13 +7,16 @@ from typing import Any
 
 import pytest
 
-from broker import test_delay, test_metadata, test_sendback, test_slave_tables, test_switchover
+from broker.features import test_delay
+from broker.produce import test_sendback
+from broker.replication import test_switchover
+from broker.tables import test_metadata, test_slave_tables
 from log.test_seeded_bugs import play
-from trmq.broker import offset_writer
-from trmq.broker.delay import DelayService
-from trmq.broker.handlers import sendback
-from trmq.broker.master_role import MasterRole
-from trmq.broker.offsets import OffsetTable
+from trmq.broker.delay.service import DelayService
+from trmq.broker.handlers.produce import sendback
+from trmq.broker.roles.master_role import MasterRole
+from trmq.broker.tables import offset_writer
+from trmq.broker.tables.offsets import OffsetTable
 
 Patch = pytest.MonkeyPatch
 

@@ -10,8 +10,8 @@ import trio
 from trio.testing import MockClock
 
 from broker.harness import CONFIG, Client, bodies, running
-from trmq.broker import registration
-from trmq.broker.handlers.pull import HeldPull
+from trmq.broker.cluster import registration
+from trmq.broker.handlers.consume.pull import HeldPull
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig, NamesrvConfig
 from trmq.errors import ConfigError, ConnectionLost, DiskFailed

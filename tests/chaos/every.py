@@ -2,26 +2,20 @@
 
 from __future__ import annotations
 
-from chaos import (
+from chaos.bugs import consume_mutants, failover_mutants, once_mutants, reading_mutants, rogue_peer_mutants, route_mutants, table_mutants
+from chaos.bugs.mutants import MUTANTS
+from chaos.scenarios import SCENARIOS
+from chaos.stories import (
     arrival_scenarios,
-    consume_mutants,
     consume_scenarios,
-    failover_mutants,
     failover_scenarios,
-    once_mutants,
     once_scenarios,
     pair_group_scenarios,
     pair_scenarios,
-    reading_mutants,
-    rogue_peer_mutants,
     rogue_peer_scenarios,
-    route_mutants,
     route_scenarios,
-    table_mutants,
     table_scenarios,
 )
-from chaos.mutants import MUTANTS
-from chaos.scenarios import SCENARIOS
 
 MODULES = (
     pair_scenarios,

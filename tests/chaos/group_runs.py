@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import trio
 
-from trmq.client.delivery import Delivery
-from trmq.client.queue_locks import RENEWAL
+from trmq.client.consume.queue_locks import RENEWAL
+from trmq.client.values.delivery import Delivery
 from trmq.message import MessageQueue
 from trmq.sim.determinism import run_seeded
 from trmq_lab.clients import TOPIC

@@ -22,7 +22,8 @@ from typing import Any
 
 import pytest
 
-from chaos import event_sim_mutants, every
+from chaos import every
+from chaos.bugs import event_sim_mutants
 from controller import random_requests
 from failover import healing_bugs, healing_stories, stories
 from failover import mutants as election_mutants
@@ -30,7 +31,7 @@ from features import every as features
 from property import upkeep, upkeep_mutants
 from property.mutants import Mutant
 from raft import seeded_bugs
-from trmq.log import marks
+from trmq.log.durability import marks
 from trmq_lab import atlas, judging
 from trmq_lab.event_sim import play as event_sim
 from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, PAGES, RAFT, STORE, pages

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from chaos.histories import BAD, GOOD
-from chaos.pair_scenarios import SCENARIOS
+from chaos.stories.pair_scenarios import SCENARIOS
 from trmq_specs import checker, loss
 from trmq_specs.checker import Report, check, deliveries, promises, reads, sends
 from trmq_specs.checker.cluster import Cluster

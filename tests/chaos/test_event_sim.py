@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-from chaos.event_sim_mutants import MUTANTS, EventSimMutant
+from chaos.bugs.event_sim_mutants import MUTANTS, EventSimMutant
 from trmq_lab import atlas, coverage_goals, judging
 from trmq_lab.event_sim.play import play
 from trmq_lab.judging import CORES

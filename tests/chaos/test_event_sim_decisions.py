@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from property.mutants import wrap
-from trmq.broker.identity import Identity
-from trmq.broker.join_protocol import SlaveJoin
-from trmq.client.failover import SendTries
-from trmq.client.lost_brokers import LostBrokers
-from trmq.log import draining, durability
-from trmq.log.flush_schedule import FlushSchedule, WriteBackSchedule
-from trmq.log.queue_index import QueueIndex
-from trmq.log.scheduling import no_wait
+from trmq.broker.cluster.join_protocol import SlaveJoin
+from trmq.broker.tables.identity import Identity
+from trmq.client.core.lost_brokers import LostBrokers
+from trmq.client.send.failover import SendTries
+from trmq.log.base.scheduling import no_wait
+from trmq.log.consumequeue.queue_index import QueueIndex
+from trmq.log.durability import draining, durability
+from trmq.log.durability.flush_schedule import FlushSchedule, WriteBackSchedule
 from trmq.replica.write_policy import WritePolicy
 from trmq_lab import atlas, judging
 from trmq_lab.event_sim.invariants import Invariant

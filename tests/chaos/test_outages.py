@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.outage_mutants import KNOWN, PinnedBug
+from chaos.bugs.outage_mutants import KNOWN, PinnedBug
 from trmq_lab import coverage_goals
 from trmq_lab.outages import search as outages
 from trmq_specs import CLUSTER

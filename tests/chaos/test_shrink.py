@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.mutants import MUTANTS
+from chaos.bugs.mutants import MUTANTS
 from trmq_lab.atlas import draw
 from trmq_lab.judging import CRASH, Level, breaks, judge, player
 from trmq_lab.run import ScenarioRun

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from trmq.cli.output import Output, show
+from trmq.cli.base.output import Output, show
 
 
 class ClosedPipe(io.StringIO):

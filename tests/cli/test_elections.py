@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from cli.test_dev import Dev, alive
+from cli.servers.test_dev import Dev, alive
 from interop.cluster import call
 from interop.controlled import SYNC_STATE_DATA
 from process.server import Finished, wait_until

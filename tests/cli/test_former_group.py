@@ -7,7 +7,7 @@ from trio.testing import MockClock
 
 from broker.secured import ROOT, SECURED, member, user
 from client.lab import pair, running, take
-from trmq.cli.consume import FORMER_GROUP, inherit_offsets
+from trmq.cli.tools.consume import FORMER_GROUP, inherit_offsets
 
 
 async def test_offsets_are_taken_while_the_former_group_consumes_another_topic(autojump_clock: MockClock) -> None:

@@ -7,8 +7,8 @@ import trio
 
 import trmq
 from client.lab import NAMES, running
-from trmq.cli.ha import show_groups, survey
-from trmq.cli.ha_cluster import disk_problem, forget_group
+from trmq.cli.tools.ha import show_groups, survey
+from trmq.cli.tools.ha_cluster import disk_problem, forget_group
 from trmq.client import Client
 from trmq.errors import ConfigError
 from trmq.route import registry

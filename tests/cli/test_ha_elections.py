@@ -7,8 +7,8 @@ import trio
 
 from controller.rig import start_controller
 from failover.group import OK, group
-from trmq.cli.ha import ask_all, describe, members_of
-from trmq.cli.ha_elections import ask_controllers, voter_problems
+from trmq.cli.tools.ha import ask_all, describe, members_of
+from trmq.cli.tools.ha_elections import ask_controllers, voter_problems
 from trmq.client import Client
 from trmq.errors import ConfigError, RemoteRefused
 from trmq.wire.codes import RequestCode

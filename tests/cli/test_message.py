@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 import trio.testing
 
+from client.consume.test_giving_back import store
 from client.lab import running
-from client.test_giving_back import store
-from trmq.cli import message
-from trmq.cli.output import Output
+from trmq.cli.base.output import Output
+from trmq.cli.tools import message
 from trmq.message import COMPRESSED
 
 from .test_pipe import Work

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from trmq.cli.output import table
+from trmq.cli.base.output import table
 
 CLUSTER = {
     "cluster": "DefaultCluster",

@@ -13,12 +13,12 @@ import trio
 import trio.testing
 
 import trmq
+from client.consume.test_giving_back import store
 from client.lab import ClusterRig, running
-from client.test_giving_back import store
-from trmq.cli import consume, produce
-from trmq.cli.input_lines import Line, parse
-from trmq.cli.output import Output
-from trmq.cli.produce import LineTracker, spans
+from trmq.cli.base.output import Output
+from trmq.cli.tools import consume, produce
+from trmq.cli.tools.input_lines import Line, parse
+from trmq.cli.tools.produce import LineTracker, spans
 from trmq.message import COMPRESSED
 
 Work = Callable[[trmq.Client], Awaitable[int | None]]

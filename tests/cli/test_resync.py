@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from process.server import PULL, Server, pull_fields, trmq
-from trmq.cli.resync import carry_out, plan_resync
+from trmq.cli.tools.resync import carry_out, plan_resync
 from trmq.real_host import RealDisk
 
 pytestmark = pytest.mark.slow

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from chaos.mutants import MUTANTS
+from chaos.bugs.mutants import MUTANTS
 from trmq.cli import run
-from trmq.cli.exit_codes import EXIT_USAGE, EXIT_VIOLATED
+from trmq.cli.base.exit_codes import EXIT_USAGE, EXIT_VIOLATED
 from trmq_lab.scenario import parse
 
 Captured = pytest.CaptureFixture[str]

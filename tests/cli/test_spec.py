@@ -7,7 +7,7 @@ import json
 import pytest
 
 from trmq.cli import run
-from trmq.cli.spec import NAMES
+from trmq.cli.tools.spec import NAMES
 from trmq_specs.clause import REGISTRY
 from trmq_specs.pages import printed_prose
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from process.server import trmq
-from trmq.cli.output import Output
-from trmq.cli.tail import tail_store, undelivered
+from trmq.cli.base.output import Output
+from trmq.cli.tools.tail import tail_store, undelivered
 from trmq.message import COMPRESSED, encode_host, encode_properties
 from trmq.record import BLANK_SIZE_MIN, MAGIC_BLANK, encode_record
 

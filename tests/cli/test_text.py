@@ -7,8 +7,8 @@ import logging
 
 import pytest
 
-from trmq.cli.input_lines import LineCutter
-from trmq.cli.output import Output, show, show_one
+from trmq.cli.base.output import Output, show, show_one
+from trmq.cli.tools.input_lines import LineCutter
 from trmq.errors import MessageIllegal
 from trmq.log_output import JsonFormatter, TextFormatter
 

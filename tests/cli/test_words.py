@@ -71,19 +71,19 @@ def test_every_verb_that_is_named_exists() -> None:
     """The command tree names its functions as strings, so a missing function would fail only when used."""
     import importlib
 
-    from trmq.cli.commands import NOUN_HELP, NOUNS
+    from trmq.cli.base.commands import NOUN_HELP, NOUNS, module_of
 
     assert set(NOUNS) == set(NOUN_HELP) == set(VERBS)
     for noun, verbs in NOUNS.items():
         assert list(verbs) == VERBS[noun]
-        module = importlib.import_module(f"trmq.cli.{noun}")
+        module = importlib.import_module(module_of(noun))
         for verb in verbs:
             assert callable(getattr(module, f"{verb}_{noun}"))
 
 
 def test_help_is_quick_because_it_loads_nothing() -> None:
     """The test checks the imports that would break the promised 300 ms; it does not measure time."""
-    slow = {"trio", "msgspec", "trmq.broker", "trmq.client", "trmq.log", "trmq.wire", "trmq.cli.serve", "trmq.cli.topic"}
+    slow = {"trio", "msgspec", "trmq.broker", "trmq.client", "trmq.log", "trmq.wire", "trmq.cli.servers.serve", "trmq.cli.tools.topic"}
     for code in ("import trmq.cli", "import trmq.cli; trmq.cli.run(['--help'])"):
         code += "; import sys; print(*sys.modules, file=sys.stderr)"
         done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, env=CLEAN_ENV, check=True)

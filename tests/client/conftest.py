@@ -46,7 +46,7 @@ def names_in(path: Path) -> dict[str, set[str]]:
 
 @cache
 def openers() -> set[str]:
-    uses = [each for path in Path(__file__).parent.glob("*.py") if path.name != "conftest.py" for each in names_in(path).items()]
+    uses = [each for path in Path(__file__).parent.rglob("*.py") if path.name != "conftest.py" for each in names_in(path).items()]
     found = set(OPENERS)
     while more := {name for name, names in uses if name not in found and names & found}:
         found |= more

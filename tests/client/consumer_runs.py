@@ -16,7 +16,7 @@ import attrs
 import trio
 
 import trmq
-from trmq.client.delivery import OPEN
+from trmq.client.values.delivery import OPEN
 from trmq.message import RETRY_PREFIX
 from trmq.sim.determinism import run_seeded
 

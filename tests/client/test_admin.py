@@ -11,8 +11,8 @@ import trio
 import trio.testing
 
 import trmq
-from trmq.cli import topic as topic_verbs
-from trmq.cli.common import moment_ms
+from trmq.cli.base.common import moment_ms
+from trmq.cli.tools import topic as topic_verbs
 from trmq.errors import RemoteProtocolError
 from trmq.wire.codes import RequestCode, ResponseCode
 

@@ -11,7 +11,7 @@ from unittest.mock import create_autospec
 import pytest
 from trio.testing import MockClock
 
-from trmq.client import features, producer
+from trmq.client.send import features, producer
 
 from .lab import running
 
@@ -46,7 +46,7 @@ async def test_a_file_is_a_feature(autojump_clock: MockClock, monkeypatch: pytes
         assert (await connection.request(9999, timeout=1)).code == 0
         assert await other.count_checks() == 1
         assert not any(hasattr(one, name) for name in ("count_check", "__pycache__", "a.b", ""))
-    del sys.modules["trmq.client.features.count_checks"]
+    del sys.modules["trmq.client.send.features.count_checks"]
 
 
 async def test_help_and_autospec_find_the_calls() -> None:

@@ -9,7 +9,7 @@ import trio
 from trio.testing import MockClock
 
 import trmq
-from trmq.client.stall_warnings import HANGING
+from trmq.client.fetch.stall_warnings import HANGING
 
 from .lab import pair, running
 

@@ -10,11 +10,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from trmq.client.client import parse_name_servers
-from trmq.client.filters import subscribe
-from trmq.client.messages import Received, decode_received, make_message
-from trmq.client.options import whole_ms
-from trmq.client.packing import compress, decompress
-from trmq.client.retry import Verdict, judge_send, retry_level, shard
+from trmq.client.values.filters import subscribe
+from trmq.client.values.messages import Received, decode_received, make_message
+from trmq.client.values.options import whole_ms
+from trmq.client.values.packing import compress, decompress
+from trmq.client.values.retry import Verdict, judge_send, retry_level, shard
 from trmq.errors import ConfigError, CorruptRecord, MessageIllegal
 from trmq.message import MessageQueue, decode_properties, encode_host, encode_properties
 from trmq.record import decode_records, encode_record
@@ -194,7 +194,7 @@ def test_bad_name_servers(text: str) -> None:
 @pytest.mark.parametrize(("module", "flag"), [("zlib", 0x301), ("lz4.frame", 0x101), ("backports.zstd", 0x201)])
 def test_a_body_is_unpacked_whole_and_up_to_a_limit(module: str, flag: int, monkeypatch: pytest.MonkeyPatch) -> None:
     pack, most = pytest.importorskip(module).compress, 300_000
-    monkeypatch.setattr("trmq.client.packing.UNPACKED_BYTES_MAX", most)
+    monkeypatch.setattr("trmq.client.values.packing.UNPACKED_BYTES_MAX", most)
     assert decompress(pack(bytes(most)), flag) == bytes(most)
     with pytest.raises(MessageIllegal, match="more than 300000 bytes"):
         decompress(pack(bytes(most + 1)), flag)

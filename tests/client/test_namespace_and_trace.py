@@ -10,9 +10,9 @@ import trio
 from trio.testing import MockClock
 
 import trmq
-from trmq.client import message_trace
-from trmq.client.admin import Admin
-from trmq.client.namespace import NAMED, full_name, short_name
+from trmq.client.admin.admin import Admin
+from trmq.client.send import message_trace
+from trmq.client.values.namespace import NAMED, full_name, short_name
 from trmq.wire.trace import decode_trace
 
 from .lab import pair, running, take

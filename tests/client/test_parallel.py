@@ -6,7 +6,7 @@ import pytest
 import trio
 import trio.testing
 
-from trmq.client.parallel import ask_each, ask_first
+from trmq.client.core.parallel import ask_each, ask_first
 from trmq.errors import ConnectionLost, RemoteRefused, RequestTimeout
 
 Clock = trio.testing.MockClock

@@ -10,35 +10,25 @@ import pytest
 import trio
 import trio.testing
 
-from trmq.client import (
-    assignment,
-    batch,
-    batch_fetch,
-    group_members,
-    local_offsets,
-    process_queue,
-    puller,
-    queue_locks,
-    reader,
-    rebalancer,
-    start_offsets,
-)
-from trmq.client.assignment import Assignment
-from trmq.client.broker_groups import BrokerGroups
-from trmq.client.consumer import Consumer
-from trmq.client.positions import Positions
-from trmq.client.publish_routes import PublishRoutes
-from trmq.client.window import Window, Windows
+from trmq.client.consume import assignment, group_members, local_offsets, puller, queue_locks, rebalancer, start_offsets
+from trmq.client.consume.assignment import Assignment
+from trmq.client.consume.consumer import Consumer
+from trmq.client.core.broker_groups import BrokerGroups
+from trmq.client.core.window import Window, Windows
+from trmq.client.read import batch, batch_fetch, reader
+from trmq.client.read.positions import Positions
+from trmq.client.send.publish_routes import PublishRoutes
+from trmq.client.values import process_queue
 from trmq.errors import TrmqError
 
 from . import test_admin as tools
-from . import test_consumer_faults as faults
-from . import test_local_offsets as files
-from . import test_orderly_faults, test_starting_offsets
-from . import test_reader as reading
-from . import test_sending as restarts
-from . import test_standstill as still
-from . import test_window as sending
+from .consume import test_consumer_faults as faults
+from .consume import test_local_offsets as files
+from .consume import test_orderly_faults, test_starting_offsets
+from .consume import test_reader as reading
+from .consume import test_standstill as still
+from .send import test_sending as restarts
+from .send import test_window as sending
 
 Patch = pytest.MonkeyPatch
 Test = Callable[[Any], Awaitable[None]]

@@ -12,9 +12,9 @@ import trio.testing
 
 import trmq
 from patching import replace_handler
-from trmq.broker.handlers import offset
-from trmq.broker.offsets import OffsetTable
+from trmq.broker.handlers.consume import offset
 from trmq.broker.service import Broker
+from trmq.broker.tables.offsets import OffsetTable
 from trmq.remoting import Answer, Connection
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command

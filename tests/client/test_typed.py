@@ -11,9 +11,9 @@ from trio.testing import MockClock
 
 import trmq
 from client.lab import running, take
-from trmq.broker.registration import Link
-from trmq.client import sender
-from trmq.client.redelivery import Redelivery
+from trmq.broker.cluster.registration import Link
+from trmq.client.consume.redelivery import Redelivery
+from trmq.client.send import sender
 from trmq.message import COMPRESSED
 
 

@@ -13,7 +13,7 @@ import trio
 from outcome import Outcome, acapture, capture
 
 import trmq.aio
-from trmq.client.serving import check_serving
+from trmq.client.consume.serving import check_serving
 from trmq.errors import ConfigError
 from trmq.faces import guest as guests
 

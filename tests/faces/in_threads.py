@@ -17,7 +17,7 @@ import trio
 from outcome import Outcome, acapture, capture
 
 import trmq.sync
-from trmq.client.scopes import open_scope
+from trmq.client.core.scopes import open_scope
 from trmq.faces import trio_thread
 from trmq.sim.trio_internals import scheduler
 

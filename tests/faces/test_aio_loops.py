@@ -15,7 +15,7 @@ from freezegun import freeze_time
 
 import trmq
 import trmq.aio
-from trmq.client.serving import check_serving
+from trmq.client.consume.serving import check_serving
 from trmq.faces import guest, ticks
 
 

@@ -15,7 +15,7 @@ import trio
 import trmq
 import trmq.aio
 import trmq.sync
-from trmq.client.sender import Sender
+from trmq.client.send.sender import Sender
 from trmq.faces.calls import Call
 
 NOWHERE = "127.0.0.1:1"

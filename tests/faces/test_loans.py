@@ -14,7 +14,7 @@ import trio
 import trio.testing
 
 import trmq.sync
-from trmq.client.ready_queues import ReadyQueues
+from trmq.client.consume.ready_queues import ReadyQueues
 from trmq.faces import blocking, loans
 
 COUNT = 30

@@ -17,8 +17,8 @@ import trio.testing
 import sync_stub
 import trmq
 import trmq.sync
-from trmq.client.producer import MANY
-from trmq.client.serving import RUN_WORKER
+from trmq.client.consume.serving import RUN_WORKER
+from trmq.client.send.producer import MANY
 from trmq.faces import feed, proxies, trio_thread
 
 

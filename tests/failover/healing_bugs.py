@@ -6,14 +6,15 @@ from collections.abc import Callable
 
 from failover.mutants import Patch, after, nothing, pin
 from property.mutants import Mutant, Seed
-from trmq.broker.failover.mandate import Failover
+from trmq.broker.cluster.join_protocol import SlaveJoin
+from trmq.broker.cluster.mandate import Failover
 from trmq.broker.failover.slave import ElectedJoining
-from trmq.broker.handlers import pull, replica
-from trmq.broker.join_protocol import SlaveJoin
-from trmq.broker.log_start import LogStart
-from trmq.broker.offsets import OffsetTable
+from trmq.broker.handlers.admin import replica
+from trmq.broker.handlers.consume import pull
+from trmq.broker.tables.log_start import LogStart
+from trmq.broker.tables.offsets import OffsetTable
 from trmq.broker.timers.service import TimerService
-from trmq.cli import ha
+from trmq.cli.tools import ha
 from trmq.replica.slave_session import CannotFollow
 from trmq.wire.headers.pull import PULL_COMMIT_OFFSET
 

@@ -14,7 +14,7 @@ from client.lab import NAMES, ClusterRig, running
 from failover.group import MODES, OK, group
 from failover.stories import new_master, roles
 from failover.test_returning import SMALL, outlive
-from trmq.cli.ha import survey
+from trmq.cli.tools.ha import survey
 from trmq.sim.determinism import run_seeded
 from trmq_lab.elections.plan import NEARLY_FULL, Plan
 from trmq_lab.elections.play import Run, play

@@ -9,17 +9,18 @@ import pytest
 from msgspec.structs import replace
 
 from property.mutants import Mutant, Seed
-from trmq.broker import join_protocol, state
-from trmq.broker.failover import change_reader, mandate
+from trmq.broker import state
+from trmq.broker.cluster import join_protocol, mandate
+from trmq.broker.cluster.mandate import Failover
+from trmq.broker.failover import change_reader
 from trmq.broker.failover.change_reader import ChangeReader
-from trmq.broker.failover.change_writer import ChangeWriter
-from trmq.broker.failover.lock_journal import LockJournal
-from trmq.broker.failover.mandate import Failover
 from trmq.broker.failover.master import ElectedMaster
 from trmq.broker.failover.slave import ElectedJoining
 from trmq.broker.failover.vote import GroupVote
-from trmq.broker.handlers import offset
-from trmq.broker.lost_tail import LostTail
+from trmq.broker.handlers.consume import offset
+from trmq.broker.table_log.change_writer import ChangeWriter
+from trmq.broker.table_log.lock_journal import LockJournal
+from trmq.broker.tables.lost_tail import LostTail
 from trmq.controller.decide import Rules
 from trmq.controller.elect import Elector
 from trmq.raft.election import Election

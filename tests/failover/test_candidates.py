@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
+from failover.clients.test_consumer_offsets import NEVER_FLUSHES
 from failover.group import MODES, OK, Group, group, until
-from failover.test_consumer_offsets import NEVER_FLUSHES
 from failover.test_returning import FILLER, SMALL, expire
 from trmq.broker.failover.controller_link import ControllerTalk
 from trmq.raft.election import COMPARE_S

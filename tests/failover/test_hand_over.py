@@ -10,7 +10,7 @@ import trio
 
 from failover.group import MODES, group
 from trmq import SendStatus
-from trmq.broker.failover.hand_over import drain
+from trmq.broker.operations.hand_over import drain
 from trmq.errors import SendFailed
 
 SYNC_S = 0.015

@@ -10,8 +10,8 @@ import trio
 
 from broker.pair import NO_SLAVE, Pair, pair, put
 from failover.group import MODES, OK, Group, group, until
-from trmq.broker import lost_tail
 from trmq.broker.service import Broker
+from trmq.broker.tables import lost_tail
 from trmq.record import decode_records
 
 SEGMENT = 1 << 14

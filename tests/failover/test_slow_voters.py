@@ -7,7 +7,7 @@ import json
 import trio
 
 from failover.group import OK, group
-from trmq.broker.failover.mandate import Failover
+from trmq.broker.cluster.mandate import Failover
 from trmq.broker.failover.vote import PATH
 from trmq.broker.failover.voter import LONELY_S
 from trmq.errors import DiskFull

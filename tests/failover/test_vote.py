@@ -11,10 +11,10 @@ from broker.popping import ack, ask, pop
 from broker.stopping import last_words
 from client.lab import SMALL
 from failover.group import OK, group, until
-from trmq.broker.failover.changes import log_topic
 from trmq.broker.failover.vote import PATH
-from trmq.broker.handlers import offset
+from trmq.broker.handlers.consume import offset
 from trmq.broker.service import Broker
+from trmq.broker.table_log.changes import log_topic
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, ConnectionLost, StoreMismatch
 from trmq.record import decode_records

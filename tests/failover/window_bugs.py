@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from chaos.mutants import Patch
-from chaos.once_mutants import MUTANTS
+from chaos.bugs.mutants import Patch
+from chaos.bugs.once_mutants import MUTANTS
 from property.mutants import wrap
-from trmq.broker.duplicates import Duplicates
+from trmq.broker.dedup.duplicates import Duplicates
 
 
 def _begin_with(patch: Patch, change: Callable[[Duplicates, bool], None]) -> None:

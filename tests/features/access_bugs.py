@@ -6,8 +6,8 @@ import pytest
 
 from features.registry import mutant
 from trmq.broker.access import guard, seal, users
-from trmq.broker.failover import changes
 from trmq.broker.state import BrokerState
+from trmq.broker.table_log import changes
 from trmq.wire import signature
 
 

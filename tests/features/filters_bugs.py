@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from features.registry import mutant
 from trmq import kernel
-from trmq.broker import sql_filter, subscription
+from trmq.broker.clients import sql_filter, subscription
 from trmq.errors import RemoteProtocolError
 from trmq.log import Pull
 from trmq.log.reader import StoreReader

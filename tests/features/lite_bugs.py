@@ -7,7 +7,7 @@ import pytest
 from features.registry import mutant
 from trmq.broker.lite.index import _Search
 from trmq.broker.pop.progress import Progress
-from trmq.client.lite_requests import LiteRequests
+from trmq.client.pop.lite_requests import LiteRequests
 
 
 @mutant("P-LITE-1")

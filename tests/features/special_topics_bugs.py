@@ -8,11 +8,12 @@ import pytest
 from msgspec.structs import replace
 
 from features.registry import mutant
-from trmq.broker.handlers import static_pull, static_send
-from trmq.broker.handlers.static_offsets import LogicalQueue
-from trmq.broker.parts import forward
+from trmq.broker.handlers.consume import static_pull
+from trmq.broker.handlers.consume.static_offsets import LogicalQueue
+from trmq.broker.handlers.produce import static_send
+from trmq.broker.operations.parts import forward
 from trmq.broker.state import BrokerState
-from trmq.log import unpacking
+from trmq.log.consumequeue import unpacking
 from trmq.wire.bodies.mapping import Part
 from trmq.wire.command import Command
 

@@ -13,7 +13,7 @@ import trio
 import trmq
 from trmq.broker.compaction.service import Compaction
 from trmq.broker.compaction.snapshots import Snapshots
-from trmq.log.cleaner import Cleaner
+from trmq.log.durability.cleaner import Cleaner
 from trmq.message import KEYS, encode_properties
 from trmq.record import decode_records
 from trmq.wire.codes import RequestCode, ResponseCode

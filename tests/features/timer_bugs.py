@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from features.registry import mutant
-from trmq.broker.recent_keys import KeyWindow
+from trmq.broker.dedup.recent_keys import KeyWindow
 from trmq.broker.timers import eras, pending, progress, service, worker
-from trmq.log import timer_code
+from trmq.log.base import timer_code
 from trmq.message import StoredMessage
 
 

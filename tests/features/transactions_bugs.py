@@ -8,7 +8,7 @@ import pytest
 
 from features.registry import mutant
 from property.mutants import wrap
-from trmq.broker.handlers import transaction
+from trmq.broker.handlers.produce import transaction
 from trmq.broker.transactions import half, recovery
 from trmq.broker.transactions.ledger import Ledger, State
 from trmq.broker.transactions.service import Transactions

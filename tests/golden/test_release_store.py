@@ -12,7 +12,7 @@ import trio
 import trmq
 from golden.release import write
 from process.server import trmq as command
-from trmq.broker.failover.changes import decode_changes
+from trmq.broker.table_log.changes import decode_changes
 from trmq.message import MEMBER_TOPIC_PREFIX
 from trmq.record import decode_records
 

@@ -1,4 +1,4 @@
-"""Runs each program of examples/ as its README says, against any cluster. interop/test_applications.py calls `EXAMPLES`."""
+"""Runs each program of examples/ as its README says, against any cluster. interop/clients/test_applications.py calls `EXAMPLES`."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ from kombu import Connection, Exchange, Queue
 import trmq.sync
 import trmq.testing
 from kombu_trmq import bindings, names, topic_of
-from trmq.client.admin_topics import TopicAdmin
+from trmq.client.admin.admin_topics import TopicAdmin
 from trmq.wire.names import check_topic
 
 from .test_kombu import Inbox

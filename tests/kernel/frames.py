@@ -8,7 +8,7 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from trmq.broker.handlers.send import RARE
+from trmq.broker.handlers.produce.send import RARE
 from trmq.wire.batch import encode_batch
 from trmq.wire.command import encode_request
 

@@ -17,7 +17,7 @@ import pytest
 from kernel.frames import FORMS, batch, fields, frame, ordinary
 from log.selections import ODD, PLAIN, is_valid, record
 from source_tree import ROOT
-from trmq.log.index_files import UNIT
+from trmq.log.base.index_files import UNIT
 from trmq.message import encode_properties
 from trmq.record import encode_record
 from trmq.sql92 import read_selector

@@ -13,13 +13,14 @@ from kernel.frames import mostly, ordinary, properties
 from kernel.paths import files, needs_kernel, on_both_paths
 from log.store_world import BORN, Machine
 from trmq.errors import CorruptRecord, RemoteProtocolError
-from trmq.log import StoreConfig, open_store, recovery, unit_gatherer
-from trmq.log.dispatch import tags_and_keys
+from trmq.log import StoreConfig, open_store, unit_gatherer
+from trmq.log.base.dispatch import tags_and_keys
+from trmq.log.base.index_files import CorruptIndex
+from trmq.log.commitlog.scan import Scan
 from trmq.log.follower import Follower
-from trmq.log.index_file import PACKED_KEY
-from trmq.log.index_files import CorruptIndex
-from trmq.log.key_index import key_hash
-from trmq.log.scan import Scan
+from trmq.log.index.index_file import PACKED_KEY
+from trmq.log.index.key_index import key_hash
+from trmq.log.recovery import recovery
 from trmq.replica import SlaveEnd
 from trmq.replica.transfer import encode_header
 

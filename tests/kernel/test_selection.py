@@ -33,10 +33,10 @@ from log.selections import (
 )
 from source_tree import ROOT
 from trmq import kernel
-from trmq.broker.sql_filter import sql_filter
+from trmq.broker.clients.sql_filter import sql_filter
 from trmq.errors import CorruptRecord, Unreadable
-from trmq.log.blocks import Blocks
-from trmq.log.index_files import UNIT, UNIT_SIZE
+from trmq.log.base.index_files import UNIT, UNIT_SIZE
+from trmq.log.commitlog.blocks import Blocks
 from trmq.log.reader import StoreReader
 from trmq.message import encode_properties
 from trmq.message_filter import Filter

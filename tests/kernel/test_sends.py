@@ -15,9 +15,9 @@ from broker.harness import running
 from broker.secured import ROOT, SECURED, member, user
 from kernel.frames import FORMS, LETTERS, batch, fields, frame, ordinary, sends
 from kernel.paths import RawPeer, files, needs_kernel, on_both_paths
-from trmq.broker.refusals import as_replaced
-from trmq.broker.requests import handlers
-from trmq.log.scan import Scan
+from trmq.broker.server.refusals import as_replaced
+from trmq.broker.server.requests import handlers
+from trmq.log.commitlog.scan import Scan
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import encode_request
 from trmq.wire.frame import FrameDecoder

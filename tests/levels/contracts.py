@@ -10,11 +10,13 @@ import types
 from collections import namedtuple
 from typing import Any, cast
 
-from trmq.broker import delay_level
-from trmq.broker.handlers import pull, sendback
-from trmq.broker.pending_acks import AckBoard
-from trmq.client import retry
-from trmq.log import dispatch, index_files, reader, retention
+from trmq.broker.delay import delay_level
+from trmq.broker.handlers.consume import pull
+from trmq.broker.handlers.produce import sendback
+from trmq.broker.write.pending_acks import AckBoard
+from trmq.client.values import retry
+from trmq.log import reader
+from trmq.log.base import dispatch, index_files, retention
 from trmq.message import DELAY
 from trmq.raft.election import Election
 from trmq.record import FIXED_SIZE, record_size

@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 SHIPPED, HERE = "trmq.replica.quorum", "levels.contracts"
-RETRY, SENDBACK = "trmq.client.retry", "trmq.broker.handlers.sendback"
-GUARD = "trmq.broker.offset_guard"
+RETRY, SENDBACK = "trmq.client.values.retry", "trmq.broker.handlers.produce.sendback"
+GUARD = "trmq.broker.tables.offset_guard"
 
 
 class Proof(NamedTuple):
@@ -51,15 +51,21 @@ PROOFS = (
     Proof("left_alone", HERE, "trmq.route.latency", "max(fault.available_at, now_ms + pause)", "now_ms + pause"),
     Proof("judge_send", RETRY, RETRY, "if code in RETRIED else Verdict.REFUSED", "if code in RETRIED or code == 13 else Verdict.REFUSED"),
     Proof("is_definite", RETRY, RETRY, "(int(ResponseCode.SYSTEM_ERROR),)", "(int(ResponseCode.SYSTEM_BUSY),)"),
-    Proof("sharded", HERE, "trmq.client.retry", "abs(key_hash) % len(queues)", "abs(key_hash) % (len(queues) + 1)"),
+    Proof("sharded", HERE, "trmq.client.values.retry", "abs(key_hash) % len(queues)", "abs(key_hash) % (len(queues) + 1)"),
     Proof("sized", HERE, "trmq.record", "topic_size > 127 else 0)", "topic_size > 128 else 0)"),
-    Proof("found_first", HERE, "trmq.log.index_files", "low = middle + 1", "low = middle + 2"),
+    Proof("found_first", HERE, "trmq.log.base.index_files", "low = middle + 1", "low = middle + 2"),
     Proof("pulled", HERE, "trmq.log.reader", "OFFSET_OVERFLOW_BADLY, high,", "OFFSET_OVERFLOW_BADLY, low,"),
-    Proof("deleted", HERE, "trmq.log.retention", "age < config.reserve_ms", "age <= config.reserve_ms"),
-    Proof("answered", HERE, "trmq.broker.pending_acks", "entries[0][0] <= mark", "entries[0][0] <= mark + 1"),
-    Proof("patience", HERE, "trmq.broker.delay_level", "self.seen[-1] = (end, now)", "self.seen[-1] = (end, self.seen[-1][1])"),
-    Proof("level_of", "trmq.log.dispatch", "trmq.log.dispatch", "return max(0, min(asked, count))", "return max(1, min(asked, count))"),
-    Proof("due", HERE, "trmq.log.dispatch", "levels_ms[level - 1]", "levels_ms[level - 2]"),
+    Proof("deleted", HERE, "trmq.log.base.retention", "age < config.reserve_ms", "age <= config.reserve_ms"),
+    Proof("answered", HERE, "trmq.broker.write.pending_acks", "entries[0][0] <= mark", "entries[0][0] <= mark + 1"),
+    Proof("patience", HERE, "trmq.broker.delay.delay_level", "self.seen[-1] = (end, now)", "self.seen[-1] = (end, self.seen[-1][1])"),
+    Proof(
+        "level_of",
+        "trmq.log.base.dispatch",
+        "trmq.log.base.dispatch",
+        "return max(0, min(asked, count))",
+        "return max(1, min(asked, count))",
+    ),
+    Proof("due", HERE, "trmq.log.base.dispatch", "levels_ms[level - 1]", "levels_ms[level - 2]"),
     Proof("next_level", SENDBACK, SENDBACK, "or times >= times_max:", "or times > times_max:"),
     Proof("given_back", HERE, RETRY, "return FIRST_RETRY_LEVEL +", "return 4 +"),
     Proof("may_vote", HERE, "trmq.raft.election", "return request.for_term > self.term", "return request.for_term >= self.term"),

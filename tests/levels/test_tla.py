@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from chaos.bugs.event_sim_mutants import MUTANTS
 from chaos.cores import SETTINGS, VERBS, Cores, play
-from chaos.event_sim_mutants import MUTANTS
 from levels import runs, tlc
 from trmq_lab.atlas import FAULTS, KIND, draw
 from trmq_lab.event_sim import play as event_sim

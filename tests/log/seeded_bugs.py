@@ -7,13 +7,16 @@ from typing import Any
 
 import pytest
 
-from log import test_clock, test_follower, test_retention, test_slices, test_store
-from trmq.log import cleaner, opening, reader, retention, service, store
-from trmq.log.clock import SlowestClock
-from trmq.log.commit_log import CommitLog
-from trmq.log.durability import Durability
-from trmq.log.queue_index import QueueIndex
-from trmq.log.slices import Slices
+from log import test_clock, test_follower, test_retention, test_store
+from log.recovery import test_slices
+from trmq.log import opening, reader, service, store
+from trmq.log.base import retention
+from trmq.log.base.clock import SlowestClock
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.consumequeue.queue_index import QueueIndex
+from trmq.log.durability import cleaner
+from trmq.log.durability.durability import Durability
+from trmq.log.durability.slices import Slices
 from trmq.log.store import Store
 
 Patch = pytest.MonkeyPatch
@@ -47,7 +50,7 @@ def store_time_never_goes_back(patch: Patch) -> None:
 
 @bug(test_clock.test_an_index_begun_in_the_future_still_finds_what_came_after_it)
 def index_file_counts_from_the_future(patch: Patch) -> None:
-    patch.setattr("trmq.log.key_index.SECOND_MS", 1 << 60)
+    patch.setattr("trmq.log.index.key_index.SECOND_MS", 1 << 60)
 
 
 @bug(test_clock.test_a_clock_that_is_ahead_for_a_while_deletes_nothing)

@@ -7,9 +7,9 @@ import pytest
 from log.store_world import Machine, everything, put, serving
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.log import StoreConfig
-from trmq.log.blocks import BLOCK_BYTES
-from trmq.log.checksums import KeptChecksums
-from trmq.log.commit_log import CommitLog
+from trmq.log.commitlog.blocks import BLOCK_BYTES
+from trmq.log.commitlog.checksums import KeptChecksums
+from trmq.log.commitlog.commit_log import CommitLog
 
 WIDE = StoreConfig(segment_size=5 * BLOCK_BYTES + 100, queue_units=1000, index_slots=100, index_entries=10_000)
 QUEUES, MESSAGES = 8, 400

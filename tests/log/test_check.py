@@ -6,10 +6,10 @@ import json
 
 import pytest
 
-from trmq.log.check import check_store
-from trmq.log.key_index import KeyIndex
-from trmq.log.queue_table import QueueIndexSet
-from trmq.log.report import CheckReport
+from trmq.log.check.check import check_store
+from trmq.log.check.report import CheckReport
+from trmq.log.consumequeue.queue_table import QueueIndexSet
+from trmq.log.index.key_index import KeyIndex
 from trmq.message import encode_properties, tags_code
 from trmq.record import MAGIC_BLANK, encode_record
 from trmq.sim.disk import SimDisk

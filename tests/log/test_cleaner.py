@@ -10,11 +10,11 @@ import trio
 
 from log.store_world import SMALL, Machine, everything, put, serving
 from trmq.errors import ConfigError, DiskFull, TooManyFiles
-from trmq.log.cleaner import QUEUES_PER_SLICE
-from trmq.log.durability import Durability
-from trmq.log.marks import MarkKeeper
-from trmq.log.queue_index import QueueIndex
-from trmq.log.queue_table import REMOVED
+from trmq.log.consumequeue.queue_index import QueueIndex
+from trmq.log.consumequeue.queue_table import REMOVED
+from trmq.log.durability.cleaner import QUEUES_PER_SLICE
+from trmq.log.durability.durability import Durability
+from trmq.log.durability.marks import MarkKeeper
 
 QUEUES = 5 * QUEUES_PER_SLICE
 

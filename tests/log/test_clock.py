@@ -9,8 +9,8 @@ from trio.testing import MockClock
 
 from log.store_world import SMALL, Machine, put, serving
 from trmq.errors import MessageIllegal
-from trmq.log.clock import STEP_BACK_MS, SlowestClock, stamp_ms
-from trmq.log.retention import ages
+from trmq.log.base.clock import STEP_BACK_MS, SlowestClock, stamp_ms
+from trmq.log.base.retention import ages
 
 HOUR_MS = 3_600_000
 T = 1_800_000_000_000

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from log.store_world import Machine, run_until_dead
-from trmq.log.checkpoint import disown_if_foreign
-from trmq.log.config_file import is_whole, load_json_text, persist
+from trmq.log.base.config_file import is_whole, load_json_text, persist
+from trmq.log.durability.checkpoint import disown_if_foreign
 from trmq.sim.disk import SimDisk
 
 PATH = "config/topics.json"

@@ -13,8 +13,8 @@ from log.copying import QUEUES, more, starts
 from log.store_world import BORN, SMALL, Machine, everything, put, run_until_dead, serving
 from trmq.errors import CorruptRecord, DiskFull
 from trmq.log import StoreConfig, StoreService, index_keys, open_store
+from trmq.log.commitlog.scan import parse_record
 from trmq.log.follower import Follower
-from trmq.log.scan import parse_record
 from trmq.message import decode_properties, tags_code
 from trmq.record import encode_record
 from trmq.replica import MasterEnd, SlaveEnd

@@ -15,7 +15,7 @@ from log.store_world import SMALL, Machine, everything, put, serving
 from trmq.errors import DiskFull
 from trmq.host import Held
 from trmq.log import StoreService
-from trmq.log.checksums import read_groups
+from trmq.log.commitlog.checksums import read_groups
 from trmq.log.follower import Follower
 from trmq.sim.disk import Crash
 
@@ -68,7 +68,7 @@ async def test_a_held_write_that_is_refused_takes_along_what_was_built_upon_it(a
 
 
 async def test_only_so_much_is_gathered_while_a_write_is_held(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trmq.log.commit_log.HELD_BYTES_MAX", 1000)
+    monkeypatch.setattr("trmq.log.commitlog.commit_log.HELD_BYTES_MAX", 1000)
     machine = Machine()
     async with serving(machine, LARGE) as service:
         put(service, "A", 0, b"one")

@@ -12,7 +12,7 @@ import trio
 from log.store_world import SMALL, everything, put
 from trmq.errors import DiskFailed
 from trmq.log import open_store
-from trmq.log.check import check_store
+from trmq.log.check.check import check_store
 from trmq.real_host import RealHost
 
 

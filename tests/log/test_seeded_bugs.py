@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from log.seeded_bugs import BUGS
-from trmq.log import slices
+from trmq.log.durability import slices
 
 
 def play(test: Any, patch: pytest.MonkeyPatch) -> None:

@@ -13,15 +13,15 @@ from log.store_world import BORN, SMALL, Machine, everything, put, serving
 from log.test_cleaner import QueuesPerStep
 from trmq.host import Held
 from trmq.log import Store
-from trmq.log.check_checksums import ChecksumCheck
-from trmq.log.checksums import checks_until, read_groups
-from trmq.log.cold_reads import loaded
+from trmq.log.base.cold_reads import loaded
+from trmq.log.base.index_files import UNIT
+from trmq.log.check.check_checksums import ChecksumCheck
+from trmq.log.commitlog.checksums import checks_until, read_groups
+from trmq.log.commitlog.scan import Scan
+from trmq.log.consumequeue.queue_index import QueueIndex
+from trmq.log.consumequeue.queue_table import QueueIndexSet
 from trmq.log.entries import DISPATCHED_AT_ONCE, without
 from trmq.log.follower import Follower
-from trmq.log.index_files import UNIT
-from trmq.log.queue_index import QueueIndex
-from trmq.log.queue_table import QueueIndexSet
-from trmq.log.scan import Scan
 from trmq.record import HEAD_V4, MAGIC_V1, encode_record
 from trmq.sim.disk import SimDisk, SimFile
 
@@ -124,7 +124,7 @@ async def test_a_long_queue_is_opened_in_steps(who: str, autojump_clock: object,
 
 @pytest.mark.parametrize("close", [True, False])
 async def test_the_key_index_is_written_back_in_pieces(close: bool, autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trmq.log.index_file.WRITE_PAGES", 2, raising=False)
+    monkeypatch.setattr("trmq.log.index.index_file.WRITE_PAGES", 2, raising=False)
     machine, config = Machine(), attrs.evolve(WIDE, index_slots=10_000, index_entries=10_000)
     async with serving(machine, config, close=close) as service:
         put(service, "T", 0, b"", KEYS=" ".join(map(str, range(3000))))

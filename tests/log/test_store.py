@@ -14,8 +14,8 @@ from trmq.errors import DiskFailed, MessageIllegal, StoreLocked, Unreadable
 from trmq.host import File
 from trmq.log import PullStatus, StoreConfig, index_keys, open_store
 from trmq.log.batch import Batch
+from trmq.log.consumequeue.queue_table import REMOVED, QueueIndexSet
 from trmq.log.entries import DISPATCHED_AT_ONCE
-from trmq.log.queue_table import REMOVED, QueueIndexSet
 from trmq.message import tags_code
 from trmq.message_filter import Filter
 

@@ -12,7 +12,7 @@ import trio
 from log.store_world import SMALL, Machine, everything, put, serving
 from trmq.errors import DiskFailed, DiskFull
 from trmq.log import StoreConfig, open_store
-from trmq.log.checksums import files_of
+from trmq.log.commitlog.checksums import files_of
 from trmq.sim.disk import SimDisk
 from trmq.sim.pages import PAGE
 

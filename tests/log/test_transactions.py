@@ -12,7 +12,7 @@ import pytest
 from log.store_world import BORN, Machine, everything, put, serving
 from trmq.log import Store, StoreConfig
 from trmq.log.batch import Batch
-from trmq.log.check import check_store
+from trmq.log.check.check import check_store
 from trmq.log.follower import Follower
 from trmq.message import TRANSACTION_COMMIT, TRANSACTION_PREPARED, TRANSACTION_ROLLBACK
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 
 from trmq.host import Host
-from trmq.log.config import StoreConfig
-from trmq.log.durability import ReopenNeeded
+from trmq.log.base.config import StoreConfig
+from trmq.log.durability.durability import ReopenNeeded
 from trmq.log.opening import open_store
 from trmq.log.truncate import save_tail
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from trmq.log import marks
+from trmq.log.durability import marks
 
 
 @pytest.fixture(autouse=True)

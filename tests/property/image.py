@@ -10,7 +10,7 @@ import attrs
 
 from trmq.errors import CorruptRecord
 from trmq.log import StoreService, index_keys
-from trmq.log.queue_index import QueueIndex
+from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.message import StoredMessage, tags_code
 from trmq.record import MAGIC_BLANK, decode_record
 from trmq.sim.disk import SimDisk

@@ -23,9 +23,10 @@ from broker.ack_probe import flush_acks, probe
 from property.image import Sent, decode_delivered, found_in_log, look
 from property.loaded_config import loaded_config
 from trmq.errors import CorruptRecord, DiskFailed, DiskFull, LogError, MessageIllegal
-from trmq.log import PullStatus, StoreConfig, StoreService, config_file, index_keys, opening
+from trmq.log import PullStatus, StoreConfig, StoreService, index_keys, opening
+from trmq.log.base import config_file
+from trmq.log.base.results import Put as Place
 from trmq.log.batch import Batch
-from trmq.log.results import Put as Place
 from trmq.message import decode_message_id, encode_properties, message_id, tags_code
 from trmq.sim.determinism import run_seeded
 from trmq.sim.disk import Call, Crash, Dead, SimDisk

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from trmq.errors import StoreMismatch
 from trmq.host import Disk
-from trmq.log import config_file
+from trmq.log.base import config_file
 from trmq_specs.history import ConfigLoaded
 
 

@@ -17,21 +17,25 @@ import trio
 from msgspec.structs import replace
 
 from trmq import kernel
-from trmq.broker.pending_acks import AckBoard
+from trmq.broker.write.pending_acks import AckBoard
 from trmq.errors import DiskFailed
 from trmq.host import Disk
-from trmq.log import checkpoint, commit_log, config_file, opening, recovery, scan, service, store
+from trmq.log import opening, service, store
+from trmq.log.base import config_file
+from trmq.log.base.dispatch import tags_and_keys
+from trmq.log.base.results import Put
 from trmq.log.batch import Batch
-from trmq.log.commit_log import CommitLog
-from trmq.log.dispatch import tags_and_keys
-from trmq.log.flush_schedule import FlushSchedule
-from trmq.log.key_index import KeyIndex
-from trmq.log.log_end import LogEnd
-from trmq.log.queue_index import QueueIndex
+from trmq.log.commitlog import commit_log, scan
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.commitlog.scan import Scan, Scanned
+from trmq.log.consumequeue.queue_index import QueueIndex
+from trmq.log.durability import checkpoint
+from trmq.log.durability.flush_schedule import FlushSchedule
+from trmq.log.index.key_index import KeyIndex
 from trmq.log.reader import StoreReader
-from trmq.log.recovery import Recovered, Recovery
-from trmq.log.results import Put
-from trmq.log.scan import Scan, Scanned
+from trmq.log.recovery import recovery
+from trmq.log.recovery.log_end import LogEnd
+from trmq.log.recovery.recovery import Recovered, Recovery
 from trmq.log.service import StoreService
 from trmq.log.store import Store
 

@@ -14,7 +14,7 @@ from property.image import Sent, decode_delivered
 from property.lab import BORN_MS, SMALL, Op, StoreRig
 from property.scenarios import SCENARIOS, scenario
 from trmq.log import PullStatus, StoreService
-from trmq.log.config import HOUR_MS
+from trmq.log.base.config import HOUR_MS
 from trmq_specs.history import History, KeyQueried, PullAnswered, RetentionRan, TimeSearched
 
 CODES = {

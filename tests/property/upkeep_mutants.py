@@ -10,15 +10,16 @@ from msgspec.structs import replace
 
 from property.mutants import MUTANTS, Patch, mutant, wrap
 from trmq import kernel
-from trmq.log import cleaner, reader, store
-from trmq.log.cleaner import Cleaner
-from trmq.log.commit_log import CommitLog
-from trmq.log.config import HOUR_MS, StoreConfig
-from trmq.log.key_index import KeyIndex
-from trmq.log.queue_index import QueueIndex
+from trmq.log import reader, store
+from trmq.log.base.config import HOUR_MS, StoreConfig
+from trmq.log.base.results import Pull, PullStatus
+from trmq.log.base.retention import DiskVerdict, Pressure
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.consumequeue.queue_index import QueueIndex
+from trmq.log.durability import cleaner
+from trmq.log.durability.cleaner import Cleaner
+from trmq.log.index.key_index import KeyIndex
 from trmq.log.reader import StoreReader
-from trmq.log.results import Pull, PullStatus
-from trmq.log.retention import DiskVerdict, Pressure
 
 # --- retention
 

@@ -1,4 +1,4 @@
-"""`python -m real.mutant NAME serve ...`: the installed program with one seeded bug of tests/chaos/mutants.py in it."""
+"""`python -m real.mutant NAME serve ...`: the installed program with one seeded bug of tests/chaos/bugs/mutants.py in it."""
 
 from __future__ import annotations
 

@@ -164,7 +164,7 @@ def main() -> None:
 
         (OF_STORES | OF_CLUSTERS)[bug].seed(pytest.MonkeyPatch())
     from trmq.cli import main as trmq
-    from trmq.cli import serve
+    from trmq.cli.servers import serve
 
     RecordedHost.recording = open(file, "ab", buffering=0)  # noqa: SIM115  # for as long as the process runs
     serve.RealHost = RecordedHost  # type: ignore[misc,assignment]

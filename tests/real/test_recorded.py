@@ -20,7 +20,7 @@ from process.server import wait_until
 from property.image import Sent
 from real.recorded import Call, read
 from real.replayed import Crash, TimedAck, crashes, history_of, lost, recover
-from trmq.broker.settings import store_config
+from trmq.broker.base.settings import store_config
 from trmq.config import load_broker
 from trmq.log import StoreConfig
 from trmq.record import MAGIC_BLANK, decode_record

@@ -13,7 +13,7 @@ import trio.testing
 
 from trmq.errors import ConfigError, DiskFailed, DiskFull, Unreadable
 from trmq.host import NotInMemory
-from trmq.log.segment import last_nonzero
+from trmq.log.commitlog.segment import last_nonzero
 from trmq.real_host import RealDisk, RealFile, positional
 from trmq.real_host import file as real_file
 

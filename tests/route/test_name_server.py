@@ -15,7 +15,7 @@ import trio
 import trio.testing
 
 from remoting.helpers import hub_of
-from trmq.broker.handlers.topic import check_config
+from trmq.broker.handlers.admin.topic import check_config
 from trmq.config import NamesrvConfig
 from trmq.errors import ConfigError, ConnectionLost, DiskFailed, RemoteProtocolError, RequestTimeout
 from trmq.host import Address

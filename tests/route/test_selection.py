@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from trmq.client.routes import read_route
+from trmq.client.core.routes import read_route
 from trmq.errors import RemoteProtocolError
 from trmq.message import MessageQueue
 from trmq.route.latency import LatencyFaults, unavailable_ms

@@ -12,7 +12,7 @@ import trio
 
 import trmq
 from testing.users import held, listens, round_trip
-from trmq.broker.topics import TopicTable
+from trmq.broker.tables.topics import TopicTable
 from trmq.testing import BrokerCrashed, broker
 
 

@@ -20,7 +20,7 @@ import trio
 from process.server import CLEAN_ENV
 from source_tree import ROOT
 from testing.users import listens, round_trip
-from trmq.cli.testserver import end_of_process, topics_of
+from trmq.cli.servers.testserver import end_of_process, topics_of
 from trmq.errors import ConfigError
 
 pytestmark = pytest.mark.slow
@@ -66,7 +66,7 @@ def test_a_marker_without_effect(trmq_session_broker):
 def test_a_crash(trmq_broker, monkeypatch):
     def bug(*_):
         raise AssertionError("a bug in the broker")
-    monkeypatch.setattr("trmq.broker.topics.TopicTable.update", bug)
+    monkeypatch.setattr("trmq.broker.tables.topics.TopicTable.update", bug)
     with contextlib.suppress(trmq.TrmqError):
         trmq_broker.create_topics(["orders"])
 

@@ -14,7 +14,7 @@ from client.static_rig import QUEUE, Operator
 from controller.rig import start_controller
 from failover.group import MODES, Group
 from trmq import SendStatus, Tls
-from trmq.broker.joining import Joining
+from trmq.broker.roles.joining import Joining
 from trmq.config import NamesrvConfig
 from trmq.replica.slave_session import MasterAddress
 from trmq.route.service import NameServer

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from trmq import kernel
-from trmq.broker.handlers import pull
+from trmq.broker.handlers.consume import pull
 from trmq.cli import main
 from trmq.log import PullStatus
 from trmq.log.store import Store

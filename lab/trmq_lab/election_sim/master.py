@@ -7,10 +7,10 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, cast
 
-from trmq.broker.failover.answers import committed_frames
-from trmq.broker.join_protocol import answer_join
-from trmq.broker.pending_acks import AnswerSink, PendingAcks, PendingBatch, Stored
-from trmq.broker.replication import Replication
+from trmq.broker.cluster.answers import committed_frames
+from trmq.broker.cluster.join_protocol import answer_join
+from trmq.broker.cluster.replication import Replication
+from trmq.broker.write.pending_acks import AnswerSink, PendingAcks, PendingBatch, Stored
 from trmq.errors import RemoteProtocolError
 from trmq.replica.commit import CommitRule
 from trmq.replica.epoch_transfer import EpochMasterEnd

@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import cache
 from typing import Any, Protocol, cast
 
-from trmq.broker.failover.mandate import PATH as EPOCHS
-from trmq.broker.failover.mandate import Failover
+from trmq.broker.cluster.mandate import PATH as EPOCHS
+from trmq.broker.cluster.mandate import Failover
 from trmq.broker.failover.vote import PATH as VOTE
-from trmq.broker.lost_tail import LostTail
+from trmq.broker.tables.lost_tail import LostTail
 from trmq.config import BrokerConfig
 from trmq.host import Disk
 from trmq.log import Store

@@ -6,8 +6,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from trmq.broker.failover.mandate import Mandate
-from trmq.broker.join_protocol import ASK_S, join_request, truncation_for
+from trmq.broker.cluster.join_protocol import ASK_S, join_request, truncation_for
+from trmq.broker.cluster.mandate import Mandate
 from trmq.replica.epoch_session import EpochSession
 from trmq.replica.epoch_transfer import decode_welcome, encode_hello
 from trmq.replica.slave_session import Backoff, CannotFollow, MasterAddress

@@ -8,10 +8,11 @@ from functools import cache
 from types import SimpleNamespace
 from typing import Any, cast
 
-from trmq.broker import duplicates, recent_keys, turns
-from trmq.broker.detours import Draft
-from trmq.broker.handlers import repeats
-from trmq.broker.pending_acks import SendAnswer
+from trmq.broker.base import turns
+from trmq.broker.dedup import duplicates, recent_keys
+from trmq.broker.handlers.produce import repeats
+from trmq.broker.write.detours import Draft
+from trmq.broker.write.pending_acks import SendAnswer
 from trmq.config import BrokerConfig
 from trmq.message import UNIQ_KEY
 from trmq.wire.command import Command, send_ok

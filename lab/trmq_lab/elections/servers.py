@@ -9,7 +9,7 @@ from typing import Any, Literal
 
 import trio
 
-from trmq.broker.failover.mandate import PATH as EPOCHS
+from trmq.broker.cluster.mandate import PATH as EPOCHS
 from trmq.broker.round import Role
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig, ControllerConfig, NamesrvConfig

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 
-from trmq.client.failover import RETRIES, QueueChooser, SendTries
-from trmq.client.lost_brokers import ANSWER, PROBE, LostBrokers
-from trmq.client.retry import Verdict
+from trmq.client.core.lost_brokers import ANSWER, PROBE, LostBrokers
+from trmq.client.send.failover import RETRIES, QueueChooser, SendTries
+from trmq.client.values.retry import Verdict
 from trmq.message import MessageQueue
 from trmq_lab.event_sim.invariants import Invariant
 from trmq_lab.event_sim.node import BrokerGroup, BrokerNode

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from trmq.errors import DiskFailed
-from trmq.log.commit_log import CommitLog
+from trmq.log.commitlog.commit_log import CommitLog
 from trmq.replica.master_session import MasterSession, MasterSessions
 from trmq.replica.quorum import Replicas
 from trmq.replica.transfer import APACHE_BATCH_BYTES, HEADER, REPORT, PeerRefused

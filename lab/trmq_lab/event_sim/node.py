@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from trmq.broker.identity import Identity
+from trmq.broker.tables.identity import Identity
 from trmq.config import BrokerConfig
 from trmq.errors import DiskFailed, DiskFull, TrmqError
 from trmq.log.truncate import remove_tail

@@ -9,16 +9,16 @@ import zlib
 from collections.abc import Callable
 
 from trmq.log import opening
-from trmq.log.checkpoint import Checkpoints
-from trmq.log.commit_log import CommitLog
-from trmq.log.config import StoreConfig
-from trmq.log.draining import drain, flush_all
-from trmq.log.durability import Durability, FlushGroup
-from trmq.log.queue_table import QueueIndexSet
-from trmq.log.recovery import Recovery, RecoveryReport
-from trmq.log.results import Put
-from trmq.log.scan import parse_record
-from trmq.log.scheduling import Scheduling
+from trmq.log.base.config import StoreConfig
+from trmq.log.base.results import Put
+from trmq.log.base.scheduling import Scheduling
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.commitlog.scan import parse_record
+from trmq.log.consumequeue.queue_table import QueueIndexSet
+from trmq.log.durability.checkpoint import Checkpoints
+from trmq.log.durability.draining import drain, flush_all
+from trmq.log.durability.durability import Durability, FlushGroup
+from trmq.log.recovery.recovery import Recovery, RecoveryReport
 from trmq.log.store import Store
 from trmq.record import HEAD_V4, MAGIC_BLANK, MAGIC_V1
 from trmq_lab.event_sim.disk import EventSimDisk, SyncStart, at_once

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from math import inf
 
 from trmq.errors import DiskFailed, DiskFull
-from trmq.log.flush_schedule import SPACE_RETRY_S, FlushSchedule, WriteBackSchedule
+from trmq.log.durability.flush_schedule import SPACE_RETRY_S, FlushSchedule, WriteBackSchedule
 from trmq_lab.event_sim.disk import at_once
 from trmq_lab.event_sim.store import EventSimStore
 from trmq_lab.event_sim.world import EventWorld, Machine, S

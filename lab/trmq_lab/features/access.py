@@ -25,8 +25,8 @@ from trmq.wire.signature import NONCE, Signer
 from trmq_lab.elections.plan import UNREADABLE
 from trmq_lab.features.play import Feature, Run
 from trmq_lab.network_tap import PORT
-from trmq_specs import access
-from trmq_specs.access import Consumed, Inspected, RightChanging, RightConfirmed, SendBegan, SendEnded
+from trmq_specs.features import access
+from trmq_specs.features.access import Consumed, Inspected, RightChanging, RightConfirmed, SendBegan, SendEnded
 
 TOPIC, SECRET = "Vault", "-secret"
 SEND = SendMessageV2("p", TOPIC, "TBW102", 1, 0, 0, 0, 0, "")

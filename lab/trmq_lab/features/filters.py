@@ -12,8 +12,8 @@ import trmq
 from trmq.wire.codes import RequestCode
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PullMessage
 from trmq_lab.features.play import Feature, Run
-from trmq_specs import filters
-from trmq_specs.filters import Condition
+from trmq_specs.features import filters
+from trmq_specs.features.filters import Condition
 
 TOPIC, END_S = "Filtered", 60.0
 NAMES, VALUES = ("a", "b", "c"), ("1", "4", "5.5", "9", "1700000000000", "x", "it's")

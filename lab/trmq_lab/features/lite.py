@@ -12,7 +12,7 @@ import trio
 
 import trmq
 from trmq_lab.features.play import Feature, Run
-from trmq_specs import lite
+from trmq_specs.features import lite
 
 TOPIC, INVISIBLE_S, CALM_S, END_S = "Chat", 1.5, 2.0, 20.0
 GROUPS = {"named": {}, "all": {"+lite.sub.wildcard": "true"}}

@@ -12,7 +12,7 @@ from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode
 from trmq_lab.features.play import Feature, Run
-from trmq_specs import pop
+from trmq_specs.features import pop
 
 TOPIC, INVISIBLE_S, LONGER_S, CALM_S, END_S = "Jobs", 2.0, 4.0, 7.0, 90.0
 RETRIES_MAX = {"workers": 2, "orderly": 16}

@@ -14,8 +14,8 @@ import trio
 from msgspec.structs import replace
 
 import trmq
-from trmq.broker import mappings
 from trmq.broker.service import Broker
+from trmq.broker.tables import mappings
 from trmq.config import BrokerConfig
 from trmq.message import TAGS, UNIQ_KEY, encode_properties
 from trmq.wire.batch import encode_batch
@@ -28,8 +28,8 @@ from trmq_lab.cluster import SMALL
 from trmq_lab.elections.clients import SEND
 from trmq_lab.elections.servers import GROUP
 from trmq_lab.features.play import Feature, Run
-from trmq_specs import special_topics
-from trmq_specs.special_topics import GroupReturned, PlaceRead, PlaceTold
+from trmq_specs.features import special_topics
+from trmq_specs.features.special_topics import GroupReturned, PlaceRead, PlaceTold
 
 STATIC, BATCHES, OTHER = "Static", "Batches", "other"
 """`OTHER` names the second group and its only broker, which no fault strikes."""

@@ -15,7 +15,7 @@ from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import PullMessage
 from trmq.wire.headers.send import RecallMessage, SendMessageV2
 from trmq_lab.features.play import Feature, Run
-from trmq_specs import timer
+from trmq_specs.features import timer
 
 TOPIC = "Later"
 DELAYS_S = (0.05, 0.7, 2.5, 6.0, 15.0)

@@ -10,8 +10,8 @@ import trio
 import trmq
 from trmq_lab.elections.servers import until
 from trmq_lab.features.play import Feature, Run
-from trmq_specs import transactions
-from trmq_specs.transactions import TransactionDelivered, TransactionsDrained, WorkDone
+from trmq_specs.features import transactions
+from trmq_specs.features.transactions import TransactionDelivered, TransactionsDrained, WorkDone
 
 TOPIC = "Orders"
 DRAIN_S, QUIET_S = 180.0, 8.0

@@ -9,7 +9,7 @@ from typing import Any
 
 import trio
 
-from trmq.client.delivery import Delivery
+from trmq.client.values.delivery import Delivery
 from trmq_lab.clients import TOPIC
 from trmq_lab.cluster import Cluster
 from trmq_lab.members import GroupMember, join

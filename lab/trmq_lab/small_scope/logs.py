@@ -8,7 +8,7 @@ from itertools import combinations
 from types import SimpleNamespace
 from typing import Any, NamedTuple, cast
 
-from trmq.broker.failover import mandate
+from trmq.broker.cluster import mandate
 from trmq.raft.messages import Position
 from trmq.replica.epochs import Epoch, EpochList
 

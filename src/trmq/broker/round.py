@@ -24,20 +24,20 @@ import trio
 from trmq.errors import DiskFull
 from trmq.remoting import RemotingClient
 
-from .addresses import follow_names
-from .duplicates import window_tasks
-from .failover.forwarding import forwards
-from .failover.hand_over import successor_registered
+from .base.transitions import STOP_GRACE_S, RoleChange
+from .dedup.duplicates import window_tasks
 from .failover.roles import ElectedRoles
-from .loading import refit_tables
-from .master_role import MasterRole
-from .ports import Ports
-from .role_change import apply_change
-from .slave_role import SlaveRole
+from .operations.addresses import follow_names
+from .operations.forwarding import forwards
+from .operations.hand_over import successor_registered
+from .operations.role_change import apply_change
+from .roles.loading import refit_tables
+from .roles.master_role import MasterRole
+from .roles.slave_role import SlaveRole
+from .roles.truncation import note_damage, truncate_log
+from .server.ports import Ports
 from .state import BrokerState
 from .timers.handing_back import hand_back
-from .transitions import STOP_GRACE_S, RoleChange
-from .truncation import note_damage, truncate_log
 
 
 class Role(Protocol):

@@ -13,22 +13,22 @@ import trio
 from trmq.errors import ConfigError, StoreMismatch, Unreadable
 from trmq.host import Address
 from trmq.log import open_store
-from trmq.log.durability import ReopenNeeded
+from trmq.log.durability.durability import ReopenNeeded
 from trmq.nursery import first_cause, unless
 from trmq.raft.group import parse_group
 
-from .addresses import check_own_name, find_own_ip
-from .cluster_lookup import refuse_duplicate_broker
+from .base.reading_rule import remedy, stopping_at_a_failed_read
+from .base.settings import store_config
+from .base.transitions import STOP_GRACE_S, RoleChange
+from .cluster.cluster_lookup import refuse_duplicate_broker
 from .failover.roles import prepare_store
 from .failover.vote import broker_ids
-from .identity import load_identity
-from .loading import load_tables
-from .reading_rule import remedy, stopping_at_a_failed_read
-from .role_change import request_change
+from .operations.addresses import check_own_name, find_own_ip
+from .operations.role_change import request_change
+from .roles.loading import load_tables
 from .round import Role, Rounds
-from .settings import store_config
 from .state import BrokerState
-from .transitions import STOP_GRACE_S, RoleChange
+from .tables.identity import load_identity
 
 logger = logging.getLogger("trmq.broker")
 

@@ -23,8 +23,8 @@ from trmq.errors import ConfigError, DiskFull, MessageIllegal, RemoteProtocolErr
 from trmq.host import Address, Held, Host
 from trmq.inner_batch import inner_count
 from trmq.log import Put, Store, StoreService, index_keys
-from trmq.log.config_file import load_json_text
-from trmq.log.scan import LOST_SECTOR
+from trmq.log.base.config_file import load_json_text
+from trmq.log.commitlog.scan import LOST_SECTOR
 from trmq.message import (
     CLUSTER,
     COMPACTED_TOPIC,
@@ -51,49 +51,50 @@ from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response, send_ok_for
 from trmq.wire.unique_key import UniqueKeys
 
-from . import delay, deletion, groups, mappings, offsets, topics
 from .access import users
 from .access.guard import Guard
-from .ack_service import AckService
-from .clients import Clients
-from .commits import Commits
+from .base.master_work import MasterWork
+from .base.settings import store_config
+from .base.transitions import Transitions
+from .clients.departures import Departures
+from .clients.holds import HoldDriver, Holds
+from .clients.locks import QueueLocks
+from .clients.notices import Notices
+from .clients.registry import Clients
+from .cluster.answers import committed_frames
+from .cluster.mandate import Failover
+from .cluster.registration import Registration
+from .cluster.replication import Replication
+from .cluster.routes import Routes
 from .compaction.service import Compaction
-from .deletion import DeletedTopics
-from .departures import Departures
-from .detours import Detour, Draft, Encoded, RealTopics, take_detour
-from .duplicates import Duplicates
-from .failover.answers import committed_frames
-from .failover.change_writer import ChangeWriter
-from .failover.mandate import Failover
-from .group_file import GroupFile
-from .groups import GroupTable
-from .holds import HoldDriver, Holds
-from .identity import Identity, save_identity
+from .dedup.duplicates import Duplicates
+from .delay import service as delay
 from .lite.service import LiteTopics
-from .locks import QueueLocks
-from .log_start import LogStart
-from .lost_tail import LostTail
-from .master_work import MasterWork
-from .metadata import Metadata
-from .no_room import NoRoom
-from .notices import Notices
-from .offset_writer import OffsetWriter
-from .offsets import OffsetTable
-from .pending_acks import PendingBatch
 from .pop import modes
 from .pop.revival import Revival
 from .pop.service import Pops
-from .registration import Registration
-from .replication import Replication
-from .routes import Routes
-from .settings import store_config
-from .spare_offsets import make_room
 from .stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS, BrokerStats
+from .table_log.change_writer import ChangeWriter
+from .tables import deletion, groups, mappings, offsets, topics
+from .tables.deletion import DeletedTopics
+from .tables.group_file import GroupFile
+from .tables.groups import GroupTable
+from .tables.identity import Identity, save_identity
+from .tables.log_start import LogStart
+from .tables.lost_tail import LostTail
+from .tables.metadata import Metadata
+from .tables.offset_writer import OffsetWriter
+from .tables.offsets import OffsetTable
+from .tables.spare_offsets import make_room
+from .tables.topic_file import TopicFile
+from .tables.topics import TopicTable
 from .timers.service import TimerService
-from .topic_file import TopicFile
-from .topics import TopicTable
 from .transactions.service import Transactions
-from .transitions import Transitions
+from .write.ack_service import AckService
+from .write.commits import Commits
+from .write.detours import Detour, Draft, Encoded, RealTopics, take_detour
+from .write.no_room import NoRoom
+from .write.pending_acks import PendingBatch
 
 ROLE_FROM_UPDATE = f"A role change set one of the two: set both in the configuration, or remove {updates.PATH} and its .bak from the store"
 Handler: TypeAlias = Callable[["BrokerState", Connection, Command], Answer]

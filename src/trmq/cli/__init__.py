@@ -15,9 +15,9 @@ from importlib.util import find_spec
 
 from trmq.errors import ConfigError, TrmqError
 
-from .commands import NOUNS, VERBS, plain_help, unknown_command, version_text
-from .exit_codes import explain, first_known
-from .server_options import SERVERS, parse_options
+from .base.commands import NOUNS, VERBS, plain_help, unknown_command, version_text
+from .base.exit_codes import explain, first_known
+from .servers.server_options import SERVERS, parse_options
 
 HELP = ("--help", "-h")
 FIRST_COLLECTION_OBJECTS = 200_000
@@ -67,7 +67,7 @@ def _dispatch(arguments: list[str]) -> object:
     elif command in SERVERS:
         options = parse_options(command, rest)
         if command == "serve" and options.groups is not None:
-            from .serve_groups import serve_groups
+            from .servers.serve_groups import serve_groups
 
             return serve_groups(options)
         return getattr(import_module(VERBS[command][0]), command)(options)

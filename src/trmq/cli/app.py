@@ -6,8 +6,8 @@ from itertools import takewhile
 
 from cyclopts import App, CycloptsError, Parameter, UnknownCommandError, UnusedCliTokensError
 
-from .commands import EPILOGUE, NOUN_HELP, NOUNS, SUMMARY, VERBS, unknown_command, version_text
-from .exit_codes import EXIT_USAGE, fail
+from .base.commands import EPILOGUE, NOUN_HELP, NOUNS, SUMMARY, VERBS, module_of, unknown_command, version_text
+from .base.exit_codes import EXIT_USAGE, fail
 
 
 def build(*, negations: bool = False) -> App:
@@ -26,7 +26,7 @@ def build(*, negations: bool = False) -> App:
     for noun, verbs in NOUNS.items():
         sub = App(name=noun, help=NOUN_HELP[noun], help_format="plaintext", result_action="return_value", help_epilogue="")
         for verb, text in verbs.items():
-            sub.command(f"trmq.cli.{noun}:{verb}_{noun}", name=verb, help=text, help_epilogue="")
+            sub.command(f"{module_of(noun)}:{verb}_{noun}", name=verb, help=text, help_epilogue="")
         app.command(sub)
     return app
 

@@ -1,20 +1,21 @@
 """The client: producers, consumers, readers and admin over one shared set of connections. `connect` opens it."""
 
+from . import former_paths
+from .admin.dead_letters import DeadLetter, DeadLetters
 from .client import Client, connect, parse_name_servers
-from .consumer import Consumer
-from .dead_letters import DeadLetter, DeadLetters
-from .delivery import Delivery
-from .filters import Sql
+from .consume.consumer import Consumer
 from .health_check import Health
-from .lite_consumer import LiteConsumer
-from .messages import Message, Received, SendResult, SendStatus
-from .options import FromWhere
-from .outbox import PendingSend
-from .producer import Producer
-from .reader import Reader
-from .simple_consumer import SimpleConsumer
+from .pop.lite_consumer import LiteConsumer
+from .pop.simple_consumer import SimpleConsumer
+from .read.reader import Reader
+from .send.outbox import PendingSend
+from .send.producer import Producer
+from .send.transaction import Transaction
 from .topic import Topic
-from .transaction import Transaction
+from .values.delivery import Delivery
+from .values.filters import Sql
+from .values.messages import Message, MessageOptions, Received, SendResult, SendStatus
+from .values.options import FromWhere
 
 __all__ = [
     "Client",
@@ -26,6 +27,7 @@ __all__ = [
     "Health",
     "LiteConsumer",
     "Message",
+    "MessageOptions",
     "PendingSend",
     "Producer",
     "Reader",
@@ -39,3 +41,5 @@ __all__ = [
     "connect",
     "parse_name_servers",
 ]
+
+former_paths.register(__name__)

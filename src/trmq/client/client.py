@@ -25,26 +25,26 @@ from trmq.message import TRACE_TOPIC
 from trmq.option_names import names_checked
 from trmq.wire.names import check_topic
 
-from .admin import Admin
-from .checkers import DEFAULT_GROUP, Checker, Checkers, refuse_plain
-from .delivery import Delivery
-from .failover import RETRIES
-from .group_retry import GroupSender
+from .admin.admin import Admin
+from .core.instance import Instance
+from .core.scopes import open_scope
 from .health_check import Health, check_health
-from .instance import Instance
-from .message_trace import MessageTrace
-from .messages import BODY_BYTES_MAX
-from .namespace import check_namespace, full_name, within
-from .options import check_group_name, subscriptions_of
-from .outbox import Outbox
-from .packing import COMPRESS_OVER
 from .popping import Popping
-from .producer import Producer
-from .reader import Reader
-from .scopes import open_scope
-from .send_buffer import BATCH_BYTES, BUFFER_BYTES, BUFFER_MESSAGES, BufferLimits
-from .sender import SEND_TIMEOUT, Sender
+from .read.reader import Reader
+from .send.checkers import DEFAULT_GROUP, Checker, Checkers, refuse_plain
+from .send.failover import RETRIES
+from .send.group_retry import GroupSender
+from .send.message_trace import MessageTrace
+from .send.outbox import Outbox
+from .send.producer import Producer
+from .send.send_buffer import BATCH_BYTES, BUFFER_BYTES, BUFFER_MESSAGES, BufferLimits
+from .send.sender import SEND_TIMEOUT, Sender
 from .topic import T, Topic
+from .values.delivery import Delivery
+from .values.messages import BODY_BYTES_MAX
+from .values.namespace import check_namespace, full_name, within
+from .values.options import check_group_name, subscriptions_of
+from .values.packing import COMPRESS_OVER
 
 if TYPE_CHECKING:
     from cattrs import BaseConverter

@@ -14,20 +14,20 @@ from trmq.route import rebalance
 from trmq.signals import Broadcast
 from trmq.wire.names import INNER_PRODUCER_GROUP
 
-from .consumer import Consumer
-from .consumer_info import ConsumerRequests
-from .delivery import Delivery
-from .instance import Instance
-from .local_offsets import LocalOffsets
-from .message_trace import MessageTrace
-from .offsets import BrokerOffsets, Offsets
-from .options import DUPLICATE_WINDOW_S, ConsumerOptions, ConsumerSettings, FromWhere, check, start_of, subscriptions_of, whole_ms
-from .parallel import ask_each
-from .process_queue import CacheLimits
-from .scopes import open_scope
-from .sender import Sender
-from .serving import check_serving, serve
-from .simple_consumer import SimpleConsumer
+from .consume.consumer import Consumer
+from .consume.consumer_info import ConsumerRequests
+from .consume.local_offsets import LocalOffsets
+from .consume.serving import check_serving, serve
+from .core.instance import Instance
+from .core.parallel import ask_each
+from .core.scopes import open_scope
+from .fetch.offsets import BrokerOffsets, Offsets
+from .pop.simple_consumer import SimpleConsumer
+from .send.message_trace import MessageTrace
+from .send.sender import Sender
+from .values.delivery import Delivery
+from .values.options import DUPLICATE_WINDOW_S, ConsumerOptions, ConsumerSettings, FromWhere, check, start_of, subscriptions_of, whole_ms
+from .values.process_queue import CacheLimits
 
 Topics = str | Sequence[str] | Mapping[str, str]
 STRATEGIES = {"average": rebalance.average, "circular": rebalance.circular, "consistent_hash": rebalance.consistent_hash}

@@ -18,11 +18,11 @@ from trmq.wire import fastjson
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.signature import NOT_AUTHENTICATED
 
-from .consumer import Consumer
-from .instance import Instance
-from .parallel import ask_each
-from .routes import MASTER, TopicRoute
-from .simple_consumer import SimpleConsumer
+from .consume.consumer import Consumer
+from .core.instance import Instance
+from .core.parallel import ask_each
+from .core.routes import MASTER, TopicRoute
+from .pop.simple_consumer import SimpleConsumer
 
 STRANGER = (NOT_AUTHENTICATED, "check signature failed", "is not found", "username cannot be null", "is disabled")
 """Parts of trmq's and Apache's remarks for credentials that they do not accept. A missing right has the same code."""

@@ -11,10 +11,10 @@ from trmq.errors import ConfigError
 from trmq.option_names import names_checked
 
 from .consuming import Consuming, Topics
-from .lite_consumer import LiteConsumer, checked
-from .options import FromWhere, check_group_name, subscriptions_of
-from .scopes import open_scope
-from .simple_consumer import PopOptions, SimpleConsumer, check_count, milliseconds
+from .core.scopes import open_scope
+from .pop.lite_consumer import LiteConsumer, checked
+from .pop.simple_consumer import PopOptions, SimpleConsumer, check_count, milliseconds
+from .values.options import FromWhere, check_group_name, subscriptions_of
 
 STARTS: dict[object, FromWhere] = {name: where for where in (FromWhere.FIRST, FromWhere.LAST) for name in (where, where.name.lower())}
 

@@ -9,12 +9,12 @@ from typing import Any, Generic, Protocol, TypeVar, Unpack
 from trmq.errors import ConfigError
 from trmq.wire.names import check_topic
 
-from .consumer import Consumer
-from .delivery import Delivery
-from .instance import Instance
-from .messages import Message, MessageOptions, SendResult, make_message
-from .options import ConsumerSettings
-from .producer import Producer
+from .consume.consumer import Consumer
+from .core.instance import Instance
+from .send.producer import Producer
+from .values.delivery import Delivery
+from .values.messages import Message, MessageOptions, SendResult, make_message
+from .values.options import ConsumerSettings
 
 T = TypeVar("T")
 

@@ -34,14 +34,14 @@ from trmq.message import (
     encode_properties,
 )
 
-from .consumer import Consumer
-from .delivery import Delivery
-from .instance import Instance
-from .messages import SENT_PROPERTIES_BYTES_MAX, Body, Message, Received, SendResult
-from .namespace import short_name
-from .outbox import PendingSend
-from .producer import Producer, check_several
-from .transaction import Transaction
+from .consume.consumer import Consumer
+from .core.instance import Instance
+from .send.outbox import PendingSend
+from .send.producer import Producer, check_several
+from .send.transaction import Transaction
+from .values.delivery import Delivery
+from .values.messages import SENT_PROPERTIES_BYTES_MAX, Body, Message, Received, SendResult
+from .values.namespace import short_name
 
 TYPE = "messaging.rocketmq.message.type"
 

@@ -17,8 +17,8 @@ import trio
 from outcome import Outcome, acapture
 
 from trmq.client import Consumer, Delivery
-from trmq.client.ready_queues import YIELD_EVERY, YIELD_S
-from trmq.client.serving import RUN_WORKER
+from trmq.client.consume.ready_queues import YIELD_EVERY, YIELD_S
+from trmq.client.consume.serving import RUN_WORKER
 
 from .calls import Closed, at_once, is_settled, until_closed
 from .checkers import in_asyncio

@@ -8,7 +8,7 @@ from functools import cache, cached_property, partial
 from typing import Any, Self
 
 from trmq.client import Delivery, Received
-from trmq.client.delivery import OPEN
+from trmq.client.values.delivery import OPEN
 from trmq.errors import ConfigError
 
 from .calls import Block, Closed, at_once, give_back, is_settled, until_closed

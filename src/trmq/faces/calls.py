@@ -15,7 +15,7 @@ import trio
 from outcome import Value
 
 from trmq.client import Delivery, PendingSend, Received, SendResult, Transaction
-from trmq.client.receipts import RELAYS, Receipt
+from trmq.client.send.receipts import RELAYS, Receipt
 from trmq.errors import CLIENT_CLOSED, ConnectionLost
 
 logger = logging.getLogger("trmq.client")

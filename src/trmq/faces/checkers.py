@@ -11,7 +11,7 @@ import trio
 from outcome import Outcome, acapture
 
 from trmq.client import Received
-from trmq.client.checkers import Checker, refuse_plain
+from trmq.client.send.checkers import Checker, refuse_plain
 from trmq.errors import ConfigError
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from typing import Any
 
 import trio
 
-from trmq.client.messages import Body
-from trmq.client.producer import NotYet
+from trmq.client.send.producer import NotYet
+from trmq.client.values.messages import Body
 
 from .calls import Closed
 from .trio_thread import TrioThread

@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 import trio
 from outcome import Outcome
 
-from trmq.client.scopes import open_scope
+from trmq.client.core.scopes import open_scope
 from trmq.errors import ConfigError
 from trmq.real_host import SteadyClock
 

@@ -11,8 +11,8 @@ from typing import Any, Self
 import trio
 
 from trmq.client import Consumer, Delivery
-from trmq.client.delivery import DECIDED
-from trmq.client.serving import RUN_WORKER, NotRun, has_yield, refuse_generator
+from trmq.client.consume.serving import RUN_WORKER, NotRun, has_yield, refuse_generator
+from trmq.client.values.delivery import DECIDED
 from trmq.errors import ConfigError
 
 from .calls import at_once

@@ -18,7 +18,7 @@ from types import GenericAlias
 from typing import Any, ParamSpec, TypeVar
 
 from trmq.client import Delivery
-from trmq.client.delivery import DeliveryOwner
+from trmq.client.values.delivery import DeliveryOwner
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -14,12 +14,12 @@ from zlib import crc32
 
 from trmq.errors import MessageIllegal
 from trmq.host import Buffer
-from trmq.log.commit_log import CommitLog
-from trmq.log.config import StoreConfig
-from trmq.log.dispatch import TIMED_TOPICS, UNINDEXED, UNQUEUED
-from trmq.log.index_files import UNIT
-from trmq.log.key_index import Indexed
-from trmq.log.limits import SHORT_BYTES, check_message
+from trmq.log.base.config import StoreConfig
+from trmq.log.base.dispatch import TIMED_TOPICS, UNINDEXED, UNQUEUED
+from trmq.log.base.index_files import UNIT
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.commitlog.limits import SHORT_BYTES, check_message
+from trmq.log.index.key_index import Indexed
 from trmq.message import TRANSACTION_MASK
 from trmq.record import CRC_MASK, MAGIC_V1, MAGIC_V2, V1_TOPIC_BYTES_MAX, record_size, with_host_bits
 

@@ -13,11 +13,11 @@ import trio
 
 from trmq.durable_file import remove_file, sync_name
 from trmq.host import Disk
-from trmq.log.batch_queues import BATCH_FOLDER
-from trmq.log.checkpoint import ABORT_PATH, APACHE_PATH, OWN_PATH
-from trmq.log.checksums import FOLDER as CHECKSUM_FOLDER
-from trmq.log.queue_ends import ENDS_PATH, topic_names
-from trmq.log.recovery import INDEX_FOLDER
+from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
+from trmq.log.consumequeue.batch_queues import BATCH_FOLDER
+from trmq.log.consumequeue.queue_ends import ENDS_PATH, topic_names
+from trmq.log.durability.checkpoint import ABORT_PATH, APACHE_PATH, OWN_PATH
+from trmq.log.recovery.recovery import INDEX_FOLDER
 from trmq.log.store import QUEUE_FOLDER
 
 PATH = "trmq/dropping"

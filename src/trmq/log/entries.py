@@ -7,11 +7,11 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Protocol, TypeAlias
 
-from trmq.log.dispatch import TIMED_TOPICS
-from trmq.log.index_file import PACKED_KEY
-from trmq.log.index_files import UNIT
-from trmq.log.key_index import Indexed
-from trmq.log.queue_index import QueueIndex
+from trmq.log.base.dispatch import TIMED_TOPICS
+from trmq.log.base.index_files import UNIT
+from trmq.log.consumequeue.queue_index import QueueIndex
+from trmq.log.index.index_file import PACKED_KEY
+from trmq.log.index.key_index import Indexed
 
 
 class Queue:

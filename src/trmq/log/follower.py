@@ -17,10 +17,10 @@ from functools import partial
 
 from trmq.errors import CorruptRecord, DiskFull
 from trmq.host import Held
-from trmq.log.cold_reads import read_nowait
-from trmq.log.key_index import Indexed
-from trmq.log.reused_offsets import drop_reused
-from trmq.log.segment import Segment
+from trmq.log.base.cold_reads import read_nowait
+from trmq.log.commitlog.segment import Segment
+from trmq.log.index.key_index import Indexed
+from trmq.log.recovery.reused_offsets import drop_reused
 from trmq.log.store import Queue, Store
 from trmq.log.unit_gatherer import UnitGatherer, UnitRun
 

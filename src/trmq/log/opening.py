@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from trmq.errors import DiskFull, StoreMismatch
 from trmq.host import Disk, Host
-from trmq.log.checkpoint import ABORT_PATH, LOCK_PATH, SPARE_PATH, Marks, disown_if_foreign
-from trmq.log.config import StoreConfig
+from trmq.log.base.config import StoreConfig
+from trmq.log.base.scheduling import Scheduling
 from trmq.log.dropping import begin_drop, finish_drop
-from trmq.log.durability import Durability
-from trmq.log.recovery import Recovered, Recovery
-from trmq.log.scheduling import Scheduling
+from trmq.log.durability.checkpoint import ABORT_PATH, LOCK_PATH, SPARE_PATH, Marks, disown_if_foreign
+from trmq.log.durability.durability import Durability
+from trmq.log.recovery.recovery import Recovered, Recovery
 from trmq.log.service import TRIO_SCHEDULING, StoreService
 
 FOLDERS = ("consumequeue", "index", "config", "trmq")

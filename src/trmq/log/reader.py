@@ -20,19 +20,19 @@ from math import ceil
 from trmq import kernel
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import NotInMemory
-from trmq.log.checksums import check_at, record_check
-from trmq.log.commit_log import CommitLog
-from trmq.log.config import StoreConfig
-from trmq.log.dispatch import INNER_MARK, TAGS_KEY_PREFIX
+from trmq.log.base.config import StoreConfig
+from trmq.log.base.dispatch import INNER_MARK, TAGS_KEY_PREFIX
+from trmq.log.base.index_files import UNIT, UNIT_SIZE
+from trmq.log.base.results import FRONT_SIZE, Pull, PullStatus, record_front
+from trmq.log.commitlog.checksums import check_at, record_check
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.commitlog.segment import Segment
+from trmq.log.consumequeue.queue_index import LostUnit, QueueIndex
+from trmq.log.consumequeue.time_search import Boundary
+from trmq.log.consumequeue.time_search import offset_by_time as search_time
+from trmq.log.consumequeue.unpacking import Unpacker
 from trmq.log.entries import Queue
-from trmq.log.index_files import UNIT, UNIT_SIZE
-from trmq.log.key_index import QUERY_MAX, KeyIndex
-from trmq.log.queue_index import LostUnit, QueueIndex
-from trmq.log.results import FRONT_SIZE, Pull, PullStatus, record_front
-from trmq.log.segment import Segment
-from trmq.log.time_search import Boundary
-from trmq.log.time_search import offset_by_time as search_time
-from trmq.log.unpacking import Unpacker
+from trmq.log.index.key_index import QUERY_MAX, KeyIndex
 from trmq.message import KEY_SEPARATOR, KEYS, TAGS, UNIQ_KEY
 from trmq.message_filter import FILTER_COST_MAX, Filter
 from trmq.record import STORE_TIME_END, decode_record, store_time

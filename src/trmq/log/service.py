@@ -19,15 +19,15 @@ import trio
 
 from trmq.errors import DiskFailed, DiskFull, OffsetOutOfRange
 from trmq.host import Host
-from trmq.log.cleaner import Cleaner
-from trmq.log.clock import SlowestClock
-from trmq.log.config import StoreConfig
-from trmq.log.draining import drain, flush_all, settle_writes
-from trmq.log.durability import Durability
-from trmq.log.flush_schedule import SPACE_RETRY_S, FlushSchedule
-from trmq.log.index_keeper import keep_indexes
-from trmq.log.recovery import RecoveryReport
-from trmq.log.scheduling import Scheduling
+from trmq.log.base.clock import SlowestClock
+from trmq.log.base.config import StoreConfig
+from trmq.log.base.scheduling import Scheduling
+from trmq.log.durability.cleaner import Cleaner
+from trmq.log.durability.draining import drain, flush_all, settle_writes
+from trmq.log.durability.durability import Durability
+from trmq.log.durability.flush_schedule import SPACE_RETRY_S, FlushSchedule
+from trmq.log.durability.index_keeper import keep_indexes
+from trmq.log.recovery.recovery import RecoveryReport
 from trmq.nursery import first_cause
 from trmq.signals import Broadcast, Signal
 from trmq.watermark import Watermark

@@ -25,22 +25,22 @@ from functools import partial
 from trmq.errors import DiskFull, LogError, MessageIllegal
 from trmq.host import Buffer, Disk, Held
 from trmq.inner_batch import inner_count
+from trmq.log.base.clock import stamp_ms
+from trmq.log.base.cold_reads import read_nowait
+from trmq.log.base.config import StoreConfig
+from trmq.log.base.dispatch import INNER_TAGS, UNCOMMON, UNINDEXED, UNQUEUED, unit_tags
+from trmq.log.base.index_files import UNIT, UNIT_SIZE
+from trmq.log.base.results import Put, StoreStatistics
+from trmq.log.base.retention import ages
 from trmq.log.batch import Batch
-from trmq.log.checksums import record_check
-from trmq.log.clock import stamp_ms
-from trmq.log.cold_reads import read_nowait
-from trmq.log.commit_log import CommitLog
-from trmq.log.config import StoreConfig
-from trmq.log.dispatch import INNER_TAGS, UNCOMMON, UNINDEXED, UNQUEUED, unit_tags
+from trmq.log.commitlog.checksums import record_check
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.commitlog.limits import SHORT_BYTES, check_message
+from trmq.log.consumequeue.queue_table import QueueIndexSet
+from trmq.log.consumequeue.unpacking import Unpacker
 from trmq.log.entries import DISPATCHED_AT_ONCE, Entry, LogDispatcher, Queue, QueueUnits, take_ready, weight, without
-from trmq.log.index_files import UNIT, UNIT_SIZE
-from trmq.log.key_index import WAITING_MAX, Indexed, KeyIndex
-from trmq.log.limits import SHORT_BYTES, check_message
-from trmq.log.queue_table import QueueIndexSet
+from trmq.log.index.key_index import WAITING_MAX, Indexed, KeyIndex
 from trmq.log.reader import StoreReader
-from trmq.log.results import Put, StoreStatistics
-from trmq.log.retention import ages
-from trmq.log.unpacking import Unpacker
 from trmq.message import HOST_V4_SIZE, HOST_V6_SIZE, RETRY_TOPIC_BYTES_MAX, TRANSACTION_MASK, decode_properties
 from trmq.record import CRC_MASK, FIXED_SIZE, HEAD_V4, MAGIC_V1, V1_TOPIC_BYTES_MAX, encode_record, record_size
 

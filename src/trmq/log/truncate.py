@@ -16,8 +16,8 @@ from itertools import count
 from trmq.durable_file import Replacement
 from trmq.errors import DiskFull, OffsetOutOfRange
 from trmq.host import Disk
-from trmq.log.cold_reads import loaded
-from trmq.log.commit_log import CommitLog
+from trmq.log.base.cold_reads import loaded
+from trmq.log.commitlog.commit_log import CommitLog
 
 COPY_BYTES = 4 << 20
 UNFINISHED = "trmq/tail.new"

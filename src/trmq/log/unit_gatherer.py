@@ -7,11 +7,11 @@ from collections.abc import Callable
 from trmq import kernel
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.inner_batch import inner_count
-from trmq.log.dispatch import INNER_TAGS, UNINDEXED, UNQUEUED, tags_and_keys, walker
-from trmq.log.index_files import UNIT, UNIT_SIZE, CorruptIndex
-from trmq.log.key_index import Indexed
-from trmq.log.scan import HEAD_SIZE, Scanned, parse_record
-from trmq.log.segment import BLANK, Segment
+from trmq.log.base.dispatch import INNER_TAGS, UNINDEXED, UNQUEUED, tags_and_keys, walker
+from trmq.log.base.index_files import UNIT, UNIT_SIZE, CorruptIndex
+from trmq.log.commitlog.scan import HEAD_SIZE, Scanned, parse_record
+from trmq.log.commitlog.segment import BLANK, Segment
+from trmq.log.index.key_index import Indexed
 from trmq.log.store import Queue, Store
 from trmq.message import INNER_BATCH, TRANSACTION_MASK
 from trmq.record import BLANK_SIZE_MIN, MAGIC_BLANK

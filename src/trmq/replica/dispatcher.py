@@ -12,8 +12,8 @@ import trio
 
 from trmq.errors import CorruptRecord, DiskFull, Unreadable
 from trmq.host import Held
+from trmq.log.base.index_files import CorruptIndex
 from trmq.log.follower import Follower
-from trmq.log.index_files import CorruptIndex
 from trmq.signals import Signal
 
 from .slave_session import PAUSE_MAX_S, TruncationNeeded, repair_for

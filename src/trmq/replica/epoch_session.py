@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from trmq.config import BrokerConfig
 from trmq.host import Buffer
-from trmq.log.commit_log import CommitLog
+from trmq.log.commitlog.commit_log import CommitLog
 
 from .epoch_transfer import REPORT_PREFIX, EpochSlaveEnd
 from .epochs import EpochList, consistent_point

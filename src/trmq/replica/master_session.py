@@ -21,7 +21,7 @@ import attrs
 from trmq.config import BrokerConfig
 from trmq.errors import TooManyFiles
 from trmq.host import Address, Buffer, NotInMemory
-from trmq.log.commit_log import CommitLog
+from trmq.log.commitlog.commit_log import CommitLog
 
 from .quorum import Replicas
 from .tokens import Tokens

@@ -3,7 +3,7 @@
     master ─▶ SlaveSession ─▶ follower.append ─▶ report ─▶ dispatch          one step while the slave keeps up
                                                  under SYNC_FLUSH both wait for the flush
 
-`find` names the master (`trmq.broker.joining`), or raises `CannotFollow` with the message that `trmq ha status` shows.
+`find` names the master (`trmq.broker.roles.joining`), or raises `CannotFollow` with the message that `trmq ha status` shows.
 
 Source: ref:ha#1; `DefaultHAClient`. Upholds P-HA-1, P-HA-3, P-HA-5, P-HA-6, P-SLV-1.
 """
@@ -20,8 +20,8 @@ from trmq.config import BrokerConfig
 from trmq.errors import DiskFailed, DiskFull, RemoteProtocolError, ReplicaError, Unreadable
 from trmq.host import Held, Host
 from trmq.log import StoreService
+from trmq.log.base.retention import copying_stops
 from trmq.log.follower import Follower
-from trmq.log.retention import copying_stops
 from trmq.nursery import first_cause
 from trmq.signals import Signal
 from trmq.tls import without_tls

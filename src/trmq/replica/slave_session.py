@@ -22,9 +22,9 @@ import attrs
 from trmq.config import BrokerConfig
 from trmq.errors import CorruptRecord, ReplicaError, Unreadable
 from trmq.host import Address, Buffer
-from trmq.log.commit_log import CommitLog
-from trmq.log.index_files import CorruptIndex
-from trmq.log.scan import LOST_SECTOR, look_torn
+from trmq.log.base.index_files import CorruptIndex
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.commitlog.scan import LOST_SECTOR, look_torn
 
 from .quorum import EVERYTHING
 from .transfer import REPORT, SILENCE_SHARE_MIN, SlaveEnd, encode_report

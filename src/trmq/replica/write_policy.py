@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from trmq.config import BrokerConfig
-from trmq.log.commit_log import CommitLog
+from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.store import Store
 
 from . import quorum

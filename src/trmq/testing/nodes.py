@@ -12,7 +12,7 @@ import attrs
 import trio
 import trio.testing
 
-from trmq.broker.ports import VIP_PORT_STEP
+from trmq.broker.server.ports import VIP_PORT_STEP
 from trmq.broker.service import Broker
 from trmq.config import ControllerConfig, NamesrvConfig, load_broker, updates
 from trmq.config.shape import ClusterShape

@@ -7,7 +7,7 @@ from collections import Counter
 import attrs
 import trio
 
-from trmq.client.messages import Received, decode_received
+from trmq.client.values.messages import Received, decode_received
 from trmq.errors import RemoteRefused, TrmqError
 from trmq.message import MessageQueue
 from trmq.message_filter import TAG

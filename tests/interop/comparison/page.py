@@ -22,11 +22,11 @@ TEXT = """\
 Apache's `mqadmin` {release} has {total} commands. With trmq, **{passed} pass**, {differ} differ and {absent} are not applicable.
 The other {shallow} are marked "answer only": their output is equal too, but a server that does nothing would give the same.
 
-`tests/interop/test_mqadmin_table.py` plays one script on a new cluster of each system: a name server, a controller and six brokers. A
-command passes if its output is equal field by field, for each of its lines in the script. Many lines are followed by one that shows
-their effect, and that output must be equal too. Other options of a command are not compared.
-Of the commands that differ, {partly} are compared except for the named fields. For the others the test checks only whether they fail.
-Apache's output is recorded in `tests/golden/`; the same test file with `--profile long` records it again.
+`tests/interop/clients/test_mqadmin_table.py` plays one script on a new cluster of each system: a name server, a controller and six brokers.
+A command passes if its output is equal field by field, for each of its lines in the script. Many lines are followed by one that shows their
+effect, and that output must be equal too. Other options of a command are not compared. Of the commands that differ, {partly} are compared
+except for the named fields. For the others the test checks only whether they fail. Apache's output is recorded in `tests/golden/`; the same
+test file with `--profile long` records it again.
 
 | Command | Result | Compared outputs | Remark |
 | --- | --- | --- | --- |

@@ -62,7 +62,7 @@ ANSWER_ONLY = {
     "switchTimerEngine": "trmq has one engine, so there is nothing to switch: it accepts `-e F`, and refuses RocksDB",
     "triggerLiteDispatch": (
         "both brokers have dispatched the client's messages already. On trmq it ends the pause after a read error of a lite topic; "
-        "`tests/broker/test_lite_faults.py` shows that"
+        "`tests/broker/features/test_lite_faults.py` shows that"
     ),
 }
 """Commands whose output is equal, but would also be equal if the server did nothing and answered with success."""
@@ -72,7 +72,7 @@ NOTES = {
     "exportMetrics": "mqadmin reads `cpuNum` from the key `clientCallbackExecutorThreads`; trmq reports 1 there, only for this command",
     "getBrokerEpoch": "of a group with an empty log. Later the offsets differ, because trmq also logs its tables",
     "haStatus": "of an idle master and slave without a controller. Under one, the offsets differ, because trmq also logs its tables",
-    "resetOffsetByTime": "the group that is online is at the end already; `tests/interop/test_mqadmin.py` moves one back on trmq",
+    "resetOffsetByTime": "the group that is online is at the end already; `tests/interop/clients/test_mqadmin.py` moves one back on trmq",
     "setConsumeMode": "a Java consumer then pops or pulls; the effect of `-q` is not compared",
     "topicList": "trmq creates Apache's system topics, also those that it does not use, such as `RMQ_SYS_ROCKSDB_*`",
     "updateBrokerConfig": "only for [some keys](how-to/administration.md#change-a-running-broker)",

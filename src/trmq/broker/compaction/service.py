@@ -15,18 +15,18 @@ from math import inf
 import msgspec
 import trio
 
-from trmq.broker.attributes import is_compacted
-from trmq.broker.deletion import DeletedTopics
-from trmq.broker.detours import Draft
-from trmq.broker.queue_cursor import unit_at
-from trmq.broker.reading_rule import must_read
-from trmq.broker.topics import TopicTable
+from trmq.broker.base.queue_cursor import unit_at
+from trmq.broker.base.reading_rule import must_read
+from trmq.broker.tables.attributes import is_compacted
+from trmq.broker.tables.deletion import DeletedTopics
+from trmq.broker.tables.topics import TopicTable
+from trmq.broker.write.detours import Draft
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, OffsetOutOfRange
 from trmq.log import Pull, Put, StoreService
-from trmq.log.cold_reads import loaded
-from trmq.log.index_files import UNUSABLE
-from trmq.log.queue_index import QueueIndex
-from trmq.log.time_search import Boundary
+from trmq.log.base.cold_reads import loaded
+from trmq.log.base.index_files import UNUSABLE
+from trmq.log.consumequeue.queue_index import QueueIndex
+from trmq.log.consumequeue.time_search import Boundary
 from trmq.message import COMPACTED_TOPIC
 from trmq.message_filter import Filter
 from trmq.signals import Signal

@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from trmq.broker.deletion import DeletedTopics
-from trmq.broker.queue_cursor import unit_at
+from trmq.broker.base.queue_cursor import unit_at
+from trmq.broker.tables.deletion import DeletedTopics
 from trmq.errors import CorruptRecord
 from trmq.log import Queue, Store
 from trmq.message import COMPACTED_TOPIC

@@ -16,13 +16,13 @@ from hashlib import blake2b
 import msgspec
 import trio
 
-from trmq.broker.detours import Draft
-from trmq.broker.master_work import beyond_the_disk_limit
-from trmq.broker.queue_cursor import unit_at
+from trmq.broker.base.master_work import beyond_the_disk_limit
+from trmq.broker.base.queue_cursor import unit_at
+from trmq.broker.write.detours import Draft
 from trmq.errors import CorruptRecord, DiskFull, OffsetOutOfRange
 from trmq.host import Held
 from trmq.log import Put, Queue
-from trmq.log.cold_reads import loaded
+from trmq.log.base.cold_reads import loaded
 from trmq.message import COMPACTED_TOPIC, HOST_V6_SIZE, KEYS, decode_properties, encode_properties
 from trmq.record import decode_record, properties_of, record_size
 from trmq.signals import Signal

@@ -18,19 +18,19 @@ from functools import partial
 import msgspec
 import trio
 
-from trmq.broker import delay, offsets
-from trmq.broker.offset_keys import of_any
-from trmq.broker.queue_cursor import QueueUnit, unit_at
-from trmq.broker.reading_rule import member_record, must_read
+from trmq.broker.base.queue_cursor import QueueUnit, unit_at
+from trmq.broker.base.reading_rule import member_record, must_read
+from trmq.broker.base.turns import finished
+from trmq.broker.delay import service as delay
 from trmq.broker.state import BrokerState
-from trmq.broker.turns import finished
+from trmq.broker.table_log.changes import Change, Deletion, Tables, decode_changes, log_topic
+from trmq.broker.tables import offsets
+from trmq.broker.tables.offset_keys import of_any
 from trmq.durable_file import read_file, remove_file, replace_file, sync_name
 from trmq.errors import DiskFull, RemoteProtocolError
 from trmq.host import Disk
-from trmq.log.flush_schedule import SPACE_RETRY_S
+from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.signals import Signal
-
-from .changes import Change, Deletion, Tables, decode_changes, log_topic
 
 logger = logging.getLogger("trmq.replica")
 

@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Generator
 from functools import partial
 
-from trmq.broker.requests import REQUESTS
+from trmq.broker.server.requests import REQUESTS
 from trmq.broker.state import BrokerState, Handler
+from trmq.broker.table_log.change_writer import ChangeWriter
 from trmq.remoting import Answer, Connection, Job, Steps
 from trmq.wire.command import Command
-
-from .change_writer import ChangeWriter
 
 CHANGING = [
     code

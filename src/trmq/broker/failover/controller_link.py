@@ -22,9 +22,10 @@ from typing import Protocol
 
 import trio
 
-from trmq.broker.cluster_lookup import has_run, is_master
-from trmq.broker.identity import CLEAN
+from trmq.broker.cluster.cluster_lookup import has_run, is_master
+from trmq.broker.cluster.mandate import Failover, Mandate
 from trmq.broker.state import BrokerState
+from trmq.broker.tables.identity import CLEAN
 from trmq.config import BrokerConfig
 from trmq.durable_file import remove_file
 from trmq.errors import ConfigError, ConnectionLost, DiskFull, RemoteProtocolError, RemoteRefused, RequestTimeout
@@ -40,7 +41,6 @@ from trmq.wire.headers.controller import AlterSyncStateSet, ElectMaster, GetRepl
 from trmq.wire.headers.route import BrokerHeartbeat
 
 from .broker_id import CLAIM_PATH, PATH, claim_id, saved_id
-from .mandate import Failover, Mandate
 
 logger = logging.getLogger("trmq.replica")
 

@@ -18,19 +18,18 @@ from math import inf
 
 import trio
 
-from trmq.broker.join_protocol import ASK_S
-from trmq.broker.log_start import ELECTION_BYTES
-from trmq.broker.reading_rule import unreadable_file
+from trmq.broker.base.reading_rule import unreadable_file
+from trmq.broker.cluster.join_protocol import ASK_S
+from trmq.broker.cluster.mandate import Failover
 from trmq.broker.state import BrokerState
+from trmq.broker.tables.log_start import ELECTION_BYTES
 from trmq.durable_file import replace_file
 from trmq.errors import DiskFull, TrmqError
-from trmq.log.retention import Pressure
+from trmq.log.base.retention import Pressure
 from trmq.replica.commit import CommitRule
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import RequestCode
-
-from .mandate import Failover
 
 logger = logging.getLogger("trmq.replica")
 

@@ -7,15 +7,19 @@ from functools import partial
 
 import trio
 
-from trmq.broker import late_log
-from trmq.broker.detours import Draft
-from trmq.broker.handlers import offset, pull
-from trmq.broker.loading import prepare_master_tables
-from trmq.broker.locks import QueueLocks
-from trmq.broker.master_role import MasterRole
-from trmq.broker.master_work import beyond_the_disk_limit
-from trmq.broker.requests import REQUESTS
+from trmq.broker.base.master_work import beyond_the_disk_limit
+from trmq.broker.clients.locks import QueueLocks
+from trmq.broker.cluster.mandate import Failover, Mandate
+from trmq.broker.handlers.consume import offset, pull
+from trmq.broker.operations import late_log
+from trmq.broker.roles.loading import prepare_master_tables
+from trmq.broker.roles.master_role import MasterRole
+from trmq.broker.server.requests import REQUESTS
 from trmq.broker.state import BrokerState
+from trmq.broker.table_log.change_writer import ChangeWriter
+from trmq.broker.table_log.lock_journal import QUEUE_ID as LOCK_QUEUE
+from trmq.broker.table_log.lock_journal import LockJournal
+from trmq.broker.write.detours import Draft
 from trmq.errors import DiskFull
 from trmq.host import Held
 from trmq.replica.commit import CommitRule
@@ -24,12 +28,8 @@ from trmq.replica.sync_state_set import SyncStateSet
 from trmq.wire.codes import RequestCode
 
 from .change_reader import ChangeReader
-from .change_writer import ChangeWriter
 from .confirming import confirming
 from .disk_watch import DiskWatch
-from .lock_journal import QUEUE_ID as LOCK_QUEUE
-from .lock_journal import LockJournal
-from .mandate import Failover, Mandate
 
 logger = logging.getLogger("trmq.replica")
 

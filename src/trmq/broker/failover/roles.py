@@ -8,10 +8,11 @@ from typing import Protocol
 import attrs
 import trio
 
-from trmq.broker.identity import CLEAN
+from trmq.broker.base.version import next_version
+from trmq.broker.cluster.mandate import Failover, Mandate, forget_epochs
+from trmq.broker.roles.topic_copy import DeletionCopy
 from trmq.broker.state import BrokerState
-from trmq.broker.topic_copy import DeletionCopy
-from trmq.broker.version import next_version
+from trmq.broker.tables.identity import CLEAN
 from trmq.errors import DiskFull
 from trmq.nursery import unless
 
@@ -19,7 +20,6 @@ from .broker_id import forget_id
 from .change_reader import ChangeReader, forget_position
 from .controller_link import ControllerLink
 from .disk_watch import DiskWatch
-from .mandate import Failover, Mandate, forget_epochs
 from .master import ElectedMaster, give_up
 from .slave import ElectedSlave
 from .vote import GroupVote, forget_vote

@@ -15,12 +15,13 @@ import attrs
 import trio
 from msgspec.structs import replace
 
-from trmq.broker import late_log
-from trmq.broker.apache_master import ApacheMaster
-from trmq.broker.cluster_lookup import broker_config
-from trmq.broker.join_protocol import ASK_S, RESYNC, expired, truncation_for
-from trmq.broker.joining import Joining
-from trmq.broker.slave_role import SlaveRole
+from trmq.broker.cluster.cluster_lookup import broker_config
+from trmq.broker.cluster.join_protocol import ASK_S, RESYNC, expired, truncation_for
+from trmq.broker.cluster.mandate import Failover, Mandate
+from trmq.broker.operations import late_log
+from trmq.broker.roles.apache_master import ApacheMaster
+from trmq.broker.roles.joining import Joining
+from trmq.broker.roles.slave_role import SlaveRole
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, ConnectionLost, DiskFull, RequestTimeout, TrmqError
 from trmq.log.follower import Follower
@@ -36,7 +37,6 @@ from trmq.wire.command import Command
 from trmq.wire.headers.replica import Join, JoinResponse
 
 from .change_reader import ChangeReader
-from .mandate import Failover, Mandate
 
 logger = logging.getLogger("trmq.replica")
 

@@ -12,8 +12,9 @@ from functools import partial
 
 import trio
 
+from trmq.broker.base.transitions import STOP_GRACE_S
+from trmq.broker.cluster.mandate import NEWCOMER_PATH, Failover
 from trmq.broker.state import BrokerState
-from trmq.broker.transitions import STOP_GRACE_S
 from trmq.durable_file import sync_name
 from trmq.errors import ConfigError, DiskFull, StoreMismatch
 from trmq.host import Disk
@@ -29,7 +30,6 @@ from trmq.raft.voter_peers import VoterPeers
 from trmq.replica.commit import CommitRule
 from trmq.signals import Broadcast
 
-from .mandate import NEWCOMER_PATH, Failover
 from .vote_port import open_port
 from .voter import MasterHeartbeat, Voter, broker_id_of
 

@@ -10,11 +10,10 @@ from collections.abc import Callable
 
 import msgspec
 
+from trmq.broker.cluster.mandate import Failover, Mandate
 from trmq.raft.election import COMPARE_S, Election, Role
 from trmq.raft.messages import ElectionMessage, Heartbeat, Message, TakeOver
 from trmq.replica.commit import Majority
-
-from .mandate import Failover, Mandate
 
 LONELY_S, LONELY_MAX_S = 5.0, 80.0
 """A master steps down if no majority is connected to its HA port for this long, although the votes reach it. If it had no commit, the time

@@ -9,13 +9,13 @@ from itertools import chain, islice
 import attrs
 import trio
 
-from trmq.broker.deletion import GROUP
-from trmq.broker.offsets import OffsetTable
 from trmq.broker.pop.progress import Lease, Progress
+from trmq.broker.tables.deletion import GROUP
+from trmq.broker.tables.offsets import OffsetTable
 from trmq.errors import CorruptRecord, RemoteProtocolError
 from trmq.host import Held
-from trmq.log.cold_reads import read_nowait
-from trmq.log.index_files import UNUSABLE
+from trmq.log.base.cold_reads import read_nowait
+from trmq.log.base.index_files import UNUSABLE
 from trmq.message import LITE_SINCE, LITE_TOPIC
 from trmq.record import decode_records
 from trmq.wire.codes import ResponseCode

@@ -15,11 +15,11 @@ import attrs
 import msgspec
 import trio
 
-from trmq.broker.deletion import DeletedTopics
-from trmq.broker.detours import DETOUR_PROPERTIES, Draft
-from trmq.broker.holds import ANY_QUEUE, HoldDriver
+from trmq.broker.clients.holds import ANY_QUEUE, HoldDriver
 from trmq.broker.pop.progress import Lease, Place, Progress
-from trmq.broker.topics import TopicTable
+from trmq.broker.tables.deletion import DeletedTopics
+from trmq.broker.tables.topics import TopicTable
+from trmq.broker.write.detours import DETOUR_PROPERTIES, Draft
 from trmq.config import BrokerConfig
 from trmq.errors import MessageIllegal, RemoteProtocolError
 from trmq.log import Put, Store

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 import attrs
 
-from trmq.broker.holds import ANY_QUEUE, QueueKey
+from trmq.broker.clients.holds import ANY_QUEUE, QueueKey
 from trmq.errors import RemoteProtocolError
 from trmq.remoting import Connection
 from trmq.wire.codes import ResponseCode

@@ -12,10 +12,10 @@ import logging
 import struct
 from contextlib import suppress
 
-from trmq.broker.metadata import Metadata
-from trmq.broker.offsets import PATH as OFFSETS_PATH
-from trmq.broker.offsets import OffsetTable
-from trmq.broker.turns import finished
+from trmq.broker.base.turns import finished
+from trmq.broker.tables.metadata import Metadata
+from trmq.broker.tables.offsets import PATH as OFFSETS_PATH
+from trmq.broker.tables.offsets import OffsetTable
 from trmq.durable_file import read_file, replace_file
 from trmq.errors import DiskFull, StoreMismatch
 from trmq.host import Disk

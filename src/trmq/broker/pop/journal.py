@@ -22,13 +22,13 @@ from operator import itemgetter
 import msgspec
 import trio
 
-from trmq.broker.deletion import GROUP, DeletedTopics
-from trmq.broker.offsets import OffsetTable
-from trmq.broker.reading_rule import must_read
+from trmq.broker.base.reading_rule import must_read
+from trmq.broker.tables.deletion import GROUP, DeletedTopics
+from trmq.broker.tables.offsets import OffsetTable
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, Unreadable
 from trmq.host import Held
 from trmq.log import Store
-from trmq.log.index_files import UNUSABLE
+from trmq.log.base.index_files import UNUSABLE
 from trmq.record import decode_records
 from trmq.watermark import Watermark
 from trmq.wire.names import REVIVE_GROUP

@@ -21,10 +21,10 @@ import msgspec
 import trio
 from msgspec import field
 
-from trmq.broker.detours import DETOUR_PROPERTIES, Draft
+from trmq.broker.write.detours import DETOUR_PROPERTIES, Draft
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal
 from trmq.host import Held
-from trmq.log.cold_reads import loaded
+from trmq.log.base.cold_reads import loaded
 from trmq.message import RETRY_PREFIX, TAGS, StoredMessage
 from trmq.record import decode_record
 from trmq.wire.pop import MESSAGES_MAX, RETRY_V1, real_topic

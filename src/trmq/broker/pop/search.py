@@ -14,12 +14,12 @@ from operator import lt
 import msgspec
 import trio
 
-from trmq.broker.detours import RECONSUME_TIMES_MAX
+from trmq.broker.write.detours import RECONSUME_TIMES_MAX
 from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, Unreadable
 from trmq.host import Buffer, Held, NotInMemory
 from trmq.log import Queue
-from trmq.log.index_files import UNUSABLE
-from trmq.log.unpacking import DECODED_A_STEP
+from trmq.log.base.index_files import UNUSABLE
+from trmq.log.consumequeue.unpacking import DECODED_A_STEP
 from trmq.message import BORN_HOST_V6, STORE_HOST_V6
 from trmq.message_filter import Filter
 from trmq.record import HEADS, SYS_FLAG_AT

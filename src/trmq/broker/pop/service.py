@@ -18,19 +18,19 @@ import attrs
 import msgspec
 import trio
 
-from trmq.broker.commits import Commits
-from trmq.broker.deletion import DeletedTopics
-from trmq.broker.detours import DETOUR_PROPERTIES, Draft
-from trmq.broker.groups import GroupTable
-from trmq.broker.holds import HoldDriver
-from trmq.broker.offsets import OffsetTable
-from trmq.broker.topics import TopicTable
+from trmq.broker.clients.holds import HoldDriver
+from trmq.broker.tables.deletion import DeletedTopics
+from trmq.broker.tables.groups import GroupTable
+from trmq.broker.tables.offsets import OffsetTable
+from trmq.broker.tables.topics import TopicTable
+from trmq.broker.write.commits import Commits
+from trmq.broker.write.detours import DETOUR_PROPERTIES, Draft
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, RemoteProtocolError
 from trmq.host import Held
 from trmq.log import Queue, Store
-from trmq.log.cold_reads import read_nowait
-from trmq.log.index_files import UNUSABLE
-from trmq.log.unpacking import DECODED_A_STEP
+from trmq.log.base.cold_reads import read_nowait
+from trmq.log.base.index_files import UNUSABLE
+from trmq.log.consumequeue.unpacking import DECODED_A_STEP
 from trmq.message import ORIGIN_MESSAGE_ID, RETRY_TOPIC, encode_host, message_id
 from trmq.record import decode_record
 from trmq.remoting import Connection

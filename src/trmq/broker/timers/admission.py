@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from trmq.broker.detours import Draft
+from trmq.broker.write.detours import Draft
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
-from trmq.log.timer_code import asked_ms
+from trmq.log.base.timer_code import asked_ms
 from trmq.message import REAL_TOPIC, RETRY_PREFIX, TIMER_DEL_UNIQKEY, TIMER_OUT_MS, TIMER_ROLL_TIMES, TIMER_TOPIC, TIMERS, UNIQ_KEY
 from trmq.wire.codes import ResponseCode
 from trmq.wire.recall import RecallHandle

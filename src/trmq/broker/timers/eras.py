@@ -14,7 +14,7 @@ from math import inf
 
 import attrs
 
-from trmq.log.clock import JUMP_MS, STEP_BACK_MS
+from trmq.log.base.clock import JUMP_MS, STEP_BACK_MS
 
 ERAS_MAX = 64
 ROUNDING_MS = 2

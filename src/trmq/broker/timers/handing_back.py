@@ -11,8 +11,8 @@ import trio
 from trmq.config import BrokerConfig
 from trmq.errors import DiskFull
 from trmq.log import StoreService
-from trmq.log.index_files import UNUSABLE
-from trmq.log.timer_code import CODE_MIN, KIND_MASK, RECALL, SLOT_MS_MAX
+from trmq.log.base.index_files import UNUSABLE
+from trmq.log.base.timer_code import CODE_MIN, KIND_MASK, RECALL, SLOT_MS_MAX
 from trmq.message import TIMER_DEL_UNIQKEY
 
 from .admission import slot_ms

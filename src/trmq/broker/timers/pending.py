@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterator, Sequence
 from math import inf
 
-from trmq.log.timer_code import CODE_MIN, KIND_BITS, KIND_MASK, RECALL, SLOT_MS_MAX
+from trmq.log.base.timer_code import CODE_MIN, KIND_BITS, KIND_MASK, RECALL, SLOT_MS_MAX
 from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_OUT_MS, TIMER_ROLL_TIMES, UNIQ_KEY, StoredMessage
 
 from .agenda import BLOCK, Agenda, Entry

@@ -11,9 +11,9 @@ import trio
 
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.log import Store
-from trmq.log.cold_reads import loaded
-from trmq.log.index_files import UNIT
-from trmq.log.timer_code import CODE_MAX, CODE_MIN, timer_code
+from trmq.log.base.cold_reads import loaded
+from trmq.log.base.index_files import UNIT
+from trmq.log.base.timer_code import CODE_MAX, CODE_MIN, timer_code
 from trmq.message import TIMER_OUT_MS, TIMER_TOPIC, StoredMessage
 from trmq.record import decode_record, decode_records
 

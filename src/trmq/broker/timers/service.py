@@ -10,13 +10,13 @@ from math import inf
 
 import trio
 
-from trmq.broker.detours import Draft, RealTopics
-from trmq.broker.master_work import Stoppable
+from trmq.broker.base.master_work import Stoppable
+from trmq.broker.write.detours import Draft, RealTopics
 from trmq.config import BrokerConfig
 from trmq.errors import DiskFull, MessageIllegal, OffsetOutOfRange, RemoteProtocolError
 from trmq.log import StoreService
-from trmq.log.cold_reads import loaded
-from trmq.log.index_files import UNUSABLE
+from trmq.log.base.cold_reads import loaded
+from trmq.log.base.index_files import UNUSABLE
 from trmq.message import HOST_V6_SIZE, PROPERTIES_BYTES_MAX, TIMER_TOPIC, encode_properties
 from trmq.record import record_size
 from trmq.signals import Signal

@@ -14,15 +14,15 @@ import attrs
 import msgspec
 import trio
 
-from trmq.broker.detours import Draft, RealTopics
-from trmq.broker.master_work import beyond_the_disk_limit
+from trmq.broker.base.master_work import beyond_the_disk_limit
+from trmq.broker.write.detours import Draft, RealTopics
 from trmq.errors import DiskFull, MessageIllegal
 from trmq.host import Held
 from trmq.log import StoreService
-from trmq.log.clock import STEP_BACK_MS
-from trmq.log.cold_reads import loaded
-from trmq.log.index_files import UNUSABLE
-from trmq.log.timer_code import SLOT_MS_MAX
+from trmq.log.base.clock import STEP_BACK_MS
+from trmq.log.base.cold_reads import loaded
+from trmq.log.base.index_files import UNUSABLE
+from trmq.log.base.timer_code import SLOT_MS_MAX
 from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_ROLL_TIMES, TIMER_TOPIC, StoredMessage
 
 from .admission import QUEUE

@@ -8,11 +8,11 @@ from collections.abc import Mapping
 import msgspec
 from msgspec.structs import replace
 
-from trmq.broker.detours import Draft, Encoded
-from trmq.broker.queue_cursor import unit_at
+from trmq.broker.base.queue_cursor import unit_at
+from trmq.broker.write.detours import Draft, Encoded
 from trmq.errors import CorruptRecord, MessageIllegal
 from trmq.log import Store, index_keys
-from trmq.log.queue_index import QueueIndex
+from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.message import (
     HALF_TOPIC,
     OP_HALF_TOPIC,

@@ -7,15 +7,15 @@ from functools import partial
 
 import trio
 
-from trmq.broker.offsets import OffsetTable
-from trmq.broker.queue_cursor import unit_at
-from trmq.broker.reading_rule import must_read
+from trmq.broker.base.queue_cursor import unit_at
+from trmq.broker.base.reading_rule import must_read
+from trmq.broker.tables.offsets import OffsetTable
 from trmq.errors import TooManyFiles
 from trmq.log import Store
-from trmq.log.cold_reads import loaded, read_nowait
-from trmq.log.index_files import UNUSABLE
-from trmq.log.key_index import QUERY_MAX
-from trmq.log.queue_index import QueueIndex
+from trmq.log.base.cold_reads import loaded, read_nowait
+from trmq.log.base.index_files import UNUSABLE
+from trmq.log.consumequeue.queue_index import QueueIndex
+from trmq.log.index.key_index import QUERY_MAX
 from trmq.log.reader import KeySearch
 from trmq.message import (
     CHECK_MAX_TOPIC,

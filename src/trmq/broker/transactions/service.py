@@ -17,18 +17,18 @@ import trio
 from msgspec.structs import replace
 
 from trmq.broker.access.guard import Guard
-from trmq.broker.clients import Clients
-from trmq.broker.commits import Commits
-from trmq.broker.deletion import DeletedTopics
-from trmq.broker.detours import Detour, Draft, Encoded, RealTopics, take_detour
-from trmq.broker.offsets import OffsetTable
-from trmq.broker.topics import TopicTable
+from trmq.broker.clients.registry import Clients
+from trmq.broker.tables.deletion import DeletedTopics
+from trmq.broker.tables.offsets import OffsetTable
+from trmq.broker.tables.topics import TopicTable
+from trmq.broker.write.commits import Commits
+from trmq.broker.write.detours import Detour, Draft, Encoded, RealTopics, take_detour
 from trmq.config import BrokerConfig
 from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError
 from trmq.host import Held
 from trmq.log import Put, Store
-from trmq.log.cold_reads import loaded
-from trmq.log.index_files import UNUSABLE
+from trmq.log.base.cold_reads import loaded
+from trmq.log.base.index_files import UNUSABLE
 from trmq.message import (
     CHECK_MAX_TOPIC,
     HALF_TOPIC,

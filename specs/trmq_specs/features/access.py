@@ -1,0 +1,184 @@
+"""# Access control
+
+A broker with `authenticationEnabled` and `authorizationEnabled` serves a request only if a user has signed it, and that user's policies
+allow it. An operator changes a user at the master. The change is *confirmed* when the master has answered it with success and without a
+warning. Until then, a request may meet the old rights or the new ones.
+
+Sources: ref:features#5.1, #5.2.
+
+**Not promised**:
+
+- That a signature of Apache's clients is valid only once. It has no nonce.
+- That traffic is secret, or that answers are genuine. That needs TLS.
+- That a slave or a former master which is cut off from its group knows a change.
+- Any protection of name servers.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from trmq_specs.clause import FEATURE_MODES, Witnesses, clause
+from trmq_specs.history import History
+from trmq_specs.history.event import FeatureEvent
+
+SIGNATURES = "ref:features#5.1"
+POLICIES = "ref:features#5.2"
+
+
+@dataclass(frozen=True)
+class RightChanging(FeatureEvent):
+    """An operator begins to give a user its right on the topic, or to take it away."""
+
+    user: str
+    allowed: bool
+
+
+@dataclass(frozen=True)
+class RightConfirmed(FeatureEvent):
+    user: str
+
+
+@dataclass(frozen=True)
+class SendBegan(FeatureEvent):
+    """`forgery` says how the request was made without the user's password. It is empty for a genuine request."""
+
+    id: str
+    user: str
+    forgery: str = ""
+
+
+@dataclass(frozen=True)
+class SendEnded(FeatureEvent):
+    """The newest master has answered. `refused`: with NO_PERMISSION."""
+
+    id: str
+    refused: bool
+
+
+@dataclass(frozen=True)
+class Consumed(FeatureEvent):
+    id: str
+    user: str
+
+
+@dataclass(frozen=True)
+class Inspected(FeatureEvent):
+    """An answer or a file that describes users was searched for their passwords."""
+
+    what: str
+    has_password: bool
+
+
+class Rights:
+    """Model: each user's right, which is unknown during a change, and the sends that were under way with a known right."""
+
+    def __init__(self) -> None:
+        self.known: dict[str, bool] = {}
+        self.wanted: dict[str, bool] = {}
+        self.sending: dict[str, tuple[str, bool]] = {}
+        self.hidden: dict[str, set[str]] = defaultdict(set)  # user → the messages sent since it has lost its right
+
+    def step(self, event: object) -> None:
+        match event:
+            case RightChanging(user=user):
+                self.wanted[user] = event.allowed
+                self.known.pop(user, None)
+                self.hidden.pop(user, None)
+                self.sending = {id: sent for id, sent in self.sending.items() if sent[0] != user}
+            case RightConfirmed(user=user):
+                self.known[user] = self.wanted[user]
+            case SendBegan(id=id, user=user, forgery=""):
+                if user in self.known:
+                    self.sending[id] = user, self.known[user]
+                for other in [name for name, allowed in self.known.items() if not allowed]:
+                    self.hidden[other].add(id)
+
+
+def steps(history: History) -> Iterator[tuple[object, Rights]]:
+    rights = Rights()
+    for event in history.events:
+        rights.step(event)
+        yield event, rights
+
+
+def consumed(history: History) -> set[str]:
+    return {event.id for event in history.events if isinstance(event, Consumed)}
+
+
+def ended_with(history: History, allowed: bool) -> Iterator[SendEnded]:
+    """The sends whose user had this right from their beginning to their end."""
+    for event, rights in steps(history):
+        if isinstance(event, SendEnded) and event.id in rights.sending and rights.sending[event.id][1] == allowed:
+            yield event
+
+
+@clause(
+    "P-ACC-1",
+    "No consumer gets a message whose request was unsigned, signed with a wrong password, altered, or copied from a request of trmq's "
+    "client.",
+    source=SIGNATURES,
+    mutants=("body_is_not_signed", "stamp_is_ignored"),
+    upstream="a copied request is accepted",
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def no_forgery(history: History) -> Witnesses:
+    got = consumed(history)
+    return ((event, event.id not in got) for event in history.events if isinstance(event, SendBegan) and event.forgery)
+
+
+@clause(
+    "P-ACC-2",
+    "After a user's right to send was taken away and that was confirmed, every later master refuses its sends, and no consumer gets them.",
+    source=POLICIES,
+    mutants=("changed_user_stays_cached", "users_are_not_written"),
+    upstream="each broker has its own users, so a new master may have other ones",
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def revoked_stays_revoked(history: History) -> Witnesses:
+    got = consumed(history)
+    return ((event, event.refused and event.id not in got) for event in ended_with(history, allowed=False))
+
+
+@clause(
+    "P-ACC-3",
+    "After a user's right to send was given and that was confirmed, no later master refuses its sends with NO_PERMISSION.",
+    source=POLICIES,
+    mutants=("users_are_not_replicated",),
+    upstream="each broker has its own users, so a new master may have other ones",
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def granted_stays_granted(history: History) -> Witnesses:
+    return ((event, not event.refused) for event in ended_with(history, allowed=True))
+
+
+@clause(
+    "P-ACC-4",
+    "No answer, no file of users and no commit log has a user's password.",
+    source=POLICIES,
+    mutants=("password_is_not_sealed",),
+    upstream="answers and files have the passwords (ref:features#A1, #A2)",
+    modes=FEATURE_MODES,
+)
+def passwords_stay_secret(history: History) -> Witnesses:
+    return ((event, not event.has_password) for event in history.events if isinstance(event, Inspected))
+
+
+@clause(
+    "P-ACC-5",
+    "After a user's right to consume was taken away and that was confirmed, it gets no later message, also not by a pull that was held.",
+    source=POLICIES,
+    mutants=("held_pull_outlives_its_right",),
+    upstream="a held pull is not checked again",
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def nothing_after_revocation(history: History) -> Witnesses:
+    for event, rights in steps(history):
+        if isinstance(event, Consumed):
+            yield event, event.id not in rights.hidden[event.user]

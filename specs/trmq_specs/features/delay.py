@@ -1,0 +1,157 @@
+"""# Delayed delivery
+
+A recoverable fault loses no message (ref:articles#reliability). That includes a message that waits for its time. The delay levels are
+`messageDelayLevel` of Apache RocketMQ 5.4.0: "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h".
+
+The broker stores a delayed message separately, and copies it to its topic when it is due. The broker records its progress. After a crash it
+may deliver the last messages again, but it skips none. Setting the wall clock of a running broker forward or back changes no delay.
+
+Other sources: `ScheduleMessageService`; ref:ha-semantics#P-DLY-1 to #P-DLY-3; ref:client#8.
+
+**Not promised**:
+
+- Delays other than the levels.
+- An order between messages of different levels.
+- That a message which became due while its broker was down arrives before the consumers have found the broker again.
+- That no message arrives twice after a crash (P-DUP-R4).
+- The delay of a message whose broker restarts with a different wall clock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from trmq_specs.clause import Witnesses, clause
+from trmq_specs.history import (
+    BrokerStarted,
+    ConsumerJoined,
+    ConsumerLeft,
+    DelayRequested,
+    Event,
+    FaultBegan,
+    FaultsHealed,
+    FinalRead,
+    History,
+    MessageDelivered,
+    NodePaused,
+    NodeResumed,
+    NodeStopped,
+    QueuesAssigned,
+    SendAnswered,
+    SendBackReceived,
+)
+from trmq_specs.loss import owed
+from trmq_specs.rebalance import ClusterHealth
+
+NONE_LOST = "ref:articles#reliability"
+SCHEDULE = "org.apache.rocketmq.broker.schedule.ScheduleMessageService"
+LEVELS_S = (1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200)
+FIRST_RETRY = 3
+PUNCTUAL_S, FINDS_S = 2.0, 45.0
+"""The allowed lateness, and the time that consumers need to find a restarted broker or to take over queues."""
+DISTURBANCES = (ConsumerJoined, ConsumerLeft, QueuesAssigned, BrokerStarted, NodeStopped, NodePaused, NodeResumed, FaultBegan, FaultsHealed)
+CLOCK_S = 0.002
+"""Wall clocks count milliseconds."""
+
+
+def delay_s(level: int) -> float:
+    return float(LEVELS_S[min(level, len(LEVELS_S)) - 1])
+
+
+def due_at(event: SendBackReceived) -> float:
+    """When a sent-back message is due again. A dead letter is due at once."""
+    return event.at if event.level < 0 else event.at + delay_s(event.level or FIRST_RETRY + event.times)
+
+
+class DelayedMessages:
+    """Model: the due time of each delayed message, and the time since which nothing blocks delivery."""
+
+    def __init__(self) -> None:
+        self.due: dict[str, float] = {}
+        self.smooth = 0.0
+        self.health = ClusterHealth()
+        self.wrong_clock: set[str] = set()  # nodes whose wall clock is wrong
+        self.stamped: dict[str, str] = {}  # message → the node that stored it under a wrong time
+        self.doubtful: set[str] = set()  # those whose node has restarted since, and so knows only the wrong time
+
+    def step(self, event: Event) -> None:
+        self.health.step(event)
+        self.clocks(event)
+        match event:
+            case DelayRequested(id=id):
+                self.due.setdefault(id, event.at + delay_s(event.level))
+                if event.node in self.wrong_clock:
+                    self.stamped[id] = event.node
+            case _ if isinstance(event, DISTURBANCES):
+                self.smooth = float("inf") if self.health.troubled else event.at + FINDS_S
+
+    def clocks(self, event: Event) -> None:
+        match event:
+            case FaultBegan(why="jump"):
+                self.wrong_clock.add(event.node)
+            case FaultsHealed():
+                self.wrong_clock.clear()
+            case NodeStopped(node=node):
+                self.doubtful |= {id for id, by in self.stamped.items() if by == node}
+
+
+def arrivals(history: History) -> Iterator[tuple[MessageDelivered, DelayedMessages]]:
+    """Yields the first delivery of each delayed message to each group."""
+    waiting = DelayedMessages()
+    seen: set[tuple[str, str]] = set()
+    for event in history.events:
+        if isinstance(event, MessageDelivered) and event.id in waiting.due and not event.queue[0].startswith("%"):
+            if (event.consumer_group, event.id) not in seen:
+                yield event, waiting
+            seen.add((event.consumer_group, event.id))
+        waiting.step(event)
+
+
+@clause(
+    "P-DLY-1",
+    "No consumer gets a delayed message before its delay has passed, even if clocks jump. Exception: the broker stored it under a wrong "
+    "time and has restarted since.",
+    source=SCHEDULE,
+    mutants=("delay_too_early",),
+    upstream="after the clock was set back it delivers at once",
+)
+def never_early(history: History) -> Witnesses:
+    for event, waiting in arrivals(history):
+        yield event, event.id in waiting.doubtful or event.at >= waiting.due[event.id] - CLOCK_S
+
+
+@clause(
+    "P-DLY-2",
+    "A delayed message arrives within 2 s of its time if its broker is up and its consumers are stable. Otherwise it may take until 45 s "
+    "after they are.",
+    source=SCHEDULE,
+    kind="eventually",
+    mutants=("delay_too_late",),
+)
+def punctual(history: History) -> Witnesses:
+    for event, waiting in arrivals(history):
+        due = waiting.due[event.id]
+        yield event, event.at - (due if waiting.smooth <= due else max(due, waiting.smooth)) <= PUNCTUAL_S
+
+
+@clause(
+    "P-DLY-3",
+    "Every acknowledged delayed message is delivered despite crashes, unless faults destroyed every copy.",
+    source=NONE_LOST,
+    kind="eventually",
+    mutants=("delay_progress_runs_ahead",),
+)
+def none_is_left_waiting(history: History) -> Witnesses:
+    waiting = DelayedMessages()
+    acked: set[str] = set()
+    given: set[str] = set()
+    for event in history.events:
+        waiting.step(event)
+        if isinstance(event, SendAnswered) and event.status == "OK":
+            acked.add(event.id)
+        elif isinstance(event, MessageDelivered):
+            given.add(event.id)
+        elif isinstance(event, FinalRead):
+            lost = {debt.told.id for debt, _ in owed(history) if debt.may_be_lost}
+            late = [id for id, due in waiting.due.items() if id in acked - lost and max(due, waiting.smooth) + PUNCTUAL_S <= event.at]
+            yield from ((id, id in given) for id in late)

@@ -1,0 +1,142 @@
+"""# Lite topics
+
+A lite topic is a small ordered stream within a parent topic. A group subscribes to lite topics by name, or to all of them. It has a
+position in each, which its acks move. While a message has no ack, its lite topic gives the group nothing else.
+
+Sources: ref:features#lite; `PopLiteMessageProcessor`, `AckMessageProcessor#ackLite`.
+
+**Not promised**:
+
+- That a message stays invisible when its master restarts or is replaced.
+- That an ack survives which the broker has not confirmed, or which came before the ack of an earlier message of its lite topic.
+- Anything about a lite topic that has expired, or whose group was moved by a subscription.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from trmq_specs.clause import FEATURE_MODES, Witnesses, clause
+from trmq_specs.history import Event, History
+from trmq_specs.history.event import FeatureEvent, event
+
+LITE = "ref:features#lite"
+
+
+@event
+class LineSent(FeatureEvent):
+    """A send to the lite topic `name` was answered SEND_OK. The ids rise in the order of the sends."""
+
+    at: float
+    name: str
+    id: int
+
+
+@event
+class LineReceived(FeatureEvent):
+    """`offset` counts within the lite topic. A send that was repeated may have two."""
+
+    at: float
+    group: str
+    name: str
+    id: int
+    offset: int
+
+
+@event
+class LineDone(FeatureEvent):
+    """The consumer has done the work, and sends the ack."""
+
+    at: float
+    group: str
+    id: int
+
+
+@event
+class LineAcked(FeatureEvent):
+    """The broker has confirmed the ack."""
+
+    at: float
+    group: str
+    id: int
+    offset: int
+
+
+@event
+class LinesEnded(FeatureEvent):
+    """The faults were healed 20 s ago. The group has subscribed to all lite topics."""
+
+    at: float
+    group: str
+
+
+class Lines:
+    """Model: the messages of each lite topic, and what each group has done with them."""
+
+    def __init__(self) -> None:
+        self.sent: dict[str, list[int]] = {}
+        self.done: set[tuple[str, int]] = set()
+        self.acked: set[tuple[str, int, int]] = set()
+
+    def step(self, event: Event) -> None:
+        match event:
+            case LineSent(name=name, id=id):
+                self.sent.setdefault(name, []).append(id)
+            case LineDone(group=group, id=id):
+                self.done.add((group, id))
+            case LineAcked(group=group, id=id, offset=offset):
+                self.acked.add((group, id, offset))
+
+    def waiting(self, group: str, name: str) -> list[int]:
+        return [id for id in self.sent.get(name, ()) if (group, id) not in self.done]
+
+
+def steps(history: History) -> Iterator[tuple[Event, Lines]]:
+    """Each event, with the model before it."""
+    lines = Lines()
+    for one in history.events:
+        yield one, lines
+        lines.step(one)
+
+
+@clause(
+    "P-LITE-1",
+    "A group works on each message of its lite topics that was answered SEND_OK, within 20 s after the faults are healed.",
+    source=LITE,
+    kind="eventually",
+    mutants=("a_client_lists_its_lite_topics_only_once",),
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def no_message_of_a_lite_topic_stays_unseen(history: History) -> Witnesses:
+    for end, lines in steps(history):
+        if isinstance(end, LinesEnded):
+            yield from (((end, name, lines.waiting(end.group, name)), not lines.waiting(end.group, name)) for name in lines.sent)
+
+
+@clause(
+    "P-LITE-2",
+    "A group gets a message only after it has worked on all earlier messages of that lite topic.",
+    source=LITE,
+    mutants=("a_lite_pop_passes_a_message_without_an_ack",),
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def a_lite_topic_keeps_its_order(history: History) -> Witnesses:
+    for one, lines in steps(history):
+        if isinstance(one, LineReceived):
+            yield one, all(id >= one.id for id in lines.waiting(one.group, one.name))
+
+
+@clause(
+    "P-LITE-3",
+    "A message of a lite topic whose ack was confirmed is not delivered again, also not by a restarted or a new master.",
+    source=LITE,
+    mutants=("a_master_finds_no_lite_position_in_the_log",),
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def a_confirmed_lite_ack_is_final(history: History) -> Witnesses:
+    for one, lines in steps(history):
+        if isinstance(one, LineReceived) and lines.acked:
+            yield one, (one.group, one.id, one.offset) not in lines.acked

@@ -1,0 +1,196 @@
+"""# Pop consumption
+
+A broker lends a message to one member of a group, for an invisible time. The member acknowledges it, or the message comes again. After the
+group's last attempt it becomes a dead letter. In an orderly group, a queue gives no message before the earlier ones are acknowledged.
+
+Sources: ref:features#3; `PopMessageProcessor`, `AckMessageProcessor`.
+
+**Not promised**:
+
+- That a message stays invisible, or that its attempts are counted, if the record of its pop is lost with its master.
+- That an ack survives which the broker has not confirmed, or which a master without elections confirmed while its disk was full.
+- An order between the messages of a group that is not orderly.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from trmq_specs.clause import FEATURE_MODES, Witnesses, clause
+from trmq_specs.history import Event, History
+from trmq_specs.history.event import FeatureEvent, event
+
+POP = "ref:features#3.2"
+LATE_S = 0.5
+"""The time between a pop at the broker and its delivery to the application, while there is no fault."""
+
+
+@event
+class JobSent(FeatureEvent):
+    """A send was answered SEND_OK. The ids rise in the order of the sends."""
+
+    at: float
+    id: int
+    queue_id: int
+
+
+@event
+class JobReceived(FeatureEvent):
+    """`times` counts its earlier deliveries. `calm` numbers the periods without faults, and is 0 outside them."""
+
+    at: float
+    group: str
+    id: int
+    queue_id: int
+    times: int
+    calm: int
+
+
+@event
+class JobKept(FeatureEvent):
+    """The consumer has the message, and asks for nothing but an invisible time of `seconds` from `at`."""
+
+    at: float
+    group: str
+    id: int
+    seconds: float
+
+
+@event
+class JobDone(FeatureEvent):
+    """The consumer has done the work, and sends the ack."""
+
+    at: float
+    group: str
+    id: int
+
+
+@event
+class JobAcked(FeatureEvent):
+    """The broker has confirmed the ack."""
+
+    at: float
+    group: str
+    id: int
+
+
+@event
+class JobsEnded(FeatureEvent):
+    """The faults are healed, and the group has had time for all its attempts. `dead` has the ids of its dead letters."""
+
+    at: float
+    group: str
+    orderly: bool
+    retries_max: int
+    dead: frozenset[int]
+
+
+class Jobs:
+    """Model: what each group may still get, and from when."""
+
+    def __init__(self) -> None:
+        self.sent: list[JobSent] = []
+        self.done: set[tuple[str, int]] = set()
+        self.acked: dict[tuple[str, int], float] = {}
+        self.visible: dict[tuple[str, int], float] = {}
+        self.last: dict[tuple[str, int], JobReceived] = {}
+
+    def step(self, event: Event) -> None:
+        match event:
+            case JobSent():
+                self.sent.append(event)
+            case JobReceived(group=group, id=id):
+                self.last[group, id] = event
+                self.visible.pop((group, id), None)
+            case JobKept(group=group, id=id):
+                self.visible[group, id] = event.at + event.seconds
+            case JobDone(group=group, id=id):
+                self.done.add((group, id))
+            case JobAcked(group=group, id=id):
+                self.acked.setdefault((group, id), event.at)
+
+
+def steps(history: History) -> Iterator[tuple[Event, Jobs]]:
+    """Each event, with the model before it."""
+    jobs = Jobs()
+    for one in history.events:
+        yield one, jobs
+        jobs.step(one)
+
+
+@clause(
+    "P-POP-1",
+    "Each group works on each message that was answered SEND_OK, or has it as a dead letter, within 90 s after the faults are healed.",
+    source=POP,
+    kind="eventually",
+    mutants=("the_offset_passes_popped_messages",),
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def no_popped_message_is_lost(history: History) -> Witnesses:
+    for end, jobs in steps(history):
+        if isinstance(end, JobsEnded):
+            yield from (((end.group, sent), (end.group, sent.id) in jobs.done or sent.id in end.dead) for sent in jobs.sent)
+
+
+@clause(
+    "P-POP-2",
+    "While there is no fault, a message does not come again before its invisible time, as last changed, has passed.",
+    source=POP,
+    mutants=("a_change_keeps_the_old_deadline",),
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def invisible_for_its_time(history: History) -> Witnesses:
+    for one, jobs in steps(history):
+        if isinstance(one, JobReceived) and (key := (one.group, one.id)) in jobs.visible and one.calm == jobs.last[key].calm > 0:
+            yield one, one.at >= jobs.visible[key] - LATE_S
+
+
+@clause(
+    "P-POP-3",
+    "A message whose ack was confirmed is not delivered again, also not by a restarted or a new master.",
+    source=POP,
+    mutants=("a_master_ignores_the_pop_journal",),
+    upstream="confirms the ack of a stale handle, and delivers the message again",
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def a_confirmed_ack_is_final(history: History) -> Witnesses:
+    for one, jobs in steps(history):
+        if isinstance(one, JobAcked):
+            yield one, True
+        elif isinstance(one, JobReceived) and (one.group, one.id) in jobs.acked:
+            yield one, one.at <= jobs.acked[one.group, one.id] + LATE_S
+
+
+@clause(
+    "P-POP-4",
+    "A group that is not orderly gets a message again at most retryMaxTimes times, as far as its master knows the earlier deliveries.",
+    source=POP,
+    mutants=("attempts_have_no_limit",),
+    upstream="has no limit",
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def attempts_are_limited(history: History) -> Witnesses:
+    limits = {end.group: end.retries_max for end in history.all(JobsEnded) if not end.orderly}
+    for one in history.all(JobReceived):
+        if one.group in limits and one.times:
+            yield one, one.times <= limits[one.group]
+
+
+@clause(
+    "P-POP-5",
+    "An orderly group gets a message only after it has worked on all earlier messages of that queue, except for its dead letters.",
+    source="ref:features#3.4",
+    mutants=("an_orderly_queue_is_never_locked",),
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def orderly_pops_keep_the_order(history: History) -> Witnesses:
+    dead = {end.group: end.dead for end in history.all(JobsEnded) if end.orderly}
+    for one, jobs in steps(history):
+        if isinstance(one, JobReceived) and one.group in dead:
+            earlier = (sent.id for sent in jobs.sent if sent.queue_id == one.queue_id and sent.id < one.id)
+            yield one, all((one.group, id) in jobs.done or id in dead[one.group] for id in earlier)

@@ -1,0 +1,185 @@
+"""# Timers
+
+A producer names any delay or time for a message. The broker stores the message at once, and consumers get it when that time has come. Until
+a second before that, the producer can recall it.
+
+A *term* is the time for which one broker process is the master without a break. Within a term, setting the wall clock changes no delay.
+
+Sources: ref:features#2.1 to #2.4.
+
+**Not promised**:
+
+- The time of a message that waits from one term into the next, if a wall clock was wrong. The new master knows only its own clock.
+- That a recall works, if the master's wall clock was wrong.
+- That a successful recall means that there was such a message.
+- An order between timer messages and other messages.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from trmq_specs.clause import FEATURE_MODES, Witnesses, clause
+from trmq_specs.history import FaultBegan, History
+from trmq_specs.history.event import FeatureEvent
+
+DELIVERY, RESTART, RECALL = "ref:features#2.1", "ref:features#2.3", "ref:features#2.4"
+CLOCK_S, PUNCTUAL_S = 0.002, 0.5
+
+
+@dataclass(frozen=True)
+class TimerSent(FeatureEvent):
+    """A producer begins its only attempt. `calm`: no fault is left, and none will come."""
+
+    id: str
+    due: float
+    term: int
+    calm: bool
+
+
+@dataclass(frozen=True)
+class TimerAccepted(FeatureEvent):
+    """The answer was SEND_OK."""
+
+    id: str
+    at: float
+
+
+@dataclass(frozen=True)
+class RecallSent(FeatureEvent):
+    id: str
+
+
+@dataclass(frozen=True)
+class RecallAccepted(FeatureEvent):
+    id: str
+
+
+@dataclass(frozen=True)
+class TimerConsumed(FeatureEvent):
+    id: str
+    at: float
+    term: int
+
+
+@dataclass(frozen=True)
+class TimersSettled(FeatureEvent):
+    """All times have long passed. `copies` has the id and the store time of each message in the topic."""
+
+    copies: tuple[tuple[str, int], ...]
+    terms: int
+
+
+class Timers:
+    """Model: what was asked for each message, and what consumers got."""
+
+    def __init__(self) -> None:
+        self.sent: dict[str, TimerSent] = {}
+        self.owed: set[str] = set()
+        self.recalled: set[str] = set()
+        self.consumed: set[str] = set()
+        self.clock_was_wrong = False
+
+    def step(self, event: object) -> None:
+        match event:
+            case TimerSent(id=id):
+                self.sent[id] = event
+            case TimerAccepted(id=id):
+                self.owed.add(id)
+            case RecallSent(id=id):
+                self.owed.discard(id)
+            case RecallAccepted(id=id) if not self.clock_was_wrong:
+                self.recalled.add(id)
+            case TimerConsumed(id=id):
+                self.consumed.add(id)
+            case FaultBegan(why="jump"):
+                self.clock_was_wrong = True
+
+
+def replay(history: History) -> Iterator[tuple[object, Timers]]:
+    """Each event, with the model before it."""
+    timers = Timers()
+    for event in history.events:
+        yield event, timers
+        timers.step(event)
+
+
+@clause(
+    "P-TMR-1",
+    "No consumer gets a timer message before its time. Exception: a wall clock was wrong, and the master has changed since the send.",
+    source=DELIVERY,
+    modes=FEATURE_MODES,
+    mutants=("timer_is_due_in_its_slot", "timer_follows_the_wall_clock"),
+    upstream="after the clock was set it delivers early",
+)
+def never_early(history: History) -> Witnesses:
+    for event, timers in replay(history):
+        if isinstance(event, TimerConsumed):
+            sent = timers.sent[event.id]
+            if sent.term == event.term or not timers.clock_was_wrong:
+                yield event, event.at >= sent.due - CLOCK_S
+
+
+@clause(
+    "P-TMR-2",
+    "Without faults, a waiting consumer gets a timer message within half a second of its time.",
+    source=DELIVERY,
+    kind="eventually",
+    modes=FEATURE_MODES,
+    mutants=("timer_worker_sleeps_too_long",),
+    upstream="up to 1.1 s late",
+)
+def punctual(history: History) -> Witnesses:
+    for event, timers in replay(history):
+        if isinstance(event, TimerConsumed) and event.id not in timers.consumed and timers.sent[event.id].calm:
+            yield event, event.at <= timers.sent[event.id].due + PUNCTUAL_S
+
+
+@clause(
+    "P-TMR-3",
+    "Every acknowledged timer message that was not recalled is delivered, despite crashes and failovers.",
+    source=RESTART,
+    kind="eventually",
+    modes=FEATURE_MODES,
+    mutants=("timer_progress_skips_the_pending", "a_recalled_key_stays_in_the_window"),
+    upstream="drops a message after three failed attempts to store its copy",
+)
+def none_is_lost(history: History) -> Witnesses:
+    for event, timers in replay(history):
+        if isinstance(event, TimersSettled):
+            yield from ((id, id in timers.consumed) for id in sorted(timers.owed))
+
+
+@clause(
+    "P-TMR-4",
+    "No consumer gets a message whose recall was acknowledged.",
+    source=RECALL,
+    modes=FEATURE_MODES,
+    mutants=("recall_is_not_rolled",),
+    upstream="a recall may lose the race with the delivery",
+)
+def recalled_stays_away(history: History) -> Witnesses:
+    for event, timers in replay(history):
+        if isinstance(event, TimersSettled):
+            yield from ((id, id not in timers.consumed) for id in sorted(timers.recalled))
+
+
+@clause(
+    "P-TMR-5",
+    "The topic has each timer message once. At the end of a term, at most the last batch of deliveries is repeated.",
+    source=RESTART,
+    modes=FEATURE_MODES,
+    mutants=("timer_progress_is_forgotten",),
+    upstream="repeats the deliveries of some seconds",
+)
+def delivered_once(history: History) -> Witnesses:
+    for event in history.events:
+        if isinstance(event, TimersSettled):
+            left, repeated = Counter(id for id, _ in event.copies), set()
+            for id, store_ms in event.copies:
+                left[id] -= 1
+                if left[id]:
+                    repeated.add(store_ms)
+            yield sorted(repeated), len(repeated) < event.terms

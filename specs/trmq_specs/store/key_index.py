@@ -1,0 +1,170 @@
+"""# Finding a message by key and by time
+
+The broker indexes messages by key for fast queries (ref:articles#components). A client can query a message by its unique key, by each of
+its keys and by its tag. It can also ask for the queue offset of a time.
+
+The index stores only hashes, so it gives candidates. The broker reads each candidate and compares the key. Like the queues, the index is
+derived from the log: after a crash, the next start indexes the missing records again. There is no time index. With a correct clock, store
+times never decrease along a queue, so a binary search finds the offset.
+
+Other sources: `IndexService`, `IndexFile`, `ConsumeQueue#getOffsetInQueueByTime`; ref:store#2.4, #3.
+
+**Not promised**:
+
+- That a query finds a message before it is readable, or after retention has removed it.
+- An order among messages with the same time. (The newest in the log come first.)
+- More than 64 results at once.
+- The offset of a time after the wall clock was set back by more than a minute.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import lru_cache
+
+from trmq_specs.clause import STOPS, Witnesses, clause
+from trmq_specs.history import (
+    Event,
+    History,
+    KeyQueried,
+    PutAccepted,
+    PutAnswered,
+    PutRefused,
+    RetentionRan,
+    StoreSnapshot,
+    StoreStopped,
+    TimeSearched,
+)
+
+ARTICLE = "ref:articles#components"
+QUERY = "org.apache.rocketmq.store.DefaultMessageStore#queryMessage"
+MOST = 64
+SECOND_MS = 1000
+
+
+class MessageList:
+    """Model: a list of messages with their topics, keys and times. A query by key or by time scans the whole list."""
+
+    def __init__(self) -> None:
+        self.there: dict[str, PutAccepted] = {}
+        self.sure: set[str] = set()  # answered OK, or found by a start
+
+    def step(self, event: Event) -> None:
+        match event:
+            case PutAccepted(id=id):
+                self.there[id] = event
+            case PutRefused(id=id):
+                self.there.pop(id, None)
+            case PutAnswered(id=id, status="OK"):
+                self.sure.add(id)
+            case StoreSnapshot(final=True):
+                found = [
+                    PutAccepted(r.id, r.queue, r.queue_offset, r.position, r.size, keys=r.keys, store_ms=r.store_ms) for r in event.records
+                ]
+                self.there = {put.id: put for put in found}
+                self.sure = set(self.there)
+            case RetentionRan(after=after) if after:
+                self.there = {id: put for id, put in self.there.items() if put.phy_offset >= after[0]}
+            case StoreStopped():
+                self.sure = set()
+
+    def fits(self, id: str, ask: KeyQueried, slack_ms: int = 0) -> bool:
+        put = self.there.get(id)
+        if put is None or (put.queue[0], ask.key in put.keys) != (ask.topic, True):
+            return False
+        return ask.begin_ms - slack_ms <= put.store_ms <= ask.end_ms + slack_ms
+
+    def missing(self, ask: KeyQueried) -> list[str]:
+        """The matching messages that the query missed. If the result was full, only those newer than its oldest message count."""
+        full = len(ask.found) >= min(ask.most, MOST)
+        oldest = self.there[ask.found[-1]].phy_offset if full and ask.found and ask.found[-1] in self.there else -1
+        due = [id for id in self.there if id in self.sure and self.fits(id, ask) and self.there[id].phy_offset > oldest]
+        return [id for id in due if id not in ask.found]
+
+
+def queries(history: History) -> Iterator[tuple[KeyQueried, MessageList]]:
+    stored = MessageList()
+    for event in history.events:
+        if isinstance(event, KeyQueried):
+            yield event, stored
+        stored.step(event)
+
+
+@lru_cache(100_000)
+def java_hash(text: str) -> int:
+    """The hash that the index stores for a topic and a key (`String#hashCode`)."""
+    value = 0
+    raw = text.encode("utf-16-be")
+    for at in range(0, len(raw), 2):
+        value = (value * 31 + int.from_bytes(raw[at : at + 2], "big")) & 0xFFFFFFFF
+    return min(value, 0x100000000 - value)
+
+
+def collides(ask: KeyQueried, stored: MessageList) -> bool:
+    """Whether another stored key has the same hash as the queried key."""
+    wanted = java_hash(f"{ask.topic}#{ask.key}")
+    others = {(put.queue[0], key) for put in stored.there.values() for key in put.keys} - {(ask.topic, ask.key)}
+    return any(java_hash(f"{topic}#{key}") == wanted for topic, key in others)
+
+
+@clause(
+    "P-IDX-1",
+    "A query by key returns only messages with that topic and key from the requested time range (to the second). It returns the newest "
+    "first, at most the requested number, and at most 64.",
+    source=ARTICLE,
+    mutants=("index_wrong_topic", "collision_is_shown", "time_is_ignored", "gives_without_end", "oldest_come_first"),
+    upstream="hash collisions are returned, and the client has to filter them",
+)
+def only_what_was_asked_for(history: History) -> Witnesses:
+    for ask, stored in queries(history):
+        places = [stored.there[id].phy_offset for id in ask.found if id in stored.there]
+        good = all(stored.fits(id, ask, SECOND_MS) for id in ask.found) and len(ask.found) <= min(ask.most, MOST)
+        yield ask, good and places == sorted(places, reverse=True) and len(set(ask.found)) == len(ask.found)
+
+
+@clause(
+    "P-IDX-2",
+    "Every acknowledged and retained message is found by each of its keys, also after a stop of any kind.",
+    source=ARTICLE,
+    faults=STOPS,
+    mutants=("index_is_not_rebuilt", "one_file_is_asked", "last_key_is_left_out"),
+    upstream="broken after an unclean stop: index files are deleted and only partly rebuilt (ref:store#S11)",
+)
+def everything_is_found(history: History) -> Witnesses:
+    for ask, stored in queries(history):
+        yield ask, not stored.missing(ask)
+
+
+@clause(
+    "P-IDX-3",
+    "If two keys have the same hash, each finds its own messages: a collision adds no message and hides none.",
+    source=f"{QUERY}; ref:ha-semantics#P-IDX-3",
+    mutants=("collision_hides", "collision_is_shown"),
+    upstream="broken: collisions are returned and count against the limit (ref:store#S10)",
+)
+def collisions_do_not_matter(history: History) -> Witnesses:
+    for ask, stored in queries(history):
+        if collides(ask, stored):
+            yield ask, not stored.missing(ask) and all(stored.fits(id, ask, SECOND_MS) for id in ask.found)
+
+
+@clause(
+    "P-TIME-1",
+    "For a time, LOWER is the first queue offset stored then or later (or the queue's end). UPPER is the last offset stored then or "
+    "earlier (or the queue's beginning).",
+    source="org.apache.rocketmq.store.ConsumeQueue#getOffsetInQueueByTime",
+    mutants=("time_search_off_by_one", "upper_is_lower"),
+    upstream="holds while the clock does not go back (ref:store#S5)",
+)
+def the_place_of_a_time(history: History) -> Witnesses:
+    stored = MessageList()
+    for event in history.events:
+        if isinstance(event, TimeSearched):
+            mine = [put for put in stored.there.values() if put.queue == event.queue]
+            mine = [put for put in mine if event.min_offset <= put.queue_offset < event.max_offset]
+            if event.boundary == "LOWER":
+                wanted = min((put.queue_offset for put in mine if put.store_ms >= event.ms), default=event.max_offset)
+            else:
+                wanted = max((put.queue_offset for put in mine if put.store_ms <= event.ms), default=event.min_offset)
+            yield event, event.offset == wanted
+        stored.step(event)

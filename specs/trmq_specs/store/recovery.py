@@ -1,0 +1,287 @@
+"""# Recovery: starting after any kind of stop
+
+A broker can restart after four faults: a clean close, a crash, a system crash and a power loss. They lose no message or a few, depending on
+the flush mode (ref:articles#reliability).
+
+A start reads the log and decides which part is valid. After a clean close it keeps everything. After a kill it keeps all acknowledged
+records. After a power loss it keeps all durable records and a prefix of the rest. Truncated records never return. The records that a start
+serves are durable, in any flush mode. The page `loss` covers the loss of a machine or a disk.
+
+Other sources: `CommitLog#recoverNormally`, `#recoverAbnormally` and `truncateDirtyFiles` of Apache RocketMQ; ref:ha-semantics#C3.
+
+**Not promised**:
+
+- That the unsynced tail survives a power loss under ASYNC_FLUSH.
+- That the queue offset of a lost message is not reused.
+- The duration of a start.
+- That a start continues by itself when it finds damage in a record that was proven durable.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from trmq_specs.clause import STOPS, Witnesses, clause
+from trmq_specs.history import (
+    ConfigLoaded,
+    ConfigSaved,
+    ConfigSaving,
+    Event,
+    FlushReported,
+    History,
+    PutAccepted,
+    PutAnswered,
+    PutRefused,
+    RecordCorrupted,
+    RecordDelivered,
+    StartRefused,
+    StoreLocked,
+    StoreModified,
+    StoreSnapshot,
+    StoreStopped,
+    StoreUnlocked,
+)
+
+NONE_LOST = "ref:articles#reliability"
+RECOVER = "org.apache.rocketmq.store.CommitLog#recoverAbnormally"
+
+
+class Log:
+    """Model: the log is a list of messages, and some of them are promised. A crash keeps a prefix with all promised messages."""
+
+    def __init__(self, sync_flush: bool) -> None:
+        self.sync_flush = sync_flush
+        self.order: dict[str, int] = {}  # id → end, in log order
+        self.owed: set[str] = set()  # survives a kill
+        self.safe: set[str] = set()  # survives a power cut
+        self.refused: dict[str, int] = {}  # refused, and perhaps zeroed only in the page cache
+        self.stops: list[str] = []  # since the last start that served
+
+    def step(self, event: Event) -> None:
+        match event:
+            case PutAccepted(id=id):
+                self.order[id] = event.end
+            case PutRefused(id=id):
+                self.refused[id] = self.order.pop(id, 0)
+            case FlushReported(end=flushed):
+                self.refused = {id: end for id, end in self.refused.items() if end > flushed}
+            case PutAnswered(id=id, status="OK"):
+                self.owed.add(id)
+                if self.sync_flush:
+                    self.safe.add(id)
+            case RecordCorrupted(id=id):
+                lost = {i for i, end in self.order.items() if end >= self.order[id]}
+                self.owed, self.safe = self.owed - lost, self.safe - lost
+            case StoreStopped(how=how):
+                self.stops.append(how)
+                if how == "close":
+                    self.owed = self.safe = set(self.order)
+                elif how == "power":
+                    self.owed = set(self.safe)
+            case StoreSnapshot(final=True):
+                self.order = {r.id: r.end for r in event.records}
+                self.owed, self.safe, self.refused, self.stops = set(self.order), set(self.order), {}, []
+
+    def kept(self, image: StoreSnapshot) -> list[str]:
+        """The expected ids in order, without those that retention removed."""
+        return [id for id, end in self.order.items() if end > image.min_phy]
+
+
+def starts(history: History) -> Iterator[tuple[Log, StoreSnapshot]]:
+    """Yields (the model before the start, the store after it) for each start."""
+    model = Log(history.sync_flush)
+    for event in history.events:
+        if isinstance(event, StoreSnapshot):
+            yield model, event
+        model.step(event)
+
+
+def ids(image: StoreSnapshot) -> list[str]:
+    return [r.id for r in image.records]
+
+
+@clause(
+    "P-REC-1",
+    "After a clean close the log, the queue ends and the key index are unchanged, and there is no abort marker.",
+    source=f"{NONE_LOST}; org.apache.rocketmq.store.CommitLog#recoverNormally",
+    mutants=("close_forgets_tail", "abort_marker_stays", "flush_can_be_cancelled", "old_index_entries_stay"),
+    faults=("close",),
+)
+def clean_close_keeps_all(history: History) -> Witnesses:
+    for model, image in starts(history):
+        if model.stops[:1] == ["close"]:
+            yield image.max_phy, ids(image) == model.kept(image) and (model.stops != ["close"] or not image.abort_marker_before)
+            ends = {r.queue: r.queue_offset + 1 for r in image.records}
+            yield ends, all(q in image.queues and image.queues[q].max_offset == end for q, end in ends.items())
+            yield "keys", all(r.by_key for r in image.records)
+
+
+@clause(
+    "P-REC-2",
+    "After a process kill no acknowledged record is missing, in any flush mode.",
+    source=f"{NONE_LOST}; {RECOVER}",
+    mutants=("recovery_cuts_too_much",),
+    faults=("kill",),
+)
+def kill_loses_nothing_acked(history: History) -> Witnesses:
+    for model, image in starts(history):
+        if model.stops and set(model.stops) == {"kill"}:
+            there = set(ids(image))
+            for id in model.kept(image):
+                if id in model.owed:
+                    yield id, id in there
+
+
+@clause(
+    "P-REC-3",
+    "After a power loss the log is a prefix of the written log and ends at a record boundary. It holds every record that an earlier start "
+    "served, and under SYNC_FLUSH every acknowledged record.",
+    source=f"{NONE_LOST}; {RECOVER}",
+    mutants=("ack_before_fsync", "no_directory_sync", "no_sync_on_recover", "stale_witness"),
+    upstream="the second sentence is broken (ref:store#S15)",
+    faults=("os-crash", "power"),
+)
+def power_cut_leaves_a_prefix(history: History) -> Witnesses:
+    for model, image in starts(history):
+        if "power" in model.stops:
+            found, wanted = [id for id in ids(image) if id not in model.refused], model.kept(image)
+            yield image.max_phy, found == wanted[: len(found)]
+            pieces = sum(r.size for r in image.records) + sum(size for _, size in image.blanks)
+            yield image.max_phy, image.min_phy + pieces == image.max_phy
+            for id in wanted:
+                if id in model.owed:
+                    yield id, id in found
+
+
+@clause(
+    "P-REC-4",
+    "A damaged record is never served, and all earlier records stay. If it was proven durable, the broker refuses to start.",
+    source="org.apache.rocketmq.store.CommitLog#checkMessageAndReturnSize",
+    mutants=("no_crc", "no_private_checksum", "cuts_proven"),
+    upstream="broken for header and properties (only the body has a CRC), and it does not refuse to start (ref:store#S20, #S21)",
+    faults=("rot", "power"),
+)
+def nothing_altered(history: History) -> Witnesses:
+    sent: set[str] = set()
+    order: list[str] = []
+    damaged: RecordCorrupted | None = None
+    for event in history.events:
+        if isinstance(event, PutAccepted):
+            sent.add(event.id)
+            order.append(event.id)
+        elif isinstance(event, RecordCorrupted):
+            damaged = event
+        elif isinstance(event, RecordDelivered):
+            yield event, event.intact and event.id in sent
+        elif isinstance(event, StartRefused) and damaged is not None:
+            yield event, damaged.proven
+            damaged = None
+        elif isinstance(event, StoreSnapshot):
+            for r in event.records:
+                yield r, r.intact and r.id in sent
+            if damaged is not None:
+                yield damaged, not damaged.proven and ids(event) == order[: order.index(damaged.id)]
+            order, damaged = ids(event), None
+
+
+@clause(
+    "P-REC-5",
+    "A record that a start dropped never reappears, and no data beyond the log's end looks like a record.",
+    source="Apache RocketMQ truncateDirtyFiles leaves the bytes",
+    mutants=("no_zero_after_cut", "zeros_believed"),
+    upstream="broken: a stale record at the new tail is accepted after the next crash (ref:store#S6)",
+    faults=STOPS,
+)
+def no_resurrection(history: History) -> Witnesses:
+    dropped: set[str] = set()
+    put: set[str] = set()
+    for event in history.events:
+        if isinstance(event, PutAccepted):
+            put.add(event.id)
+        elif isinstance(event, StoreSnapshot):
+            there = set(ids(event))
+            yield event.max_phy, not event.behind
+            for id in sorted(dropped):
+                yield id, id not in there
+            if event.final:
+                dropped |= put - there
+
+
+@clause(
+    "P-REC-6",
+    "Recovery is idempotent: it gives the same log and queues when it is repeated, also after a crash during recovery.",
+    source=RECOVER,
+    mutants=("recovery_cuts_too_much",),
+    faults=STOPS,
+)
+def recovery_is_idempotent(history: History) -> Witnesses:
+    last: StoreSnapshot | None = None
+    fragile = False  # the trial start saw cached pages that a later power loss destroyed
+    stop = ""
+    for event in history.events:
+        if isinstance(event, PutAccepted | RecordCorrupted):
+            last = None
+        elif isinstance(event, StoreStopped):
+            fragile = fragile or (event.how == "power" and stop == "kill" and last is not None and not last.final)
+            stop = event.how
+        elif isinstance(event, StoreSnapshot):
+            if last is not None and not fragile and event.min_phy == last.min_phy:
+                same = (event.max_phy, event.records, event.queues) == (last.max_phy, last.records, last.queues)
+                yield (last.max_phy, event.max_phy), same
+            last, fragile = event, False
+
+
+@clause(
+    "P-REC-7",
+    "After any start each queue ends right after its last retained record, with no missing or extra entry in memory or on disk.",
+    source="org.apache.rocketmq.store.queue.ConsumeQueueStore#recover",
+    mutants=("queue_overhang",),
+    upstream="broken: the checkpoint runs ahead of the queue files (ref:store#S19)",
+    faults=STOPS,
+)
+def queues_match_log(history: History) -> Witnesses:
+    for image in history.all(StoreSnapshot):
+        wanted: dict[object, list[int]] = {queue: [] for queue in image.queues}
+        for r in image.records:
+            wanted.setdefault(r.queue, []).append(r.queue_offset)
+        for queue, offsets in wanted.items():
+            state = image.queues.get(queue)  # type: ignore[call-overload]
+            ends = (offsets[0], offsets[-1] + 1) if offsets else None
+            yield queue, state is not None and [u.queue_offset for u in state.units] == offsets
+            yield queue, state is not None and (ends is None or (state.min_offset, state.max_offset) == ends)
+
+
+@clause(
+    "P-REC-8",
+    "Two processes never both recover or append to one store: a process changes the store only while it holds the lock.",
+    source="ref:design#D10",
+    mutants=("lock_after_recovery",),
+    upstream="broken: the lock is taken after recovery (ref:store#S17)",
+)
+def one_owner(history: History) -> Witnesses:
+    owner: int | None = None
+    for event in history.events:
+        if isinstance(event, StoreLocked):
+            yield event, owner is None
+            owner = event.process
+        elif isinstance(event, StoreModified):
+            yield event, event.process == owner
+        elif isinstance(event, StoreStopped) or (isinstance(event, StoreUnlocked) and event.process == owner):
+            owner = None
+
+
+@clause(
+    "P-REC-9",
+    "A crash at any call while a config file is replaced leaves the old or the new content loadable; a finished save stays.",
+    source="org.apache.rocketmq.common.ConfigManager#persist",
+    mutants=("config_in_place",),
+)
+def config_survives(history: History) -> Witnesses:
+    possible: set[str | None] = {None}
+    for event in history.events:
+        if isinstance(event, ConfigSaving):
+            possible.add(event.content)
+        elif isinstance(event, ConfigSaved):
+            possible = {event.content}
+        elif isinstance(event, ConfigLoaded):
+            yield event, event.content in possible

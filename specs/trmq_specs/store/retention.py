@@ -1,0 +1,167 @@
+"""# Retention and full disks
+
+A log that only grows fills any disk. The broker therefore keeps messages for `fileReservedTime` (72 hours) and then deletes whole segments,
+oldest first. It does so in the hour `deleteWhen`, or at any hour while disk usage is above `diskMaxUsedSpaceRatio`. The newest segment
+always stays. A segment expires by the age of its *messages*, not by the file's modification time.
+
+Above `diskSpaceCleanForciblyRatio` the broker deletes the oldest segments even before they expire, because a running broker is worth more
+than its oldest messages. Above `diskSpaceWarningLevelRatio` it refuses puts with a definite error, and producers use another broker.
+Consumers keep reading. A slave deletes only the segments that its master has deleted, and stops copying when its disk is full. A master
+first copies the pending timers out of a segment. Each deletion of unexpired or unread messages is logged.
+
+Setting the wall clock forward does not age a message: earlier messages count by the earlier clock, also after a restart. Only the broker's
+running time ages a message, because only the wall clock could measure the rest. Unless the disk is too full, the broker keeps data until a
+slave that is about to copy it has done so, and a delayed message until it is delivered.
+
+The articles do not cover retention; their promises end when it removes a message. The sources are `CleanCommitLogService` and
+`CleanConsumeQueueService` of Apache RocketMQ, and ref:store#8: "It never deletes the last segment, and it stops at the first segment that
+has not expired."
+
+**Not promised**:
+
+- That an expired message is gone at a certain time. Its segment waits for the hour, for its other messages, for a newer segment, and
+  additionally for the broker's downtime.
+- That a message is kept for the whole time when the master's disk is too full.
+- That a timer is kept, if its master refuses sends and cannot copy it for a minute.
+- That a slave keeps its oldest segment, after a minute without a master and without room for an election.
+- That an expired message is readable, or that it is not.
+- That disk usage stays below the limits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from trmq_specs.clause import Witnesses, clause
+from trmq_specs.history import Event, History, PullAnswered, PutAccepted, PutRefused, QueueName, RetentionRan, StoreSnapshot
+
+CLEANING = "org.apache.rocketmq.store.DefaultMessageStore$CleanCommitLogService"
+QUEUES = "org.apache.rocketmq.store.DefaultMessageStore$CleanConsumeQueueService"
+
+
+class Segments:
+    """Model: a list of segments with their messages. Puts append at the end, and retention removes from the front."""
+
+    def __init__(self) -> None:
+        self.messages: dict[str, PutAccepted] = {}
+        self.ends: dict[QueueName, int] = {}
+        self.size = 1
+
+    def step(self, event: Event) -> None:
+        match event:
+            case PutAccepted(id=id, queue=queue):
+                self.messages[id] = event
+                self.ends[queue] = event.queue_offset + 1
+            case PutRefused(id=id) if id in self.messages:
+                gone = self.messages.pop(id)
+                self.ends[gone.queue] = min(self.ends[gone.queue], gone.queue_offset)
+            case StoreSnapshot(final=True):
+                self.size = event.segment_size
+                found = [PutAccepted(r.id, r.queue, r.queue_offset, r.position, r.size, store_ms=r.store_ms) for r in event.records]
+                self.messages = {put.id: put for put in found}
+                self.ends = {queue: state.max_offset for queue, state in event.queues.items()}
+            case RetentionRan(after=after) if after:
+                self.messages = {id: put for id, put in self.messages.items() if put.phy_offset >= after[0]}
+
+    def first(self, queue: QueueName) -> int:
+        """The offset of a queue's first retained message, or the queue's end."""
+        kept = [put.queue_offset for put in self.messages.values() if put.queue == queue]
+        return min(kept, default=self.ends.get(queue, 0))
+
+    def times(self, base: int) -> list[int]:
+        """The store times of a segment's messages."""
+        return [put.store_ms for put in self.messages.values() if put.phy_offset // self.size * self.size == base]
+
+
+def rounds(history: History) -> Iterator[tuple[RetentionRan, Segments]]:
+    """Yields each round of retention with the segments before it."""
+    segments = Segments()
+    for event in history.events:
+        if isinstance(event, RetentionRan):
+            yield event, segments
+        segments.step(event)
+
+
+def expired(event: RetentionRan, times: list[int]) -> bool:
+    return all(event.now_ms - stored >= event.keep_ms for stored in times)
+
+
+@clause(
+    "P-CLEAN-1",
+    "Retention removes only whole segments, oldest first, and never the last. Each queue then begins at its first retained message, and a "
+    "pull below that is redirected to it.",
+    source=f"{CLEANING}; {QUEUES}",
+    mutants=("deletes_the_last_segment", "newest_go_first", "min_not_moved", "below_the_beginning_is_empty"),
+)
+def takes_from_the_front(history: History) -> Witnesses:
+    segments = Segments()
+    for event in history.events:
+        if isinstance(event, PullAnswered) and event.asked < event.min_offset:
+            yield event, (event.code, event.next) == ("MOVED", event.min_offset)
+        segments.step(event)
+        if isinstance(event, RetentionRan) and event.before:
+            left = tuple(base for base in event.after if base <= event.before[-1])
+            yield event, left == event.before[len(event.before) - len(left) :] and event.before[-1] in left
+            for queue, begins in event.mins.items():
+                yield (queue, event), begins == segments.first(queue)
+
+
+@clause(
+    "P-CLEAN-2",
+    "While disk usage is above the limit, the broker refuses puts and serves reads. When there is space again, it accepts puts without a "
+    "restart.",
+    source="ref:ha-semantics#P-CLEAN-2; org.apache.rocketmq.store.RunningFlags#isWriteable",
+    faults=("disk-full",),
+    mutants=("full_disk_ignored", "full_disk_stops_readers", "full_for_good"),
+)
+def full_disk_refuses_puts_only(history: History) -> Witnesses:
+    full: RetentionRan | None = None  # the last measurement of disk usage
+    for event in history.events:
+        if isinstance(event, StoreSnapshot):
+            full = None
+        elif isinstance(event, RetentionRan):
+            full = event
+        elif full is None:
+            continue
+        elif isinstance(event, PutAccepted):
+            yield event, full.used <= full.refuse_above
+        elif isinstance(event, PutRefused) and "% full" in event.why:
+            yield event, full.used > full.refuse_above
+        elif isinstance(event, PullAnswered) and full.used > full.refuse_above and event.min_offset <= event.asked < event.max_offset:
+            yield event, event.code == "FOUND"
+
+
+@clause(
+    "P-CLEAN-3",
+    "No message is deleted before it expires, unless the disk is so full that the oldest segments must go.",
+    source="ref:store#8: fileReservedTime",
+    mutants=("goes_an_hour_early", "any_pressure_takes_the_oldest"),
+    upstream="uses the file's modification time, so copying a store resets its age (ref:store#S23)",
+)
+def nothing_goes_too_early(history: History) -> Witnesses:
+    for event, segments in rounds(history):
+        for base in set(event.before) - set(event.after):
+            yield (base, event), event.used > event.force_above or expired(event, segments.times(base))
+
+
+@clause(
+    "P-CLEAN-4",
+    "A segment is deleted once its messages and the first message of the next segment have expired. That happens in the next round in the "
+    "configured hour, or as soon as the disk is too full to wait. A round deletes at most ten.",
+    source="ref:store#8: deleteWhen, deleteFileBatchMax",
+    kind="eventually",
+    mutants=("nothing_expires", "waits_for_the_hour", "any_hour_will_do"),
+)
+def the_old_goes(history: History) -> Witnesses:
+    for event, segments in rounds(history):
+        if not (event.due or event.used > event.due_above):
+            yield event, event.used > event.force_above or len(set(event.before) - set(event.after)) == 0
+            continue
+        due = 0
+        for behind in event.before[1:]:
+            first = min(segments.times(behind), default=None)
+            if first is None or event.now_ms - first < event.keep_ms:
+                break
+            due += 1
+        if due:
+            yield event, len(set(event.before) - set(event.after)) >= min(due, event.most)

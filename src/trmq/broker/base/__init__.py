@@ -1,0 +1,1 @@
+"""Small parts that the other folders of the broker share. They import none of those folders."""

@@ -1,0 +1,114 @@
+"""The one rule for a disk that cannot be read: the broker stops, as after a failed write, and another broker of its group serves.
+
+The disk reports each failed read here, whoever made it. The reader then gets `ReadFailed`, which no feature catches. So none goes on with
+less than the log has. The work of a master also stops the broker if a queue file that it needs is damaged.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from typing import TypeVar
+
+import trio
+
+from trmq.durable_file import Replacement, read_file
+from trmq.errors import CorruptRecord, DiskFailed, ReadFailed, TooManyFiles, TrmqError, Unreadable
+from trmq.host import Disk
+from trmq.log import Store, StoreService
+from trmq.log.base.cold_reads import loaded
+from trmq.log.base.config_file import IF_UNREADABLE
+from trmq.log.durability.flush_schedule import SPACE_RETRY_S
+from trmq.record import decode_record
+
+from .queue_cursor import QueueUnit
+
+logger = logging.getLogger("trmq.broker")
+T = TypeVar("T")
+
+NOTE_PATH = "trmq/unreadable"
+"""The offset, size and path of the last failed read. It stays while that read fails at each start."""
+DERIVED = ("consumequeue", "index")
+"""A start builds these folders again from the log."""
+RESYNC = "if another broker of the group has become the master, run `trmq store resync --master-too` on this store"
+
+
+def remedy(path: str = "") -> str:
+    if (folder := path.partition("/")[0]) in DERIVED:
+        return f"check the disk, remove the folder {folder} from the store, and start the broker, which builds it again"
+    if folder == "config":
+        return IF_UNREADABLE
+    return f"copy the store to a sound disk and run `trmq store check`, or, {RESYNC}"
+
+
+@contextmanager
+def stopping_at_a_failed_read(service: StoreService, stop: Callable[[DiskFailed], None]) -> Iterator[None]:
+    """The read may have been a part of a change in memory, so the store is left as after a crash."""
+
+    def failed(path: str, error: Unreadable) -> None:
+        service.durability.failure = DiskFailed
+        stop(failure := ReadFailed(f"{error}, so the broker stops: {remedy(path)}"))
+        with suppress(TrmqError, OSError), closing(Replacement(disk, NOTE_PATH)) as note:
+            note.write(b"%d %d %b" % (*error.span, path.encode(errors="replace")))
+            note.finish_unsynced()
+        raise failure from error
+
+    disk = service.store.disk
+    _repeat_failed_read(disk)
+    disk.on_unreadable = failed
+    try:
+        yield
+    finally:
+        disk.on_unreadable = None
+
+
+def _noted(disk: Disk) -> tuple[int, int, str] | None:
+    with suppress(ValueError, Unreadable):  # a power cut may have torn it
+        offset, size, path = (read_file(disk, NOTE_PATH) or b"").split(b" ", 2)
+        return int(offset), int(size), path.decode()
+    return None
+
+
+def _repeat_failed_read(disk: Disk) -> None:
+    noted = _noted(disk)
+    try:
+        if noted is not None and disk.exists(noted[2]):
+            with closing(disk.open_read(noted[2])) as file:
+                file.read_at(*noted[:2])
+    except Unreadable as error:
+        logger.warning("%s, as before this start: %s", error, remedy(noted[2] if noted else ""))
+        return
+    except (TrmqError, OSError) as error:  # the note alone must not prevent a start
+        logger.debug("the failed read cannot be repeated: %s", error)
+    if disk.exists(NOTE_PATH):
+        disk.remove(NOTE_PATH)
+
+
+def unreadable_file(disk: Disk) -> str | None:
+    """The file that has stopped this broker, if this start could not read it either."""
+    return None if (noted := _noted(disk)) is None else noted[2]
+
+
+async def must_read(disk: Disk, read: Callable[[], T]) -> T:
+    """Like `loaded`, but it waits while the process has no free descriptor. That is no fault of the disk."""
+    told = False
+    while True:
+        try:
+            return await loaded(disk, read)
+        except TooManyFiles as error:
+            if not told:
+                logger.warning("the broker waits, because it %s", error)
+            told = True
+        await trio.sleep(SPACE_RETRY_S)  # no event reports a free descriptor
+
+
+def member_record(store: Store, unit: QueueUnit) -> bytes | None:
+    """The body of a record that an elected master wrote for its successors, None if it has expired. Raises `CorruptRecord`."""
+    if unit.phy < store.min_phy:
+        return None
+    try:
+        return decode_record(store.stored(unit.phy, unit.size) or b"").body
+    except CorruptRecord as error:
+        path = f"{store.log.folder}/{unit.phy - unit.phy % store.log.segment_size:020d}"
+        raise CorruptRecord(f"the record at log offset {unit.phy} in {path} is damaged ({error}), so the broker stops: {RESYNC}") from None

@@ -1,0 +1,74 @@
+"""Notifies the members of a consumer group that it has changed, so that they rebalance.
+
+After each notice, a member asks for the member list. If 1,000 members start one by one, that makes 500,000 notices and lists. So only the
+first change is sent at once. Later changes are combined after a pause, which grows with the number of notices sent.
+
+Source: `DefaultConsumerIdsChangeListener`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+
+import trio
+
+from trmq.remoting import Connection
+from trmq.signals import Signal
+from trmq.wire.codes import RequestCode
+from trmq.wire.command import encode_request
+from trmq.wire.headers.pull import NotifyConsumerIdsChanged
+
+from .registry import Clients
+
+logger = logging.getLogger("trmq.broker")
+
+PAUSE_S = 0.2
+PAUSE_PER_NOTICE_S = 0.001
+NOTICES_A_STEP = 100
+LOGGED_MAX = 20
+"""Groups that one round names in the log."""
+
+
+class Notices:
+    """Sends the notices while `enabled` returns True. Broadcasting groups get none."""
+
+    def __init__(self, clients: Clients[Connection], enabled: Callable[[], bool]) -> None:
+        self._clients = clients
+        self._enabled = enabled
+        self._changed: dict[str, None] = {}
+        self._work = Signal()
+
+    def changed(self, group: str) -> None:
+        """Members or topics of `group` changed. Cheap, never waits."""
+        self._changed[group] = None
+        self._work.set()
+
+    def _members(self, group: str) -> list[Connection]:
+        known = self._clients.consumers.get(group)
+        return [] if known is None or known.broadcasting or not self._enabled() else list(known.members)
+
+    def _log(self, groups: Sequence[str]) -> None:
+        for group in groups[:LOGGED_MAX]:
+            known = self._clients.consumers.get(group)
+            logger.info("members of consumer group %s: %d", group, 0 if known is None else len(known.members))
+        if len(groups) > LOGGED_MAX:
+            logger.info("%d more consumer groups have changed", len(groups) - LOGGED_MAX)
+
+    async def run(self) -> None:
+        """Never returns."""
+        while True:
+            await self._work.wait()
+            groups, self._changed = self._changed, {}
+            told = 0
+            self._log(list(groups))
+            for number, group in enumerate(groups, 1):
+                if not number % NOTICES_A_STEP:
+                    await trio.lowlevel.checkpoint()
+                frame = encode_request(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, 0, NotifyConsumerIdsChanged(group), oneway=True)
+                for conn in self._members(group):
+                    conn.post(frame)
+                    told += 1
+                    if not told % NOTICES_A_STEP:
+                        await trio.lowlevel.checkpoint()
+            await trio.sleep(max(PAUSE_S, told * PAUSE_PER_NOTICE_S))

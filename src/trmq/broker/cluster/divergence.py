@@ -1,0 +1,103 @@
+"""Finds the offset at which two logs diverge, by comparing a few records.
+
+A record contains its log offset, its queue offset, and its born and store times. So two diverged logs have equal records up to one offset,
+and none after it. The search compares the first record of each segment, newest first. Then it does a binary search within one segment.
+
+Source: docs/en/controller/design.md of Apache RocketMQ, "Truncation algorithm" (epochs there, records here). Upholds P-HA-1.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+import trio
+
+from trmq.errors import CorruptRecord, Unreadable
+from trmq.log.base.cold_reads import loaded
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.commitlog.segment import Segment
+from trmq.record import FIXED_SIZE, MAGIC_V1, MAGIC_V2, decode_record
+
+STEP = 1024
+"""The number of records that are read between two checkpoints."""
+Same = Callable[[int, bytes], Awaitable[bool]]
+
+
+class Records:
+    """Finds the records of a log. It caches start offsets, so do not use it after a truncation."""
+
+    def __init__(self, log: CommitLog) -> None:
+        self.log = log
+        self._walked: dict[int, list[int]] = {}
+
+    async def read(self, start: int) -> bytes:
+        """The record at `start`. Raises `Unreadable` if it has expired."""
+        return await self._bytes(start, int.from_bytes(await self._bytes(start, 4), "big"))
+
+    async def store_ms(self, start: int) -> int:
+        """The store time of the record at `start`. Raises `Unreadable`."""
+        try:
+            return decode_record(await self.read(start)).store_ms
+        except CorruptRecord as error:
+            raise Unreadable(f"the record at log offset {start} is damaged: {error}") from None
+
+    async def _bytes(self, start: int, size: int) -> bytes:
+        return await loaded(self.log.disk, partial(self._read_at, start, size))
+
+    def _read_at(self, start: int, size: int) -> bytes:
+        segment = self.log.segment_at(start)
+        if segment is None:
+            raise Unreadable(f"the record at log offset {start} has expired meanwhile")
+        return bytes(segment.file.read_at(start - segment.base, size))
+
+    async def _starts(self, segment: Segment, at: int, count: int) -> list[int]:
+        """The start offsets of up to `count` records of a segment, from `at` on."""
+        found: list[int] = []
+        end = min(segment.end, self.log.max_phy)
+        while at + FIXED_SIZE <= end and len(found) < count:
+            head = await self._bytes(at, 8)
+            size, magic = int.from_bytes(head[:4], "big"), int.from_bytes(head[4:8], "big")
+            if magic not in (MAGIC_V1, MAGIC_V2) or size < FIXED_SIZE:
+                break
+            found.append(at)
+            at += size
+        return found
+
+    async def _steps(self, segment: Segment) -> list[int]:
+        """The start offset of every `STEP`th record of a segment, from the first one on."""
+        steps = list(self._walked.get(segment.base, [segment.base]))
+        while len(found := await self._starts(segment, steps[-1], STEP + 1)) > STEP:
+            steps.append(found[-1])
+            await trio.lowlevel.checkpoint()
+        self._walked = {base: known for base, known in self._walked.items() if base >= self.log.min_phy} | {segment.base: steps}
+        return steps
+
+    async def last(self) -> int | None:
+        """The start offset of the last record, None for an empty log."""
+        for segment in self.log.segments[::-1]:
+            steps = await self._steps(segment)
+            if found := await self._starts(segment, steps[-1], STEP):
+                return found[-1]
+        return None
+
+    async def consistent_point(self, same: Same, low: int) -> int | None:
+        """The end of the last record that both logs have, or None. Only segments from `low` on are compared."""
+        for segment in self.log.segments[::-1]:
+            first = segment.base
+            if first >= low and await self._starts(segment, first, 1) and await same(first, await self.read(first)):
+                step = await self._last_same(same, await self._steps(segment))
+                last = await self._last_same(same, await self._starts(segment, step, STEP))
+                return last + len(await self.read(last))
+        return None
+
+    async def _last_same(self, same: Same, starts: list[int]) -> int:
+        """The last of these records that both logs have. They must both have the first one."""
+        known, other = 0, len(starts)
+        while other - known > 1:
+            middle = (known + other) // 2
+            if await same(starts[middle], await self.read(starts[middle])):
+                known = middle
+            else:
+                other = middle
+        return starts[known]

@@ -1,0 +1,339 @@
+"""Registers this broker and its topics with each name server.
+
+A host name stands for every name server behind it.
+
+Each name server has its own task, so a slow or dead one does not delay the others. The task registers all topics at the start and every 30
+s. In between, it sends changed topics at once. After a failure it retries with growing pauses. After a lost connection it registers
+everything again, because the name server then forgets the broker. A clean stop unregisters the broker everywhere.
+
+Source: ref:name-server#2; `BrokerOuterAPI#registerBrokerAll`, `BrokerController#registerBrokerAll`.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import zlib
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+
+import attrs
+import msgspec
+import trio
+
+from trmq.broker.base.turns import in_turns
+from trmq.broker.tables.topics import TopicTable
+from trmq.config import BrokerConfig
+from trmq.errors import RemoteProtocolError, TrmqError
+from trmq.host import Address, Host
+from trmq.record import CRC_MASK
+from trmq.remoting import Answer, Connection, RemotingClient, parse_address
+from trmq.remoting.lookup import ServerNames, has_names
+from trmq.signals import Signal
+from trmq.watermark import Watermark
+from trmq.wire.bodies import body_pieces, decode_body
+from trmq.wire.bodies.route import DataVersion, KVTable, RegisterBrokerBody, TopicConfigSerializeWrapper
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command
+from trmq.wire.headers.route import RegisterBroker, RegisterBrokerResponse, UnregisterBroker
+
+logger = logging.getLogger("trmq.broker")
+
+PERIOD_MIN_S, PERIOD_MAX_S = 10.0, 60.0
+RETRY_MIN_S, RETRY_MAX_S = 0.25, 5.0
+UNREGISTER_S = 3.0
+TELL_S = 3.0
+TOPICS_A_PART = 10_000
+"""The most topics in one request: about 5 MB with the longest names. Name servers accept 16 MB."""
+PART_COUNTER = -(1 << 40)
+"""The versions of partial registrations count down from here. No real table has such a version."""
+
+
+@attrs.frozen
+class LinkStatistics:
+    address: str
+    registered: bool
+    registrations: int
+    last_error: str | None
+
+
+class Link:
+    """The registration task for one name server, and the changes that it still has to send."""
+
+    def __init__(self, owner: Registration, address: str) -> None:
+        self.owner = owner
+        self.address = address
+        self.registered = False
+        self.unlisted = False
+        """An operator has removed it. After a lookup it is not: a new link may lead to the same server, and must stay registered."""
+        self.registrations = 0
+        self.last_error: str | None = None
+        self._pending: dict[str, None] = {}
+        self._all_at = -math.inf
+        """When everything is registered next."""
+        self._due = Signal()
+        self._changes = 0
+        self._told = Watermark()
+        self._version: DataVersion | None = None
+        """The version of the table that the name server has."""
+
+    def tell(self, topics: Iterable[str]) -> None:
+        self._pending.update(dict.fromkeys(topics))
+        self._changes += 1
+        self._due.set()
+
+    async def told(self) -> None:
+        """Wait at most 3 s until the name server has all changes passed to `tell`. Returns at once if the broker is not registered."""
+        if self.registered:
+            with trio.move_on_after(TELL_S):
+                await self._told.reach(self._changes)
+
+    def lost(self) -> None:
+        """The connection closed, so the name server has forgotten this broker."""
+        self.registered = False
+        self._all_at = -math.inf  # even if the remaining parts of a registration succeed
+        self._due.set()
+
+    def ask(self) -> None:
+        """Register again to get a fresh answer. Topics that the name server already has are not sent."""
+        self._due.set()
+
+    async def run(self) -> None:
+        pause = RETRY_MIN_S
+        while not self.owner.replaced and self in self.owner.links:
+            self._due.clear()
+            changes = self._changes
+            topics = list(self._pending) if self.registered and trio.current_time() < self._all_at else None
+            self._pending.clear()
+            if topics is None:
+                self._all_at = trio.current_time() + self.owner.period_s
+            if await self._register(topics):
+                self._told.advance(changes)
+                pause = RETRY_MIN_S
+                with trio.move_on_at(self._all_at):
+                    await self._due.wait()
+            else:  # ignore `_due`: each closed connection sets it, and a proxy for a dead name server accepts and closes every connection
+                await trio.sleep(pause)
+                pause = min(pause * 2, RETRY_MAX_S)
+        listed_again = any(link.address == self.address for link in self.owner.links)
+        if self.owner.replaced or (self.unlisted and not listed_again):
+            await self.unregister()
+
+    async def _register(self, topics: list[str] | None) -> bool:
+        """Register `topics` (None: everything). False, with `last_error` set, if the server did not take it."""
+        try:
+            await self._send(await self._collect(topics))
+        except (TrmqError, OSError) as error:
+            if str(error) != self.last_error:
+                logger.warning("not registered at name server %s, trying again: %s", self.address, error)
+            self.registered = False
+            self.last_error = str(error)
+            return False
+        if topics is None:
+            if not self.registered:
+                logger.info("registered at name server %s", self.address)
+            self.registered = True
+        self.registrations += 1
+        self.last_error = None
+        return True
+
+    async def _collect(self, topics: list[str] | None) -> TopicConfigSerializeWrapper:
+        owner = self.owner
+        names = list(owner.topics.table) if topics is None else topics
+        wrapper = owner.topics.registration(names[:TOPICS_A_PART])
+        for first in range(TOPICS_A_PART, len(names), TOPICS_A_PART):  # a topic that changes meanwhile is sent again, with a newer version
+            await trio.lowlevel.checkpoint()
+            more = owner.topics.registration(names[first : first + TOPICS_A_PART])
+            wrapper.topic_config_table |= more.topic_config_table
+            wrapper.topic_queue_mapping_info_map |= more.topic_queue_mapping_info_map
+        return wrapper
+
+    async def _send(self, wrapper: TopicConfigSerializeWrapper) -> None:
+        owner = self.owner
+        for part in parts(wrapper, known=self.registered and self._version == wrapper.data_version):
+            pieces = body_pieces(RegisterBrokerBody(topic_config_serialize_wrapper=part), quoted_keys=True)
+            header, body = owner.request(await in_turns(pieces))
+            answer = await owner.client.request(self.address, RequestCode.REGISTER_BROKER, header, body, timeout=owner.timeout_s)
+            if answer.code != ResponseCode.SUCCESS:
+                raise RemoteProtocolError(f"registration refused: {answer.remark} (code {answer.code})")
+        self._version = wrapper.data_version
+        owner.heard(answer)
+        if answer.body:
+            owner.topics.set_order(decode_body(answer.body, KVTable).table)
+
+    async def unregister(self) -> None:
+        with trio.move_on_after(UNREGISTER_S):
+            try:
+                await self.owner.client.request(
+                    self.address, RequestCode.UNREGISTER_BROKER, self.owner.unregistration(), timeout=UNREGISTER_S
+                )
+            except (TrmqError, OSError) as error:
+                self.last_error = str(error)
+        self.registered = False
+
+
+def parts(wrapper: TopicConfigSerializeWrapper, *, known: bool) -> Iterator[TopicConfigSerializeWrapper]:
+    """Split a large registration. A name server reads the topics only if their version differs from the previous one. Only the last part
+    has the real version, so all parts are read again after a loss. `known`: the name server already has this version."""
+    table, version = wrapper.topic_config_table, wrapper.data_version
+    names = list(table)
+    for first in range(0, len(names) - TOPICS_A_PART, TOPICS_A_PART):
+        some = {name: table[name] for name in names[first : first + TOPICS_A_PART]}
+        part = version if known else msgspec.structs.replace(version, counter=PART_COUNTER - first)
+        yield msgspec.structs.replace(wrapper, topic_config_table=some, data_version=part)
+    rest = (len(names) - 1) // TOPICS_A_PART * TOPICS_A_PART if names else 0
+    yield msgspec.structs.replace(wrapper, topic_config_table={name: table[name] for name in names[rest:]}) if rest else wrapper
+
+
+class Registration:
+    """The links to all name servers. Call `run` when the port is bound, because it is part of the broker's address."""
+
+    def __init__(self, host: Host, config: BrokerConfig, topics: TopicTable) -> None:
+        self.config = config
+        self.topics = topics
+        self.period_s = min(max(config.register_name_server_period / 1000, PERIOD_MIN_S), PERIOD_MAX_S)
+        self.timeout_s = config.register_broker_timeout_mills / 1000
+        self.links = [Link(self, address) for address in config.namesrv_addresses]
+        self._listed = {parse_address(address): address for address in config.namesrv_addresses}
+        self._names = ServerNames(host)
+        self.relisted = Signal()
+        """The list has a new host name."""
+        self.with_own_name_server = False
+        """The broker was started with a name server, and the next start would use that one again."""
+        self.broker_addr = ""
+        self.ha_port = config.ha_listen_port
+        self.master: tuple[str, str] | None = None
+        """On a slave: the master's address and HA address, from the latest answer of a name server."""
+        self.on_master: Callable[[], None] = lambda: None
+        self.answered = trio.Event()
+        """A name server has answered a registration."""
+        self.replaced = False
+        """Another master has replaced this one, so routes must not lead here."""
+        self.on_replaced: Callable[[str], None] = lambda address: None
+        self.client: RemotingClient
+        self._registering = trio.CancelScope()
+        self._tasks: trio.Nursery | None = None
+
+    @property
+    def ha_address(self) -> str:
+        return f"{self.config.broker_ip2}:{self.config.announced_ha_port or self.ha_port}"
+
+    def begin_round(self, config: BrokerConfig) -> None:
+        """The next `run` registers everything again, with the role and id of `config`."""
+        if config.is_slave != self.config.is_slave:
+            self.master, self.answered = None, trio.Event()
+        self.config, self.replaced, self._registering = config, False, trio.CancelScope()
+        for link in self.links:
+            link.lost()
+
+    def use_name_servers(self, addresses: Iterable[str]) -> None:
+        """Register at the new ones. The link to one that is left out unregisters, and ends."""
+        self._listed = {parse_address(address): address for address in addresses}
+        self._relink(unlisted=True)
+        if has_names(self._listed):
+            self.relisted.set()
+
+    async def look_up(self) -> None:
+        """Register at each name server that is behind a host name now."""
+        if has_names(self._listed):
+            await self._names.look_up(self._listed)
+            self._relink(unlisted=False)
+
+    def _relink(self, *, unlisted: bool) -> None:
+        addresses = [self._listed.get((ip, port), f"{ip}:{port}") for ip, port in self._names.servers(self._listed)]
+        former = {link.address: link for link in self.links}
+        self.links = [former.get(address) or Link(self, address) for address in addresses]
+        for link in former.values():
+            if link not in self.links:
+                link.unlisted = unlisted
+                link.ask()
+        for link in self.links:
+            if link.address not in former and self._tasks is not None:
+                self._tasks.start_soon(link.run)
+
+    def heard(self, answer: Command) -> None:
+        """Read a name server's answer. It tells a slave its master's address, and a master that it was replaced."""
+        self.answered.set()
+        told = answer.header(RegisterBrokerResponse)
+        if not self.config.is_slave:
+            if told.master_addr and told.master_addr != self.broker_addr:
+                self.on_replaced(told.master_addr)
+            return
+        if told.master_addr and told.ha_server_addr and self.master != (told.master_addr, told.ha_server_addr):
+            self.master = (told.master_addr, told.ha_server_addr)
+            self.on_master()
+
+    def withdraw(self) -> None:
+        """Unregister from all name servers, and stop registering."""
+        self.replaced = True
+        self.refresh()
+
+    def notified(self, conn: Connection, command: Command) -> Answer:
+        """Handle a name server's notice that this broker was replaced. A new registration verifies it."""
+        if command.code == RequestCode.NOTIFY_MIN_BROKER_ID_CHANGE:
+            self.refresh()
+        return None
+
+    def refresh(self) -> None:
+        """Ask for the master's address now. A slave without a master does this every second."""
+        for link in self.links:
+            link.ask()
+
+    def topics_changed(self, topics: Iterable[str]) -> None:
+        """Tell every name server of these topics at once."""
+        names = list(topics)
+        for link in self.links:
+            link.tell(names)
+
+    async def told(self) -> None:
+        """Wait until every reachable name server has routes for the topics passed to `topics_changed`."""
+        async with trio.open_nursery() as nursery:
+            for link in self.links:
+                nursery.start_soon(link.told)
+
+    def connection_lost(self, address: Address) -> None:
+        for link in self.links:
+            if parse_address(link.address) == address:
+                link.lost()
+
+    async def run(self, client: RemotingClient, broker_addr: str, beside: Callable[[], Awaitable[None]] = trio.sleep_forever) -> None:
+        """Keep every name server informed until `unregister`. `broker_addr` is the address for clients. `beside` runs meanwhile."""
+        self.client = client
+        self.broker_addr = broker_addr
+        with self._registering:
+            async with trio.open_nursery() as self._tasks:
+                try:
+                    for link in self.links:
+                        self._tasks.start_soon(link.run)
+                    await beside()
+                finally:
+                    self._tasks = None
+
+    async def unregister(self) -> None:
+        """Stop registering, and unregister from each name server within 3 s. The client of `run` must still be open."""
+        if not self.broker_addr:
+            return
+        self._registering.cancel()
+        async with trio.open_nursery() as nursery:
+            for link in self.links:
+                nursery.start_soon(link.unregister)
+
+    def request(self, body: bytes) -> tuple[RegisterBroker, bytes]:
+        config = self.config
+        header = RegisterBroker(
+            broker_name=config.broker_name,
+            broker_addr=self.broker_addr,
+            cluster_name=config.broker_cluster_name,
+            ha_server_addr=self.ha_address,
+            broker_id=config.broker_id,
+            enable_acting_master=False,
+            compressed=False,
+            body_crc32=zlib.crc32(body) & CRC_MASK,
+        )
+        return header, body
+
+    def unregistration(self) -> UnregisterBroker:
+        config = self.config
+        return UnregisterBroker(config.broker_name, self.broker_addr, config.broker_cluster_name, config.broker_id)
+
+    def statistics(self) -> list[LinkStatistics]:
+        return [LinkStatistics(link.address, link.registered, link.registrations, link.last_error) for link in self.links]

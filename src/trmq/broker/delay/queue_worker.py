@@ -1,0 +1,287 @@
+"""`QueueWorker`: reads the queues of a system topic in order, passes each due message to a feature, and saves its progress.
+
+A feature brings a `QueueWork`, which says when a message is due and what to append for it. Delay levels are the first such feature.
+Half messages, timer messages and pop checkpoints wait in system topics in the same way (ref:features#1.4, #2.3, #3.3).
+
+* One task works. It sleeps until the earliest head is due, or until a message reaches an empty queue. Nothing polls.
+* A cursor moves only after the commit of all that was appended for its messages. After a crash or a full disk a message may be handled
+  again, but none is left out.
+* A record that is gone (expired or damaged) is counted and passed over.
+* A full disk stops the work until there is room. An index that cannot be used stops the broker (`reading_rule`).
+"""
+
+from __future__ import annotations
+
+import logging
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import Generic, TypeVar
+
+import attrs
+import trio
+
+from trmq.broker.base.master_work import Stoppable
+from trmq.broker.base.queue_cursor import Cursor, QueueUnit, unit_at
+from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, Unreadable
+from trmq.host import Held
+from trmq.log import StoreService
+from trmq.log.base.cold_reads import loaded, read_nowait
+from trmq.log.base.index_files import UNUSABLE
+from trmq.message import StoredMessage
+from trmq.record import decode_record
+from trmq.signals import Signal
+
+from .skipped import Skipped
+
+logger = logging.getLogger("trmq.broker")
+C = TypeVar("C", bound=Cursor)
+
+BATCH_MAX = 64
+"""Records of one queue that are handled before the commit, after which other tasks get a turn (about a millisecond)."""
+BATCH_BYTES = 256 << 10
+"""A batch also ends at this size: the log refuses a write that is too large, however often it is tried."""
+ROUND_S = 0.005
+"""Once a round or one of its batches has taken so long, the rest is left to the next round."""
+FULL_DISK_PAUSE_S = 1.0
+
+
+class QueueWork(ABC, Generic[C]):
+    """What one feature does with the messages of its system topic. Unless it says otherwise, every message is due at once."""
+
+    def wait_until(self, cursor: C, unit: QueueUnit) -> float | None:
+        """None if the message is due, else the Trio time at which to ask again. The queue waits with it. May use `cursor.read`."""
+        return None
+
+    def skipped_is_due(self, cursor: C, unit: QueueUnit, record: memoryview, skipped_s: float) -> bool:
+        """Whether a message is due that was skipped `skipped_s` seconds ago and can be read now."""
+        return True
+
+    @abstractmethod
+    def handle(self, cursor: C, unit: QueueUnit, message: StoredMessage) -> bool:
+        """Append the records that follow from a message. The worker commits them together.
+
+        False or `MessageIllegal` gives the message up. After `DiskFull` or `Held` the message comes again.
+        """
+
+
+@attrs.define
+class _Batch:
+    """The messages of one queue in one round."""
+
+    handled: int = 0
+    lost: int = 0
+
+    def __len__(self) -> int:
+        return self.handled + self.lost
+
+
+class QueueWorker(Stoppable, Generic[C]):
+    """The worker of one system topic. It runs on a master only, and may run again after `stopped`.
+
+    It calls `save` `save_after_s()` seconds after a cursor has moved. `save` must have the offsets written only when the log is durable, as
+    `Metadata.mark` does.
+    """
+
+    def __init__(
+        self,
+        work: QueueWork[C],
+        service: StoreService,
+        commit: Callable[[], Awaitable[None]],
+        save: Callable[[], object],
+        save_after_s: Callable[[], float],
+    ) -> None:
+        super().__init__()
+        self.cursors: dict[int, C] = {}
+        """By queue id. The feature adds them."""
+        self.skipped = Skipped()
+        self.handled = 0
+        self.lost = 0
+        self.on_moved: Callable[[], None] | None = None
+        self._work = work
+        self._service, self._store = service, service.store
+        self._commit = commit
+        self._save, self._save_after_s = save, save_after_s
+        self._idle: set[int] = set()  # ids of the queues that were found empty
+        self._arrival, self._moved = Signal(), Signal()
+        self._first = 0  # position of the cursor with which the next round begins
+        self._held: Held | None = None  # a message that is due waits for the disk, or for room behind a held write
+
+    def arrived(self, queue_id: int, max_offset: int) -> None:
+        """Messages have reached a queue of the topic. Cheap: the store calls this in the middle of a commit."""
+        cursor = self.cursors.get(queue_id)
+        if cursor is not None and cursor.index is None:
+            cursor.index = self._store.queue(cursor.topic, queue_id)
+        if queue_id in self._idle:
+            self._idle.discard(queue_id)
+            self._arrival.set()
+
+    def fit_to_queues(self) -> None:
+        """Bring each cursor into the range of its queue: after loading the offsets, and after a truncation of the log."""
+        self._idle.clear()
+        for cursor in self.cursors.values():
+            with suppress(*UNUSABLE):  # a slave needs no cursor, and a master tries again in `run`
+                self._fit(cursor)
+
+    def _fit(self, cursor: C) -> None:
+        cursor.fit(self._store)
+        self.skipped.end_at(cursor.queue_id, cursor.offset)
+
+    def needed_from(self) -> int:
+        """The log offset of the oldest message that waits, or the log's end. Retention keeps the log from there on."""
+        return min([self._store.max_phy, *map(self._needed_from, self.cursors.values())])
+
+    def _needed_from(self, cursor: C) -> int:
+        queue = cursor.index
+        if not cursor.usable:
+            return 0
+        if queue is None or (offset := max(self.skipped.first(cursor.queue_id, cursor.offset), queue.min_offset)) >= queue.max_offset:
+            return self._store.max_phy
+        try:
+            return unit_at(queue, offset).phy
+        except Unreadable:
+            return 0  # the message may be anywhere
+
+    # --- the tasks
+
+    async def run(self) -> None:
+        """Work until `stop`. Call `fit_to_queues` first. Raises `DiskFailed`, or one of `UNUSABLE`."""
+        self._held = None
+        with self.running():
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._run_rounds)
+                nursery.start_soon(self._save_progress)
+                nursery.start_soon(self.skipped.run, self._retry)
+
+    async def _save_progress(self) -> None:
+        while True:
+            await self._moved.wait()
+            await trio.sleep(self._save_after_s())
+            self._moved.clear()
+            self._save()
+
+    async def _run_rounds(self) -> None:
+        while True:
+            self._arrival.clear()
+            try:
+                wake_at, appended = await self._round()
+            except DiskFull:
+                self._idle.clear()  # no message of the round was handled, not the last of a queue either
+                await trio.sleep(FULL_DISK_PAUSE_S)  # no event reports free space
+                continue
+            await self._wait_for_store(appended)
+            with trio.move_on_at(wake_at):
+                await self._arrival.wait()
+
+    async def _wait_for_store(self, appended: bool) -> None:
+        """Append no faster than the store flushes and indexes."""
+        if appended and self._store.config.sync_flush:
+            await self._service.flushed.reach(self._store.max_phy)
+        if appended and self._store.keys_behind:
+            await self._service.keys_indexed()
+        held, self._held = self._held, None
+        if held is not None:
+            await held.over()
+
+    # --- one round
+
+    async def _round(self) -> tuple[float, bool]:
+        """Handle and commit one batch of each queue. Returns the Trio time of the next round, and whether a cursor has moved.
+
+        Raises `DiskFull`. Then no cursor has moved.
+        """
+        wake_at, batches = self._append_batches()
+        if batches:
+            with trio.CancelScope(shield=True):  # a message whose records are written must not be handled again
+                await self._commit()
+        for cursor, end, batch in batches:
+            cursor.offset = end
+            self._count(batch)
+        return wake_at, bool(batches)
+
+    def _append_batches(self) -> tuple[float, list[tuple[C, int, _Batch]]]:
+        """Returns the Trio time of the next round, and each batch with its cursor and its end offset."""
+        wake_at, until = inf, trio.current_time() + ROUND_S
+        cursors = list(self.cursors.values())
+        batches: list[tuple[C, int, _Batch]] = []
+        for cursor in cursors[self._first :] + cursors[: self._first]:
+            if cursor.queue_id in self._idle:
+                continue
+            if batches and trio.current_time() > until:
+                self._first = cursors.index(cursor)
+                return until, batches
+            batch = _Batch()
+            wake_at = min(wake_at, self._try_queue(cursor, batch))
+            if batch:
+                batches.append((cursor, cursor.offset + len(batch), batch))
+        return wake_at, batches
+
+    def _try_queue(self, cursor: C, batch: _Batch) -> float:
+        """Fill the batch as far as the disk allows. Returns the Trio time of the next look at this queue."""
+        try:
+            if not cursor.usable:
+                self._fit(cursor)
+            if cursor.index is None or cursor.offset >= cursor.index.min_offset:
+                return self._fill(cursor, batch)
+            batch.lost = cursor.index.min_offset - cursor.offset  # they expired while the broker was down
+        except Held as held:
+            self._held = held
+        except DiskFull:
+            return trio.current_time() + FULL_DISK_PAUSE_S
+        return trio.current_time()
+
+    def _fill(self, cursor: C, batch: _Batch) -> float:
+        queue, room, until = cursor.index, BATCH_BYTES, trio.current_time() + ROUND_S
+        for offset in range(cursor.offset, cursor.offset + BATCH_MAX):
+            if queue is None or offset >= queue.max_offset:
+                self._idle.add(cursor.queue_id)
+                return inf
+            unit = read_nowait(self._store.disk, partial(unit_at, queue, offset))
+            if (later := self._work.wait_until(cursor, unit)) is not None:
+                return later
+            self._handle(cursor, unit, cursor.read(self._store, unit), batch)
+            room -= unit.size
+            if room <= 0 or trio.current_time() > until:
+                break
+        return trio.current_time()
+
+    def _handle(self, cursor: C, unit: QueueUnit, record: memoryview | None, batch: _Batch) -> None:
+        message, handled = _decoded(record), False
+        with suppress(MessageIllegal):
+            handled = message is not None and self._work.handle(cursor, unit, message)
+        batch.handled += handled
+        batch.lost += not handled
+
+    def _count(self, batch: _Batch) -> None:
+        self.handled += batch.handled
+        self.lost += batch.lost
+        self._moved.set()
+        if self.on_moved is not None:
+            self.on_moved()
+
+    async def _retry(self, queue_id: int, offset: int, skipped_s: float) -> None:
+        """Handle a skipped message, if it is due. Raises `DiskFull`, `Held`, or one of `UNUSABLE`."""
+        store, cursor, batch = self._store, self.cursors[queue_id], _Batch()
+        if not cursor.usable:
+            return
+        if cursor.index is None or offset < cursor.index.min_offset:
+            batch.lost = 1
+        else:
+            unit = await loaded(store.disk, partial(unit_at, cursor.index, offset))
+            record = await loaded(store.disk, partial(store.record, unit.phy, unit.size))
+            if record is not None and not self._work.skipped_is_due(cursor, unit, record, skipped_s):
+                return
+            self._handle(cursor, unit, record, batch)
+        with trio.CancelScope(shield=True):
+            await self._commit()
+        self.skipped.remove(queue_id, offset)
+        self._count(batch)
+
+
+def _decoded(record: memoryview | None) -> StoredMessage | None:
+    """None if the record is gone or damaged."""
+    with suppress(CorruptRecord):
+        return None if record is None else decode_record(record)
+    return None

@@ -1,0 +1,225 @@
+"""Delayed delivery: 18 levels, each a queue of SCHEDULE_TOPIC_XXXX in the order of delivery.
+
+A message with a DELAY property takes a detour through the schedule topic, queue `level - 1`. Its consume-queue unit carries the time of
+delivery instead of a tags code. A level has one delay and store times hardly ever go back, so its queue is sorted by time: only the head
+matters. A `QueueWorker` delivers.
+
+delayOffset.json is durable only after the copies that it counts (`metadata`). After a power loss, a copy that was not durable is delivered
+again (P-DLY-3). The price is duplicates from at most one interval of the file.
+
+**Never early (P-DLY-1).** A message is due when the wall clock says so, as it was set when the message was stored (`log.clock`). It is also
+due when its full delay has passed on the monotonic clock since this process first saw it. Both rules matter only if the wall clock is set.
+If it is set ahead, all messages would be due at once. If it is set back, Apache delivers at once, and waiting for it could take years.
+
+**A level that was removed from the configuration** takes no messages. Its waiting messages are delivered at the times in their units. Its
+offset stays in the file, so nothing is delivered twice if the level comes back.
+
+Source: ref:store#10, ref:client#8; `ScheduleMessageService`, `HookUtils#handleScheduleMessage`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+
+import attrs
+import trio
+from msgspec import UNSET
+
+from trmq.broker.base.queue_cursor import QueueUnit
+from trmq.broker.base.version import next_version
+from trmq.broker.write.detours import Draft, RealTopics
+from trmq.errors import RemoteProtocolError
+from trmq.log import StoreService
+from trmq.log.base.dispatch import level_of
+from trmq.message import DELAY, HOST_V6_SIZE, SCHEDULE_TOPIC, TIMERS, TRANSACTION_MASK, StoredMessage, encode_properties
+from trmq.record import record_size
+from trmq.wire.bodies import decode_body, encode_body
+from trmq.wire.bodies.group import DelayOffsetWrapper
+from trmq.wire.bodies.route import DataVersion
+from trmq.wire.codes import ResponseCode
+
+from .delay_level import Level
+from .delayed_copy import source_field
+from .queue_worker import QueueWork, QueueWorker
+
+PATH = "config/delayOffset.json"
+
+
+@attrs.frozen
+class DelayStatistics:
+    """`behind` counts the waiting messages, due or not. `lost` counts the records that could not be read or delivered."""
+
+    offsets: dict[int, int]
+    behind: int
+    delivered: int
+    lost: int
+
+
+class DelayService(QueueWork[Level]):
+    """Delayed delivery of one broker. Call `load` before `run`. `save(PATH)` has the file written; see `QueueWorker`."""
+
+    def __init__(
+        self,
+        service: StoreService,
+        real_topics: RealTopics,
+        commit: Callable[[], Awaitable[None]],
+        save: Callable[[str], object],
+        save_after_s: Callable[[], float],
+    ) -> None:
+        self._service, self._store = service, service.store
+        self._real_topics = real_topics
+        self._levels_ms = self._store.config.delay_levels_ms
+        self.worker: QueueWorker[Level] = QueueWorker(self, service, commit, lambda: save(PATH), save_after_s)
+        self.worker.cursors.update((queue_id, Level(queue_id + 1, delay)) for queue_id, delay in enumerate(self._levels_ms))
+        self.version = DataVersion(counter=0, state_version=0, timestamp=service.host.wall_ms())
+
+    @property
+    def levels(self) -> list[Level]:
+        return list(self.worker.cursors.values())
+
+    def level(self, number: int) -> Level:
+        """The level of this number, also if it was removed from the configuration."""
+        if number - 1 not in self.worker.cursors:
+            self.worker.cursors[number - 1] = Level(number, max(self._levels_ms), retired=True)
+        return self.worker.cursors[number - 1]
+
+    # --- into the schedule topic
+
+    def detour(self, draft: Draft) -> Draft | None:
+        """The `Detour` of delayed messages. Raises `MessageIllegal` for a message that no segment could hold under its own topic."""
+        level = self._asked_level(draft)
+        if not level:
+            return None
+        self._service.look_at_clock()
+        self._store.look_at_clock()
+        kept = {name: value for name, value in draft.properties.items() if name not in TIMERS}
+        moved = draft.via(SCHEDULE_TOPIC, level - 1, kept | {DELAY: str(level)})
+        sizes = len(draft.body), len(draft.topic.encode()), len(encode_properties(moved.properties))
+        self._store.log.must_fit(record_size(*sizes, HOST_V6_SIZE, HOST_V6_SIZE))
+        return moved
+
+    def _asked_level(self, draft: Draft) -> int:
+        """The level of its DELAY property, 0 for none. Raises `RemoteProtocolError` if that is no number in a new message."""
+        text = draft.properties.get(DELAY)
+        try:
+            return level_of(int(text or 0), len(self._levels_ms))
+        except ValueError:
+            if draft.again:  # the disk has damaged it, and its producer cannot be told
+                return 0
+            complaint = f"property {DELAY}={text!r} must be a delay level, 1 to {len(self._levels_ms)}"
+            raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL) from None
+
+    def arrived(self, queue_id: int, max_offset: int) -> None:
+        """Messages have reached a queue of the schedule topic."""
+        if (level := self.worker.cursors.get(queue_id)) is not None:
+            level.note(max_offset, trio.current_time())
+            self.worker.arrived(queue_id, max_offset)
+
+    # --- out of it
+
+    async def run(self) -> None:
+        """Deliver until the worker is stopped. It may run again after a role change. Raises `DiskFailed`."""
+        self.worker.fit_to_queues()
+        for level in self.levels:
+            level.restart(trio.current_time())
+        await self.worker.run()
+
+    def stop(self) -> None:
+        self.worker.stop()
+
+    async def stopped(self) -> None:
+        await self.worker.stopped()
+
+    def wait_until(self, cursor: Level, unit: QueueUnit) -> float | None:
+        wait_s, now = self._wait_s(cursor, unit.code), trio.current_time()
+        if wait_s <= 0:
+            return None
+        if unit.offset != cursor.offset:
+            return now  # commit first, then look at this new head alone
+        if now < (latest := cursor.latest()):
+            return min(now + wait_s, latest)
+        if cursor.longer[0] != unit.offset and (record := cursor.read(self._store, unit)) is not None:
+            cursor.longer = unit.offset, cursor.longer_s(record, unit.code)
+            return now
+        return None
+
+    def skipped_is_due(self, cursor: Level, unit: QueueUnit, record: memoryview, skipped_s: float) -> bool:
+        return self._wait_s(cursor, unit.code) <= 0 or skipped_s >= cursor.delay_s + cursor.longer_s(record, unit.code)
+
+    def _wait_s(self, level: Level, due_ms: int) -> float:
+        """How long the message has to wait by the wall clock."""
+        return (due_ms - self._service.now_ms(level.delay_s, due_ms - int(level.delay_s * 1000))) / 1000
+
+    def handle(self, cursor: Level, unit: QueueUnit, message: StoredMessage) -> bool:
+        """The copy keeps all properties, as with Apache: consumers read its level in DELAY. So it must take no detour."""
+        source = source_field(cursor.number, unit.offset)
+        sys_flag = message.sys_flag & ~TRANSACTION_MASK  # or `source` would be read as the place of a half message
+        return self._real_topics.deliver(message, message.properties, prepared_offset=source, sys_flag=sys_flag)
+
+    # --- the file
+
+    def load(self, data: bytes | None) -> None:
+        """Load the file's text (None if there is no file), and fit the offsets to the queues."""
+        offsets = self._take(DelayOffsetWrapper() if data is None else decode_body(data, DelayOffsetWrapper))
+        self._find_retired_levels()
+        for level in self.levels:
+            level.offset = level.stored = offsets.get(level.number, 0)
+        self.worker.fit_to_queues()
+
+    def replace(self, data: bytes) -> None:
+        """Copy the master's delay progress. Raises `RemoteProtocolError`."""
+        for number, offset in self._take(decode_body(data, DelayOffsetWrapper)).items():
+            if number > 0:
+                self.level(number).offset = offset
+
+    def _take(self, found: DelayOffsetWrapper) -> Mapping[int, int]:
+        """Load the version and the skipped messages. Returns the offsets by level."""
+        self.version = found.data_version or self.version
+        self.worker.skipped.replace((self.level(number).queue_id, offset) for number, offset in found.owed or () if number > 0)
+        return found.offset_table
+
+    def fit_to_queues(self) -> None:
+        """Bring each level's offset into the range of its queue. `moved` then tells whether the file has to be written."""
+        self._find_retired_levels()
+        self.worker.fit_to_queues()
+
+    def _find_retired_levels(self) -> None:
+        for topic, queue_id in self._store.queues():
+            if topic == SCHEDULE_TOPIC:
+                self.level(queue_id + 1)
+
+    def take_back(self, undone: Mapping[int, int]) -> None:
+        """Deliver messages again whose copies are gone. `undone` has the first such queue offset of each level."""
+        for number, offset in undone.items():
+            self.level(number).offset = min(offset, self.level(number).offset)
+
+    def text(self) -> bytes:
+        """The delay progress, in Apache's format."""
+        offsets = {level.number: level.offset for level in self.levels}
+        skipped = [(queue_id + 1, offset) for queue_id, offset in self.worker.skipped.places()]
+        return encode_body(DelayOffsetWrapper(data_version=self.version, offset_table=offsets, owed=skipped or UNSET))
+
+    @property
+    def moved(self) -> bool:
+        """Whether an offset differs from the one in the file."""
+        return any(level.stored != level.offset for level in self.levels)
+
+    def encode(self) -> Iterator[bytes]:
+        """The text for the file, with a new version if an offset has moved."""
+        if self.moved:
+            self.version = next_version(self.version, self._service.host.wall_ms())
+        for level in self.levels:
+            level.stored = level.offset
+        yield self.text()
+
+    def running_statistics(self) -> dict[str, str]:
+        """`scheduleMessageOffset_<level>` = "delivered,max", as GET_BROKER_RUNTIME_INFO shows it."""
+        return {f"scheduleMessageOffset_{level.number}": f"{level.offset},{level.end}" for level in self.levels}
+
+    def statistics(self) -> DelayStatistics:
+        return DelayStatistics(
+            offsets={level.number: level.offset for level in self.levels},
+            behind=sum(max(0, level.end - level.offset) for level in self.levels),
+            delivered=self.worker.handled,
+            lost=self.worker.lost,
+        )

@@ -1,0 +1,1 @@
+"""Requests of tools and of other servers."""

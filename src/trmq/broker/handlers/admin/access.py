@@ -1,0 +1,280 @@
+"""Users and their policies (3001 to 3010). No answer has a password.
+
+A change is answered when it is on the disk, the connected slaves have it, and under elections it is committed. In a manual group, the
+answer has a warning if a slave lacks it.
+
+`mqadmin -c CLUSTER` sends a change to every broker, because Apache's slaves have users of their own. A trmq slave passes it on to its
+master. So the master gets it several times, and a change that changes nothing succeeds.
+
+Source: ref:features#5.2; `AdminBrokerProcessor`, `AuthorizationMetadataManagerImpl`. Upholds P-ACC-3, P-ACC-4.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Iterable
+
+from msgspec.structs import replace
+
+from trmq.broker.access.guard import NOT_AUTHORIZING
+from trmq.broker.access.policy import SUPER, Entry, Need, checked_entry, checked_resource, invalid, is_default_type, one_of, without_effect
+from trmq.broker.access.users import PATH, TOO_LARGE, USER_BYTES_MAX, User
+from trmq.broker.base.turns import gathered
+from trmq.broker.cluster.replication import TELL_S
+from trmq.broker.state import BrokerState
+from trmq.errors import RemoteProtocolError
+from trmq.remoting import Answer, Connection, Job, Steps
+from trmq.wire import fastjson
+from trmq.wire.bodies import decode_in_steps, encode_body
+from trmq.wire.bodies.access import REPLICATED, SUBJECT_PREFIX, AclInfo, PolicyInfo, UserInfo
+from trmq.wire.codes import ResponseCode
+from trmq.wire.command import Command, encode_response
+from trmq.wire.headers.access import DeleteAcl, ListAcls, ListUsers, OneAcl, OneUser
+
+logger = logging.getLogger("trmq.access")
+
+NAME = re.compile(r"[\w.@%|+-]{1,128}")
+PASSWORD_BYTES_MAX = 1_024
+ON_BEHALF_OF = "onBehalfOf"
+"""The user whose request a slave passes on."""
+PASSED_ON = ("username", "subject", "policyType", "resource")
+NOT_COPIED = "a slave does not have this change yet: if you promote it before it has caught up, make the change again"
+MASTER_S = 20.0
+ENTRIES_A_STEP, USERS_A_STEP = 10, 500
+
+
+def create_user(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    name = command.header(OneUser).username
+    if not NAME.fullmatch(name):
+        raise RemoteProtocolError("username must have 1 to 128 letters, digits or . @ % | + - _", ResponseCode.INVALID_PARAMETER)
+    info = yield from decode_in_steps(command.body, UserInfo)
+    old = _changeable(broker, conn, command, name)
+    user, password = _with(User(name, entries=old.entries if old else ()), info), _password(info)
+    if password is None:
+        raise invalid("password can not be blank")
+    account = broker.users.account(name)
+    if old is not None and (account is None or account.secret != password or replace(old, sealed=b"") != user):
+        raise invalid("The user is existed")
+    return _save(broker, conn, command, user, password)
+
+
+def update_user(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    name = command.header(OneUser).username
+    info = yield from decode_in_steps(command.body, UserInfo)
+    if (old := _changeable(broker, conn, command, name)) is None:
+        raise invalid("The user is not exist")
+    return _save(broker, conn, command, _with(old, info), _password(info))
+
+
+def delete_user(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    name = command.header(OneUser).username
+    _changeable(broker, conn, command, name)
+    if NAME.fullmatch(name):
+        broker.users.put(name, None)
+    return _when_safe(broker, conn, command, name)
+
+
+def update_acl(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    """Create and update are the same: each entry replaces the one for its resource."""
+    subject = command.header(OneAcl).subject
+    _check_size(command)
+    info = yield from decode_in_steps(command.body, AclInfo)
+    if info.subject and _name_of(info.subject) != _name_of(subject):
+        raise invalid("the header and the body name different subjects: give the same")
+    given: dict[tuple[bool, str], Entry] = {}
+    for number, (kind, one) in enumerate(((policy.policy_type, one) for policy in info.policies for one in policy.entries), 1):
+        entry = checked_entry(one, kind)
+        if given.setdefault(entry.key, entry) != entry:
+            raise invalid(f"there are two entries for {entry.resource}: give one")
+        if not number % ENTRIES_A_STEP:
+            yield
+    if not given:
+        raise invalid("policies has no entry: give at least one")
+    if (old := _changeable(broker, conn, command, _name_of(subject))) is None:
+        raise invalid(f"The subject of {subject[:200]} is not exist.")
+    entries = {entry.key: entry for entry in old.entries} | given
+    user = replace(old, entries=tuple(entries.values()))
+    return _save(broker, conn, command, user, warning=_without_effect(broker, user, given.values()))
+
+
+def _without_effect(broker: BrokerState, user: User, entries: Iterable[Entry]) -> str | None:
+    """Such entries are stored, because Apache's policies have them, and an operator writes policies before switching them on."""
+    if not broker.guard.authorizes:
+        return NOT_AUTHORIZING
+    if user.is_super:
+        return f"the policies of {user.name} have no effect, because a Super user may do everything: make it a Normal user"
+    for entry in entries:
+        if (reason := without_effect(entry, broker.config.broker_cluster_name)) is not None:
+            return f"the entry for {entry.resource} has no effect: {reason}"
+    return None
+
+
+def delete_acl(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    header = command.header(DeleteAcl)
+    key = (is_default_type(header.policy_type), checked_resource(header.resource)) if header.resource else None
+    if (old := _changeable(broker, conn, command, _name_of(header.subject))) is None:
+        raise invalid("The subject is not exist.")
+    return _save(broker, conn, command, replace(old, entries=tuple(entry for entry in old.entries if key not in (None, entry.key))))
+
+
+def pass_on(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """A slave's handler for the changes. Only a trmq master gives a token. Apache's would make the change with this broker's rights."""
+    master = None if broker.replication.slave is None else broker.replication.slave.master
+    if master is None or master.token is None:
+        raise invalid(f"the broker at {broker.public_address} is a slave, and follows no trmq master now: ask the master of its group")
+    _check_size(command)
+    fields = {name: command.ext[name][:1_000] for name in PASSED_ON if name in command.ext}
+    caller = broker.guard.caller(command)
+    name = "" if caller is None else caller.user.name
+    fields[ON_BEHALF_OF] = command.ext.get(ON_BEHALF_OF, name)[:200] if caller is not None and caller.user.is_super else name
+    body = command.body
+
+    async def ask() -> bytes:
+        answer = await broker.remoting.request(master.name, command.code, fields, body, timeout=MASTER_S)
+        return encode_response(command, answer.code, remark=answer.remark)
+
+    return Job(ask)
+
+
+def _check_size(command: Command) -> None:
+    if len(command.body) > 2 * USER_BYTES_MAX:
+        raise invalid(TOO_LARGE)
+
+
+def _name_of(subject: str) -> str:
+    if subject[: len(SUBJECT_PREFIX)].lower() != SUBJECT_PREFIX.lower():
+        raise invalid(f"subject is {subject[:40]!r}: write it as User:NAME")
+    return subject[len(SUBJECT_PREFIX) :]
+
+
+def _password(info: UserInfo) -> bytes | None:
+    if len(password := (info.password or "").encode()) > PASSWORD_BYTES_MAX:
+        raise invalid(f"password may have {PASSWORD_BYTES_MAX} bytes")
+    return password if password.strip() else None
+
+
+def _with(user: User, info: UserInfo) -> User:
+    if info.user_type:
+        user = replace(user, is_super=one_of(("Normal", "Super"), info.user_type, "userType") == "Super")
+    if info.user_status:
+        user = replace(user, enabled=one_of(("enable", "disable"), info.user_status, "userStatus") == "enable")
+    return user
+
+
+def _changeable(broker: BrokerState, conn: Connection, command: Command, name: str) -> User | None:
+    """The present user of that name. Raises `RemoteProtocolError` if this request may not change it."""
+    if not broker.users.can_seal:
+        raise RemoteProtocolError("this broker keeps no users: set innerClientAuthenticationCredentials", ResponseCode.SYSTEM_ERROR)
+    if ON_BEHALF_OF in command.ext and broker.guard.caller(command) is not None:  # the slave may check less than this broker
+        first, need = broker.users.account(command.ext[ON_BEHALF_OF]), Need(("Update",), f"Cluster:{broker.config.broker_cluster_name}")
+        if first is None or broker.guard.authorizes:
+            broker.guard.require(conn, command, first, need)
+    if (user := broker.users.get(name)) is not None and user.is_super:
+        _require_super(broker, conn, command)
+    if name in broker.users.configured:
+        raise invalid(f"the user {name} is set in the broker's configuration: change it there, and restart the broker")
+    return user
+
+
+def _require_super(broker: BrokerState, conn: Connection, command: Command) -> None:
+    if broker.guard.authenticates:
+        broker.guard.require(conn, command, broker.guard.caller(command), SUPER)
+        if ON_BEHALF_OF in command.ext:
+            broker.guard.require(conn, command, broker.users.account(command.ext[ON_BEHALF_OF]), SUPER)
+
+
+def _save(
+    broker: BrokerState, conn: Connection, command: Command, user: User, password: bytes | None = None, warning: str | None = None
+) -> Job:
+    if user.is_super:
+        _require_super(broker, conn, command)
+    if password is None:
+        if (account := broker.users.account(user.name)) is None:
+            raise invalid(f"{user.name} was sealed with other innerClientAuthenticationCredentials: give that user a new password")
+        password = account.secret
+    broker.users.save(user, password)
+    return _when_safe(broker, conn, command, user.name, warning)
+
+
+def _when_safe(broker: BrokerState, conn: Connection, command: Command, name: str, warning: str | None = None) -> Job:
+    caller = broker.guard.caller(command)
+    logger.info("request %d from %s (%s) changed the user %r", command.code, conn.peer[0], caller and caller.user.name, name[:128])
+
+    async def answer() -> bytes:
+        if broker.changes is not None:
+            await broker.changes.answer(None)
+        await broker.metadata.confirmed()
+        replication, config = broker.replication, broker.config
+        copies = await replication.tables_copied((PATH,), TELL_S if config.elects else config.slave_timeout / 1000)
+        slaves = max(len(replication.joined), len(replication.policy.registered), config.broker_role == "SYNC_MASTER")
+        if (remark := "; ".join(filter(None, (warning, None if config.elects or copies >= slaves else NOT_COPIED))) or None) is not None:
+            logger.warning("user %r: %s", name[:128], remark)
+        return encode_response(command, ResponseCode.SUCCESS, {REPLICATED: "true"}, remark=remark)
+
+    return Job(answer)
+
+
+# --- reading
+
+
+def get_user(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    user = broker.users.get(command.header(OneUser).username)
+    return encode_response(command, ResponseCode.SUCCESS, body=b"" if user is None else encode_body(_user_info(user)))
+
+
+def list_users(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    part = command.header(ListUsers).filter or ""
+    body = yield from _listed(broker, lambda user: _user_info(user) if part in user.name else None)
+    return encode_response(command, ResponseCode.SUCCESS, body=body)
+
+
+def get_acl(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    if (user := broker.users.get(_name_of(command.header(OneAcl).subject))) is None:
+        raise invalid("The subject is not exist.")
+    info = _acl_info(user.name, user.entries)
+    return encode_response(command, ResponseCode.SUCCESS, body=b"" if info is None else encode_body(info))
+
+
+def list_acls(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    header = command.header(ListAcls)
+
+    def shown(user: User) -> AclInfo | None:
+        wanted = user.entries if (header.subject_filter or "") in SUBJECT_PREFIX + user.name else ()
+        return _acl_info(user.name, [entry for entry in wanted if (header.resource_filter or "") in entry.resource])
+
+    return encode_response(command, ResponseCode.SUCCESS, body=(yield from _listed(broker, shown)))
+
+
+def sealed_users(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    """The whole table, for a slave."""
+    pieces: list[bytes] = []
+    for piece in gathered(broker.users.encode()):
+        if pieces:
+            yield
+        pieces.append(piece)
+    return encode_response(command, ResponseCode.SUCCESS, body=b"".join(pieces))
+
+
+def _listed(broker: BrokerState, shown: Callable[[User], UserInfo | AclInfo | None]) -> fastjson.Steps[bytes]:
+    """A JSON array. Like Apache's, it is empty text if there is nothing to show."""
+    texts, done = [], 0
+    for name in sorted({*broker.users.table, *broker.users.configured}):
+        if (user := broker.users.get(name)) is not None:
+            if (info := shown(user)) is not None:
+                texts.append(encode_body(info))
+            if (done := done + 1 + len(user.entries)) > USERS_A_STEP:
+                done = 0
+                yield
+    return b"[%b]" % b",".join(texts) if texts else b""
+
+
+def _user_info(user: User) -> UserInfo:
+    return UserInfo(None, "enable" if user.enabled else "disable", "Super" if user.is_super else "Normal", user.name)
+
+
+def _acl_info(name: str, entries: Iterable[Entry]) -> AclInfo | None:
+    policies: dict[bool, PolicyInfo] = {}
+    for entry in entries:
+        policies.setdefault(entry.is_default, PolicyInfo([], "Default" if entry.is_default else "Custom")).entries.append(entry.info())
+    return AclInfo(list(policies.values()), SUBJECT_PREFIX + name) if policies else None

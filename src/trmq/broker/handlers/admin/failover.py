@@ -1,0 +1,54 @@
+"""Requests about elections: the controller's notice (1008), the list of epochs (1007), and the transfer of the master's role.
+
+Source: ref:ha#5.1; `AdminBrokerProcessor#getBrokerEpochCache`, `#notifyBrokerRoleChanged`.
+"""
+
+from __future__ import annotations
+
+from trmq.broker.cluster.mandate import Failover
+from trmq.broker.operations import hand_over
+from trmq.broker.state import BrokerState
+from trmq.errors import RemoteProtocolError, TrmqError
+from trmq.remoting import Answer, Connection, Job
+from trmq.wire.bodies import encode_body
+from trmq.wire.bodies.controller import EpochEntry, EpochEntryCache
+from trmq.wire.codes import ResponseCode
+from trmq.wire.command import Command, encode_response
+from trmq.wire.headers.replica import TransferMaster
+
+
+def _failover(broker: BrokerState) -> Failover:
+    if broker.failover is None:
+        remark = f"no election chooses the master of {broker.config.broker_name}: it needs enableControllerMode or enableDLegerCommitLog"
+        raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
+    return broker.failover
+
+
+def role_changed(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """Any peer can send this notice. So the broker ignores its content, and asks the controller."""
+    _failover(broker).wake.set()
+    return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
+
+
+def epochs(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    config, entries = broker.config, _failover(broker).epochs.entries
+    listed = [EpochEntry(*epoch) for epoch in entries]
+    for entry, following in zip(listed, entries[1:], strict=False):
+        entry.end_offset = following.start
+    body = EpochEntryCache(config.broker_cluster_name, config.broker_name, config.broker_id, listed, broker.store.max_phy)
+    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(body))
+
+
+def transfer(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """Answers when the transfer begins, because a transfer that succeeds may close this connection."""
+    broker_id = command.header(TransferMaster).broker_id
+    _failover(broker)
+
+    async def begin() -> bytes:
+        try:
+            await hand_over.transfer(broker, broker_id)
+        except TrmqError as error:
+            raise RemoteProtocolError(str(error), ResponseCode.NO_PERMISSION) from None
+        return encode_response(command, ResponseCode.SUCCESS)
+
+    return Job(begin)

@@ -1,0 +1,190 @@
+"""Requests about subscription groups: create, change, delete, list, and forbid reading.
+
+Source: ref:protocol#11.6; `AdminBrokerProcessor#updateAndCreateSubscriptionGroup` and related methods.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from trmq.broker.access.policy import on_group
+from trmq.broker.state import BrokerState
+from trmq.broker.tables import attributes, offsets
+from trmq.broker.tables.deletion import GROUP
+from trmq.broker.tables.offset_keys import of_group
+from trmq.errors import RemoteProtocolError
+from trmq.remoting import Answer, Connection, Job, Steps
+from trmq.wire.bodies import decode_in_steps, encode_body, encode_in_steps, in_order
+from trmq.wire.bodies.group import GroupForbidden, SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupWrapper
+from trmq.wire.codes import ResponseCode
+from trmq.wire.command import Command, encode_response
+from trmq.wire.exponents import count_fractions
+from trmq.wire.fastjson import read_standard
+from trmq.wire.headers.admin import (
+    ONLY_GROUP,
+    DeleteSubscriptionGroup,
+    GetAllSubscriptionGroup,
+    GetAllSubscriptionGroupResponse,
+    GetSubscriptionGroupConfig,
+    UpdateGroupForbidden,
+)
+from trmq.wire.lite import BIND_TOPIC
+from trmq.wire.names import check_group
+from trmq.wire.retry_policy import check_policy
+
+from .topic import QUEUES_MAX, page
+
+GROUPS_A_STEP = 200
+"""The number of groups that one step changes."""
+REPEATED_BYTES_MAX = 16 * 1024
+"""The size limit for the fields of a group that the broker only stores and returns. One step writes a few hundred groups."""
+VALUES_A_STEP = 2_000
+"""The number of values in such fields that one step checks."""
+FRACTIONS_MAX = 20_000
+"""The most floating-point numbers in one request. Each takes up to a microsecond to decode."""
+CONTAINERS_MAX = 100_000
+"""The most lists and objects in one request, because one step decodes them all. A group has three."""
+
+
+def update_group(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    _check_containers(command.body)
+    broker.groups.update(_checked(broker, conn, command, (yield from decode_in_steps(command.body, SubscriptionGroupConfig))))
+    return encode_response(command, ResponseCode.SUCCESS)
+
+
+def update_groups(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    """Create or change several groups. All are checked before the first is changed."""
+    _check_containers(command.body)
+    asked = yield from decode_in_steps(command.body, SubscriptionGroupList)
+    wanted, values = [], 0
+    for config in asked.group_config_list:
+        wanted.append(_checked(broker, conn, command, config))
+        values += _repeated_values(config)
+        if values > VALUES_A_STEP or not len(wanted) % GROUPS_A_STEP:
+            values = 0
+            yield
+    for number, config in enumerate(wanted, 1):
+        broker.groups.update(config)
+        if not number % GROUPS_A_STEP:
+            yield
+    return encode_response(command, ResponseCode.SUCCESS)
+
+
+def _check_containers(body: bytes) -> None:
+    if body.count(b"[") + body.count(b"{") > CONTAINERS_MAX:
+        raise RemoteProtocolError(f"the body may have {CONTAINERS_MAX} lists and objects", ResponseCode.INVALID_PARAMETER)
+    if count_fractions(body) > FRACTIONS_MAX:
+        raise RemoteProtocolError(f"the body may have {FRACTIONS_MAX} numbers with a fraction or exponent", ResponseCode.INVALID_PARAMETER)
+
+
+def _repeated_values(config: SubscriptionGroupConfig) -> int:
+    """Count the values that the broker only stores and returns. Stops when they cannot fit `REPEATED_BYTES_MAX`."""
+    found: list[object] = [config.group_retry_policy, config.subscription_data_set, config.attributes]
+    for value in found:
+        if isinstance(value, dict | list):
+            found += value.values() if isinstance(value, dict) else value
+            if 2 * len(found) > REPEATED_BYTES_MAX:
+                break
+    return len(found)
+
+
+def _checked(broker: BrokerState, conn: Connection, command: Command, config: SubscriptionGroupConfig) -> SubscriptionGroupConfig:
+    complaint = check_group(config.group_name)
+    if complaint is None and not 0 <= config.retry_queue_nums <= QUEUES_MAX:  # the queue count of its retry topic
+        complaint = f"retryQueueNums of group {config.group_name} is {config.retry_queue_nums}, it must lie between 0 and {QUEUES_MAX}"
+    too_much = f"retry policy, subscriptions and attributes of group {config.group_name} may have {REPEATED_BYTES_MAX} bytes together"
+    if 2 * _repeated_values(config) > REPEATED_BYTES_MAX:  # each takes a character and a comma
+        raise RemoteProtocolError(complaint or too_much, ResponseCode.INVALID_PARAMETER)
+    policy, subscriptions = in_order(config.group_retry_policy), in_order(config.subscription_data_set)
+    repeated = encode_body([policy, subscriptions or [], config.attributes])
+    if complaint is None and len(repeated) > REPEATED_BYTES_MAX:
+        complaint = too_much
+    if complaint is None and not _is_standard_json(repeated):
+        complaint = f"retry policy and subscriptions of group {config.group_name} may have only texts as keys"
+    if complaint is None and (problem := check_policy(policy)) is not None:
+        complaint = f"groupRetryPolicy of group {config.group_name} is not valid: {problem}"
+    if complaint is None and not _numbers_fit(config):
+        complaint = f"a number of group {config.group_name} is too large: ids of brokers have 64 bits, the others 32"
+    if complaint is not None:
+        raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
+    config = msgspec.structs.replace(config, group_retry_policy=policy, subscription_data_set=subscriptions)
+    known = broker.groups.get(config.group_name)
+    kept = attributes.changed(known.attributes if known else {}, config.attributes, attributes.GROUP_VALUES)
+    config = msgspec.structs.replace(config, attributes=kept)
+    broker.guard.check_change(conn, command, on_group, config.group_name, known, config)
+    return config
+
+
+def _numbers_fit(config: SubscriptionGroupConfig) -> bool:
+    """Whether the numbers fit Java's types. Otherwise Apache's slaves and tools could not read the group table at all."""
+    ints = config.retry_max_times, config.group_sys_flag, config.consume_timeout_minute
+    longs = config.broker_id, config.which_broker_when_consume_slowly
+    return all(-(1 << 31) <= one < 1 << 31 for one in ints) and all(-(1 << 63) <= one < 1 << 63 for one in longs)
+
+
+def _is_standard_json(text: bytes) -> bool:
+    """The group file must stay standard JSON, because the fastjson reader does not accept everything that other groups may contain."""
+    try:
+        read_standard(text)
+    except ValueError:
+        return False
+    return True
+
+
+def delete_group(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    """Delete a group durably, and its offsets if requested. The client must delete the retry topic itself."""
+    header = command.header(DeleteSubscriptionGroup)
+    if header.group_name not in broker.groups.table and (complaint := check_group(header.group_name)) is not None:
+        raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # deletions are saved, so refuse invalid names
+    if (known := broker.groups.get(header.group_name)) is not None and BIND_TOPIC in known.attributes:
+        header.clean_offset = True  # as in Apache's broker
+    remove_offsets = (yield from broker.offsets.removal(of_group(header.group_name))) if header.clean_offset else None
+    broker.groups.delete(header.group_name)
+    broker.stats.forget(header.group_name)
+    if remove_offsets is not None:
+        remove_offsets()
+        broker.metadata.mark(offsets.PATH)
+        broker.deleted.note(f"{GROUP}{header.group_name}", broker.store.max_phy)
+
+    async def answer() -> bytes:
+        await broker.metadata.confirmed()
+        if header.clean_offset:
+            await broker.replication.slaves_know()
+        return encode_response(command, ResponseCode.SUCCESS)
+
+    return Job(answer)
+
+
+def all_groups(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    """Every group with the table's version; slaves copy from this."""
+    header = command.header(GetAllSubscriptionGroup)
+    table, version, forbidden = broker.groups.table, broker.groups.version, broker.groups.forbidden
+    if (only := command.ext.get(ONLY_GROUP)) is not None:
+        table = {only: table[only]} if only in table else {}
+    names = page(list(table), version, header.data_version, header.group_seq, header.max_group_num)
+    body = SubscriptionGroupWrapper(
+        data_version=version,
+        subscription_group_table={name: table[name] for name in names},
+        forbidden_table={name: forbidden[name] for name in names if name in forbidden},
+    )
+    text = yield from encode_in_steps(body)
+    return encode_response(command, ResponseCode.SUCCESS, GetAllSubscriptionGroupResponse(len(table)), body=text)
+
+
+def group_config(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    group = command.header(GetSubscriptionGroupConfig).group
+    config = broker.groups.find(group)
+    if config is None:
+        raise RemoteProtocolError(f"No group in this broker. group: {group}", ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
+    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(config))
+
+
+def group_forbidden(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """Whether a group may read a topic; changes it if asked."""
+    header = command.header(UpdateGroupForbidden)
+    if header.readable is not None:
+        if header.group not in broker.groups.table or header.topic not in broker.topics:
+            raise RemoteProtocolError(f"group {header.group} or topic {header.topic} does not exist", ResponseCode.INVALID_PARAMETER)
+        broker.groups.forbid_reading(header.group, header.topic, not header.readable)
+    readable = not broker.groups.forbids_reading(header.group, header.topic)
+    return encode_response(command, ResponseCode.SUCCESS, remark="", body=encode_body(GroupForbidden(header.group, header.topic, readable)))

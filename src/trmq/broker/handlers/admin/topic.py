@@ -1,0 +1,246 @@
+"""Requests about topics: create, change, delete, list, and the offset ranges of their queues.
+
+Source: ref:protocol#11.6; `AdminBrokerProcessor#updateAndCreateTopic`, `#deleteTopic`, `#getAllTopicConfig`.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+import msgspec
+import trio
+
+from trmq.broker.access.policy import on_topic
+from trmq.broker.operations.topic_removal import delete_topics
+from trmq.broker.state import BrokerState
+from trmq.broker.stats import TOPIC_PUT_NUMS
+from trmq.broker.tables import attributes
+from trmq.broker.tables.deletion import WITH_DELETED, removal
+from trmq.broker.tables.topics import width
+from trmq.errors import RemoteProtocolError
+from trmq.log.base.cold_reads import read_in_steps
+from trmq.message import RETRY_PREFIX, MessageQueue
+from trmq.remoting import Answer, Connection, Job, Steps
+from trmq.wire.bodies import decode_body, decode_in_steps, encode_body, encode_in_steps
+from trmq.wire.bodies.report import TopicOffset, TopicStatsTable
+from trmq.wire.bodies.route import (
+    CreateTopicListBody,
+    DataVersion,
+    TopicConfig,
+    TopicConfigAndQueueMapping,
+    TopicConfigSerializeWrapper,
+    TopicList,
+    TopicsAndDeleted,
+)
+from trmq.wire.codes import ResponseCode
+from trmq.wire.command import Command, encode_response
+from trmq.wire.headers.admin import (
+    CreateTopic,
+    DeleteTopic,
+    GetAllTopicConfig,
+    GetAllTopicConfigResponse,
+    GetTopicConfig,
+    GetTopicStatsInfo,
+)
+from trmq.wire.names import check_topic, is_system_topic
+
+QUEUES_MAX = 65_535
+PERM_MAX = 15
+FILTER_TYPES = ("SINGLE_TAG", "MULTI_TAG")
+VERSION_CHARS_MAX = 1_000
+TOPICS_A_STEP = 200
+QUEUES_A_STEP = 200
+"""The number of queues that one step reads."""
+
+
+def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    header = command.header(CreateTopic)
+    known = broker.topics.get(header.topic)
+    config = TopicConfig(
+        topic_name=header.topic,
+        read_queue_nums=header.read_queue_nums,
+        write_queue_nums=header.write_queue_nums,
+        perm=header.perm,
+        topic_filter_type=header.topic_filter_type,
+        topic_sys_flag=header.topic_sys_flag or 0,
+        order=header.order,
+        attributes=attributes.changed(known.attributes if known else {}, attributes.parse(header.attributes), attributes.TOPIC_VALUES),
+    )
+    check_config(broker, config)
+    broker.guard.check_change(conn, command, on_topic, header.topic, known, config)
+    if config == known and broker.changes is None:  # under elections, no committed record may have it yet
+        return encode_response(command, ResponseCode.SUCCESS)
+    _update(broker, config)
+    return answer_when_published(broker, command)
+
+
+def update_topics(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    """Create or change several topics. All are checked before the first is changed."""
+    wanted = []
+    asked = yield from decode_in_steps(command.body, CreateTopicListBody)
+    for number, config in enumerate(asked.topic_config_list, 1):
+        if not number % TOPICS_A_STEP:
+            yield
+        known = broker.topics.get(config.topic_name)
+        kept = attributes.changed(known.attributes if known else {}, config.attributes, attributes.TOPIC_VALUES)
+        config = msgspec.structs.replace(config, attributes=kept)
+        check_config(broker, config)
+        broker.guard.check_change(conn, command, on_topic, config.topic_name, known, config)
+        if config != known or broker.changes is not None:
+            wanted.append(config)
+    for number, config in enumerate(wanted, 1):
+        _update(broker, config)
+        if not number % TOPICS_A_STEP:
+            yield
+    return answer_when_published(broker, command)
+
+
+def _update(broker: BrokerState, config: TopicConfig) -> None:
+    if (known := broker.topics.get(config.topic_name)) is not None and width(config) < width(known):
+        broker.deleted.note(removal(config.topic_name, width(config)), broker.store.max_phy)
+    broker.topics.update(config)
+
+
+def answer_when_published(broker: BrokerState, command: Command) -> Job:
+    """Answer SUCCESS when the name servers, the disk and the slaves have the new topics. The client then finds the route at once, as with
+    Apache. And after a crash, no queue with messages is missing from the table."""
+
+    async def answer() -> bytes:
+        async with trio.open_nursery() as nursery:
+            for known in (broker.metadata.saved, broker.replication.slaves_know, broker.registration.told):
+                nursery.start_soon(known)
+        return encode_response(command, ResponseCode.SUCCESS)
+
+    return Job(answer)
+
+
+def check_config(broker: BrokerState, config: TopicConfig) -> None:
+    """Raises `RemoteProtocolError` (INVALID_PARAMETER) if the topic's configuration is invalid."""
+    topic = config.topic_name
+    complaint = check_topic(topic)
+    if complaint is None and reserved(broker, topic):
+        complaint = f"The topic[{topic}] is conflict with system topic."
+    for name, count in (("readQueueNums", config.read_queue_nums), ("writeQueueNums", config.write_queue_nums)):
+        if complaint is None and not 0 <= count <= QUEUES_MAX:
+            complaint = f"{name} of topic {topic} is {count}, it must lie between 0 and {QUEUES_MAX}"
+    if complaint is None and not 0 <= config.perm <= PERM_MAX:
+        complaint = f"perm of topic {topic} is {config.perm}, it must be a sum of 4 (read), 2 (write), 1 (inherit) and 8 (priority)"
+    if complaint is None and not -(1 << 31) <= config.topic_sys_flag < 1 << 31:
+        complaint = f"topicSysFlag of topic {topic} does not fit 32 bits"
+    if complaint is None and config.topic_filter_type not in FILTER_TYPES:
+        complaint = f"topicFilterType of topic {topic} is {config.topic_filter_type}, it must be one of {', '.join(FILTER_TYPES)}"
+    if complaint is not None:
+        raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
+    if (known := broker.topics.get(topic)) is not None:
+        attributes.check_fixed(known.attributes, config.attributes)
+    attributes.check_policy(config)
+
+
+def reserved(broker: BrokerState, topic: str) -> bool:
+    """Whether this is a system topic, which clients may not change or delete."""
+    return is_system_topic(topic) or topic in broker.topics.system
+
+
+def delete_topic(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    """Delete the topic, its queues and the offsets of its consumers, and the retry topics that pop consumers made for it.
+
+    Apache also deletes those of the older form, `%RETRY%group_topic`. But that is the retry topic of a group `group_topic` as well."""
+    topic = command.header(DeleteTopic).topic
+    if not topic.strip():
+        raise RemoteProtocolError("The specified topic is blank.", ResponseCode.INVALID_PARAMETER)
+    if reserved(broker, topic):
+        raise RemoteProtocolError(f"The topic[{topic}] is conflict with system topic.", ResponseCode.INVALID_PARAMETER)
+    if topic not in broker.topics and (complaint := check_topic(topic)) is not None:
+        raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # deletions are saved, so refuse invalid names
+    groups = yield from broker.offsets.groups_of(topic)
+    names = [f"{RETRY_PREFIX}{group}+{topic}" for group in groups]
+    return _deletion(broker, command, [topic, *(name for name in names if name in broker.topics)])
+
+
+def _deletion(broker: BrokerState, command: Command, names: list[str], *, unused: bool = False) -> Job:
+    async def delete() -> bytes:
+        await delete_topics(broker, names, unused=unused)
+        return encode_response(command, ResponseCode.SUCCESS)
+
+    return Job(delete)
+
+
+def page(names: list[str], version: DataVersion, asked: str | None, first: int | None, count: int | None) -> list[str]:
+    """The requested page of a table. Paging restarts if the table has changed since the previous page."""
+    if asked is None and first is None and count is None:
+        return names
+    start = first or 0
+    if not asked or len(asked) > VERSION_CHARS_MAX or decode_body(asked, DataVersion) != version:  # the first page has no version
+        start = 0
+    return names[max(0, start) : max(0, start) + max(0, len(names) if count is None else count)]
+
+
+def all_topics(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    """Every topic with the table's version; slaves copy from this."""
+    header = command.header(GetAllTopicConfig)
+    table, version = broker.topics.table, broker.topics.version
+    names = page(list(table), version, header.data_version, header.topic_seq, header.max_topic_num)
+    found = dict(table) if len(names) == len(table) else {name: table[name] for name in names}
+    body = TopicConfigSerializeWrapper(data_version=version, topic_config_table=found)
+    if WITH_DELETED in command.ext:
+        body = TopicsAndDeleted(data_version=version, topic_config_table=found, deleted_topics=broker.deleted.table, notes_removals=True)
+    if static := {name: mapping for name, mapping in broker.topics.mappings.items() if name in found}:
+        body.topic_queue_mapping_detail_map, body.mapping_data_version = static, version
+    text = yield from encode_in_steps(body, quoted_keys=True)
+    return encode_response(command, ResponseCode.SUCCESS, GetAllTopicConfigResponse(len(table)), body=text)
+
+
+def topic_config(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    topic = command.header(GetTopicConfig).topic
+    config = broker.topics.get(topic)
+    if config is None:
+        raise RemoteProtocolError(f"No topic in this broker. topic: {topic}", ResponseCode.TOPIC_NOT_EXIST)
+    body = TopicConfigAndQueueMapping(**msgspec.structs.asdict(config))
+    if command.ext.get("lo") == "true":
+        body.mapping_detail = broker.topics.mappings.get(topic)
+    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(body, quoted_keys=True))
+
+
+def _ends(broker: BrokerState, topic: str, queue_id: int) -> TopicOffset:
+    queue = broker.store.queue(topic, queue_id)
+    if queue is None:
+        return TopicOffset()
+    last = broker.store.store_time(topic, queue_id, queue.max_offset - 1) if queue.max_offset > 0 else None
+    end = queue.max_offset
+    if topic in broker.topics.mappings and (written := broker.store.find_queue(topic, queue_id)) is not None:
+        end = written.next_offset  # a remapping begins the next part above this end, so unconfirmed messages count
+    return TopicOffset(broker.compaction.min_offset(topic, queue_id), end, last or 0)
+
+
+def topic_stats(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    """Each queue's offset range and last store time, and the topic's message rate."""
+    topic = command.header(GetTopicStatsInfo).topic
+    config = broker.topics.get(topic)
+    if config is None:
+        raise RemoteProtocolError(f"topic[{topic}] not exist", ResponseCode.TOPIC_NOT_EXIST)
+    table = TopicStatsTable(topic_put_tps=broker.stats.minute_rate(TOPIC_PUT_NUMS, topic))
+    for queue_id in range(width(config)):
+        found = yield from read_in_steps(broker.host.disk, partial(_ends, broker, topic, queue_id))
+        table.offset_table[MessageQueue(topic, broker.config.broker_name, queue_id)] = found
+        if queue_id % QUEUES_A_STEP == QUEUES_A_STEP - 1:
+            yield
+    return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(table)))
+
+
+def system_topics(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(TopicList(topic_list=sorted(broker.topics.system))))
+
+
+def clean_unused_topic(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """Remove the queues of topics that no longer exist."""
+    clean_as_slave = broker.clean_as_slave
+    if clean_as_slave is not None:
+
+        async def clean() -> bytes:
+            await clean_as_slave()
+            return encode_response(command, ResponseCode.SUCCESS)
+
+        return Job(clean)
+    found = sorted(broker.store.indexes.topics())
+    names = [topic for topic in found if topic not in broker.topics and not reserved(broker, topic)]
+    return _deletion(broker, command, names, unused=True)

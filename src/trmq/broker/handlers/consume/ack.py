@@ -1,0 +1,186 @@
+"""Ack, batch ack and change of the invisible time of popped messages.
+
+A handle is valid until the message is delivered again, or gets a new handle. A stale handle is refused with NO_MESSAGE. Apache answers
+SUCCESS and delivers the message again. An ack of a finished message succeeds, so that a client can repeat it.
+
+The answer waits for the journal's record, as a send waits for its message.
+
+Source: ref:features#3.2, #3.4; `AckMessageProcessor`, `ChangeInvisibleTimeProcessor`.
+
+Upholds P-POP-3.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+from itertools import islice
+
+import trio
+from msgspec.structs import replace
+
+from trmq.broker.pop.journal import UNWRITABLE, Span, span
+from trmq.broker.pop.progress import Place, Progress
+from trmq.broker.state import BrokerState
+from trmq.broker.write.pending_acks import AckAnswer, Stored
+from trmq.errors import RemoteProtocolError
+from trmq.log.base.cold_reads import read_nowait
+from trmq.remoting import Answer, Connection, Steps
+from trmq.wire.bodies import decode_in_steps
+from trmq.wire.codes import ResponseCode
+from trmq.wire.command import Command, encode_response, plain_ok
+from trmq.wire.headers.pop import AckMessage, ChangeInvisibleTime, ChangeInvisibleTimeResponse, PoppedMessage
+from trmq.wire.pop import MESSAGES_MAX, ORDERLY, BatchAck, BatchAckBody, Handle, real_topic
+from trmq.wire.retry_policy import as_reason
+
+from .lite import ack_lite, change_lite
+from .pop import check_invisible_time, leases_max
+
+ACKS_A_STEP = 32
+"""Entries of a batch."""
+_NOT_ZERO = re.compile(rb"[^\0]")
+
+
+def ack_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    header = command.header(AckMessage)
+    if header.lite_topic:
+        return ack_lite(broker, command, header, header.lite_topic)
+    progress, handle = _named(broker, header)
+    offset = header.offset
+    if offset in progress.leases:  # else it is finished
+        _check_handle(progress, offset, handle)
+    end = _record(broker, [Span(progress.place, offset, offset + 1)])
+    _finish(broker, progress, [offset], handle.revive_qid)
+    return _answer(broker, command, plain_ok(command), end)
+
+
+def change_invisible_time(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """The message gets a new handle. In an orderly queue it keeps its handle. A last attempt that has failed ends at once."""
+    header = command.header(ChangeInvisibleTime)
+    check_invisible_time(header.invisible_time)
+    if header.lite_topic:
+        return change_lite(broker, command, header, header.lite_topic)
+    progress, handle = _named(broker, header)
+    offset, now, now_ms = header.offset, trio.current_time(), broker.now_ms()
+    _check_handle(progress, offset, handle)
+    pop_ms = handle.pop_ms if handle.revive_qid == ORDERLY else max(now_ms, handle.pop_ms + 1)
+    lease = replace(progress.leases[offset], pop_ms=pop_ms, until=now + header.invisible_time / 1000, free=bool(header.suspend))
+    if header.trmq_failure and lease.counted >= broker.pops.times_max(progress.place.group):
+        lease = replace(lease, until=now, failure=as_reason(header.trmq_failure))
+    end = _record(broker, [span(progress.place, offset, offset + 1, [(offset, lease)], now)])
+    broker.pops.lend(progress, (offset,), lease)
+    broker.pops.moved(progress)
+    fields = ChangeInvisibleTimeResponse(pop_ms, header.invisible_time + max(0, now_ms - pop_ms), handle.revive_qid)
+    frame = encode_response(command, ResponseCode.SUCCESS, fields)
+    return frame if end is None else Stored(command, None if command.is_oneway else frame, end, waits=True)
+
+
+def batch_ack(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    """Valid acks take effect also if others are stale."""
+    acks = (yield from decode_in_steps(command.body, BatchAckBody)).acks
+    if not acks:
+        raise RemoteProtocolError("the batch has no acks: send at least one", ResponseCode.NO_MESSAGE)
+    end: int | None = 0
+    stale = 0
+    for number, one in enumerate(acks):
+        if number and not number % ACKS_A_STEP:
+            broker.commits.commit_soon()
+            yield
+        place = Place(one.group, real_topic(one.topic, one.group, one.flag), one.queue_id)
+        try:
+            offsets, progress = _offsets(one), _progress(broker, place)
+        except Exception:
+            broker.commits.commit_soon()  # a refusal does not commit the records of the earlier entries
+            raise
+        valid = [] if progress is None else [at for at in offsets if progress.is_finished(at) or _is_lent(progress, at, one.pop_ms)]
+        stale += len(offsets) - len(valid)
+        if progress is not None and valid:
+            written = _record(broker, _finished(place, valid))
+            end = None if end is None else written
+            _finish(broker, progress, valid, one.revive_qid)
+    remark = f"{stale} handles are stale, and their messages are delivered again: use a longer invisible time" if stale else None
+    frame = encode_response(command, ResponseCode.NO_MESSAGE if stale else ResponseCode.SUCCESS, remark=remark)
+    return frame if end == 0 else _answer(broker, command, frame, end)
+
+
+def _offsets(ack: BatchAck) -> list[int]:
+    found = islice(_NOT_ZERO.finditer(ack.bits), MESSAGES_MAX + 1)
+    offsets = [ack.start_offset + 8 * byte.start() + bit for byte in found for bit in range(8) if byte[0][0] >> bit & 1]
+    if len(offsets) > MESSAGES_MAX or ack.start_offset < 0:
+        complaint = f"an entry of acks names up to {MESSAGES_MAX} offsets of one pop: send one entry for each pop"
+        raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
+    return offsets
+
+
+def _finished(place: Place, offsets: list[int]) -> list[Span]:
+    spans: list[Span] = []
+    for offset in offsets:
+        if spans and spans[-1].end == offset:
+            spans[-1].end += 1
+        else:
+            spans.append(Span(place, offset, offset + 1))
+    return spans
+
+
+def _progress(broker: BrokerState, place: Place) -> Progress | None:
+    pops = broker.pops
+    pops.check()
+    broker.check_committed()
+    _, topic, queue_id = place
+    if topic not in broker.topics.table:
+        return None
+    find = broker.store.find_queue
+    queue = find(topic, queue_id) if place in pops.table else read_nowait(broker.host.disk, partial(find, topic, queue_id))
+    return None if queue is None else pops.progress(place, queue)
+
+
+def _named(broker: BrokerState, header: PoppedMessage) -> tuple[Progress, Handle]:
+    """Raises the refusal of the first rule that fails."""
+    topic, queue_id, offset = header.topic, header.queue_id, header.offset
+    config = broker.topics.table.get(topic)
+    if config is None:
+        raise RemoteProtocolError(f"topic[{topic}] not exist, apply first please!", ResponseCode.TOPIC_NOT_EXIST)
+    if not 0 <= queue_id < config.read_queue_nums:
+        complaint = f"queueId[{queue_id}] is illegal, topic:[{topic}] topicConfig.readQueueNums:[{config.read_queue_nums}]"
+        raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
+    handle, progress = Handle.parse(header.extra_info), _progress(broker, Place(header.consumer_group, topic, queue_id))
+    if progress is None or not 0 <= offset < progress.next:
+        complaint = f"offset is illegal: group {header.consumer_group} has not popped offset {offset} in queue {queue_id} of {topic}"
+        raise RemoteProtocolError(f"{complaint}; pop again", ResponseCode.NO_MESSAGE)
+    return progress, handle
+
+
+def _is_lent(progress: Progress, offset: int, pop_ms: int) -> bool:
+    return (lease := progress.leases.get(offset)) is not None and lease.pop_ms == pop_ms
+
+
+def _check_handle(progress: Progress, offset: int, handle: Handle) -> None:
+    if not _is_lent(progress, offset, handle.pop_ms):
+        state = "is finished" if progress.is_finished(offset) else "has a newer handle: use that one, or a longer invisible time"
+        raise RemoteProtocolError(f"the handle in extraInfo is stale: the message at offset {offset} {state}", ResponseCode.NO_MESSAGE)
+
+
+def _record(broker: BrokerState, spans: list[Span]) -> int | None:
+    """The record's end in the log, or None if the disk is full. Raises `Held`, so call it before the change."""
+    journal = broker.pops.journal
+    try:
+        return journal.append(spans)
+    except UNWRITABLE:
+        journal.gaps += 1
+        return None
+
+
+def _finish(broker: BrokerState, progress: Progress, offsets: list[int], revive_qid: int) -> None:
+    was_full = len(progress.leases) >= leases_max(broker)
+    broker.pops.finish(progress, offsets)
+    if was_full or (revive_qid == ORDERLY and not progress.locked):
+        broker.pops.wake(progress.place)
+
+
+def _answer(broker: BrokerState, command: Command, frame: bytes, end: int | None) -> bytes | Stored:
+    """Under elections, a success code means that every later master knows the ack."""
+    if broker.failover is not None and (end is None or broker.pops.journal.gaps):
+        broker.commits.commit_soon()
+        remark = "the ack is in effect, but a failover may undo it, because the log did not take a record: repeat the request"
+        raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
+    return frame if end is None else AckAnswer(command, None if command.is_oneway else frame, end, True)

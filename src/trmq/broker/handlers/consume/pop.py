@@ -1,0 +1,298 @@
+"""Pop, peek, notification and polling info. `broker.pop` explains the state behind them.
+
+A pop or a notification that finds nothing is held like a pull (`holds`). `bornTime` is ignored, because it is a time of the client's
+clock. Apache refuses all pops of a client whose clock is half a second behind.
+
+Source: ref:features#3.1, #3.5; `PopMessageProcessor`, `NotificationProcessor`, `PeekMessageProcessor`, `PollingInfoProcessor`.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import islice
+
+import attrs
+import trio
+
+from trmq.broker.clients.holds import ANY_QUEUE, Hold
+from trmq.broker.clients.subscription import parse
+from trmq.broker.operations.cold import waits_for_the_disk
+from trmq.broker.pop.progress import Place
+from trmq.broker.pop.search import Search, Terms
+from trmq.broker.state import BrokerState
+from trmq.broker.tables.attributes import is_compacted
+from trmq.errors import DiskFailed, RemoteProtocolError
+from trmq.host import Held
+from trmq.log.base.cold_reads import LOADS_MAX, read_nowait
+from trmq.remoting import Answer, Connection, Job, Steps, failure
+from trmq.wire.bodies.route import TopicConfig
+from trmq.wire.codes import ResponseCode
+from trmq.wire.command import Command, encode_response
+from trmq.wire.headers.pop import (
+    FROM_FIRST,
+    FROM_LAST,
+    Notification,
+    NotificationResponse,
+    PeekMessage,
+    PollingInfo,
+    PollingInfoResponse,
+    PopMessage,
+    PopMessageResponse,
+)
+from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PullMessage
+from trmq.wire.names import retry_topic
+from trmq.wire.pop import MESSAGES_MAX, ORDERLY, RETRY_V1, RETRY_V2, flag_of, real_topic
+
+from . import pull
+
+INVISIBLE_MS_MAX = 3 * 86_400_000
+ATTEMPT_CHARS_MAX = 128
+QUEUES_MAX = 1_024
+"""The most queues that one request looks through."""
+QUEUE_LEASES_MAX = 50_000
+"""Of one group in one queue."""
+NOTHING = "NO_MESSAGE_IN_QUEUE"
+
+
+def pop_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    return _serve(Poll(broker, lean(command), command.header(PopMessage)), conn, command)
+
+
+def peek_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    header = command.header(PeekMessage)
+    asked = PopMessage(header.consumer_group, header.topic, header.queue_id, min(header.max_msg_nums, MESSAGES_MAX), 0, 0)
+    return _serve(Peek(broker, lean(command), asked), conn, command)
+
+
+def notification(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    header = command.header(Notification)
+    wish = header.exp_type, header.exp, header.order, header.attempt_id
+    asked = PopMessage(header.consumer_group, header.topic, header.queue_id, 1, 0, header.poll_time, 0, FROM_LAST, *wish)
+    return _serve(Watch(broker, lean(command), asked), conn, command)
+
+
+def polling_info(broker: BrokerState, conn: Connection, command: Command) -> bytes:
+    header = command.header(PollingInfo)
+    asked = PopMessage(header.consumer_group, header.topic, header.queue_id, 1, 0, 0)
+    poll = Poll(broker, command, asked)
+    poll.terms()
+    waiting = (hold.request for hold in broker.holds.holds.of_queue(poll.key))
+    count = sum(type(one) is Poll and one.header.consumer_group == header.consumer_group for one in waiting)
+    return encode_response(command, ResponseCode.SUCCESS, PollingInfoResponse(count))
+
+
+def check_invisible_time(invisible_ms: int) -> None:
+    if not 0 <= invisible_ms <= INVISIBLE_MS_MAX:
+        raise _invalid(f"invisibleTime is {invisible_ms}: it must be 0 to {INVISIBLE_MS_MAX} ms")
+
+
+def leases_max(broker: BrokerState) -> int:
+    config = broker.config
+    return min(QUEUE_LEASES_MAX, config.pop_inflight_message_threshold) if config.enable_pop_message_threshold else QUEUE_LEASES_MAX
+
+
+def _invalid(complaint: str) -> RemoteProtocolError:
+    return RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
+
+
+def lean(command: Command) -> Command:
+    """Only what the answer needs. A request may have some MB, and many may wait."""
+    return Command(command.code, command.opaque, command.flag, command.language, command.version, serialize=command.serialize)
+
+
+def _serve(poll: Poll, conn: Connection, command: Command) -> Answer:
+    start = partial(waits_for_the_disk(lambda *_: poll.start(conn)), poll.broker, conn, command)
+
+    def with_long_filter() -> Steps:
+        yield
+        answer = start()
+        assert answer is None or isinstance(answer, bytes | Job)
+        return answer
+
+    poll.broker.pops.check()
+    return with_long_filter() if len(poll.header.exp or "") > pull.CHARS_A_HOLD else start()
+
+
+@attrs.define(eq=False)
+class Poll:
+    """A pop, from its arrival to its answer. It is a `HeldRequest`."""
+
+    broker: BrokerState
+    command: Command
+    header: PopMessage
+    loads: int = 0
+    """How often it has waited for the disk while it was held."""
+
+    @property
+    def key(self) -> tuple[str, int]:
+        return self.header.topic, max(self.header.queue_id, ANY_QUEUE)
+
+    @property
+    def invisible_ms(self) -> int | None:
+        return self.header.invisible_time
+
+    def terms(self) -> Terms:
+        """Raises the refusal of the first rule that fails. Permissions are those of a pull."""
+        broker, header = self.broker, self.header
+        if header.topic in broker.topics.mappings:
+            raise _invalid(f"{header.topic} is a static topic, and a pop knows no logical queues: use a push or pull consumer")
+        if not 0 < header.max_msg_nums <= MESSAGES_MAX:
+            raise _invalid(f"maxMsgNums is {header.max_msg_nums}: a pop may ask for 1 to {MESSAGES_MAX} messages")
+        check_invisible_time(header.invisible_time)
+        if len(header.attempt_id or "") > ATTEMPT_CHARS_MAX:
+            raise _invalid(f"attemptId may have {ATTEMPT_CHARS_MAX} characters")
+        place = header.consumer_group, header.topic, max(header.queue_id, 0)
+        pull.check(broker, PullMessage(*place, 0, 1, PULL_SUBSCRIPTION, 0, 0, sub_version=0))
+        if is_compacted(broker.topics.get(header.topic)):
+            raise _invalid(f"topic {header.topic} has cleanup.policy=COMPACTION and cannot be popped: use a consumer that pulls")
+        # As in Apache, enablePropertyFilter does not apply to a pop.
+        wanted = parse(header.topic, header.exp, header.exp_type).filter if header.exp else None
+        size = broker.config.max_transfer_bytes_on_message_in_memory
+        orderly, from_first = bool(header.order), header.init_mode == FROM_FIRST
+        attempt = (header.attempt_id or "") if orderly else ""
+        return Terms(header.max_msg_nums, size, wanted, leases_max(broker), self.invisible_ms, from_first, orderly, attempt)
+
+    def _queue_ids(self, config: TopicConfig) -> list[int]:
+        """Begin at a random queue, so that none waits for ever. In a priority topic, begin at the highest priority."""
+        broker, header, count = self.broker, self.header, config.read_queue_nums
+        if header.queue_id >= 0:
+            return [header.queue_id]
+        if count > QUEUES_MAX:
+            raise _invalid(f"topic {header.topic} has more than {QUEUES_MAX} queues: name one in queueId")
+        if config.attributes.get("message.type") == "PRIORITY" and not header.order:
+            factor = broker.groups.table[header.consumer_group].attributes.get("priority.factor", "")
+            if not factor.isdecimal() or len(factor) > 2 or broker.host.random.randrange(100) < int(factor):
+                return sorted(range(count), reverse=broker.config.priority_order_asc)
+        first = broker.host.random.randrange(count)
+        return [*range(first, count), *range(first)]
+
+    def _places(self) -> list[Place]:
+        """A retry topic that Apache's broker has left comes first."""
+        broker, group, topic = self.broker, self.header.consumer_group, self.header.topic
+        retries = [] if self.header.order else [real_topic(topic, group, flag) for flag in (RETRY_V1, RETRY_V2)]
+        left = [
+            Place(group, name, queue_id)
+            for name in retries
+            if name in broker.topics
+            for queue_id in islice(broker.offsets.queues_of(group, name), QUEUES_MAX)
+        ]
+        return left + [Place(group, topic, queue_id) for queue_id in self._queue_ids(broker.topics.table[topic])]
+
+    def search(self, terms: Terms) -> Search:
+        self.broker.pops.check()
+        search = Search(self.broker.pops, terms)
+        search.run(self._places())
+        return search
+
+    def start(self, conn: Connection) -> bytes | None:
+        broker, header, config, terms = self.broker, self.header, self.broker.config, self.terms()
+        if terms.invisible_ms is not None:
+            broker.offsets.begin(header.consumer_group, header.topic)
+            if not broker.topics.full:  # Apache's tools find a group's brokers by this topic
+                broker.topics.create(retry_topic(header.consumer_group), 1)
+        search = self.search(terms)
+        if search.count or header.poll_time <= 0:
+            return self.answer(search)
+        deadline = trio.current_time() + min(header.poll_time, config.hold_ms_max) / 1000
+        weight = 1 + len(header.exp or "") // pull.CHARS_A_HOLD
+        if not broker.holds.hold(Hold(conn, self.key, 0, deadline, self, weight)):
+            return self.too_many()
+        if search.unfinished:
+            broker.holds.look_again(self.key)
+        return None
+
+    def answer(self, search: Search) -> bytes:
+        header, command = self.header, self.command
+        fields = PopMessageResponse(search.pop_ms, header.invisible_time, ORDERLY if header.order else 0, search.rest)
+        if not search.count:
+            return encode_response(command, ResponseCode.POLLING_TIMEOUT, fields, remark=NOTHING)
+        starts, offsets, counts = [], [], []
+        for found in search.taken:
+            _, topic, queue_id = found.progress.place
+            flag = flag_of(topic)
+            starts.append(f"{flag} {queue_id} {min(found.offsets)}")
+            offsets.append(f"{flag} {queue_id} {','.join(map(str, sorted(found.offsets)))}")
+            if header.order:
+                counts += [f"{flag} qo{queue_id}%{at} {times}" for at, times in zip(found.offsets, found.before, strict=True) if times]
+                counts.append(f"{flag} {queue_id} {min(found.before)}")
+        fields.start_offset_info, fields.msg_offset_info, fields.order_count_info = (
+            ";".join(starts),
+            ";".join(offsets),
+            ";".join(counts) or None,
+        )
+        self.broker.stats.pulled(header.consumer_group, header.topic, search.count, search.size)
+        return encode_response(command, ResponseCode.SUCCESS, fields, remark="FOUND", body=b"".join(search.records))
+
+    def too_many(self) -> bytes:
+        remark = "too many requests wait at this broker (holdsMax): try again later"
+        return encode_response(self.command, ResponseCode.POLLING_FULL, PopMessageResponse(), remark=remark)
+
+    # --- while it is held
+
+    def look(self, hold: Hold[Connection], *, final: bool = False) -> bool:
+        try:
+            frame = self._again(final=final)
+        except (DiskFailed, AssertionError):
+            raise
+        except Exception as error:
+            frame = failure(self.command, error) or b""
+        if frame is not None:
+            hold.conn.post(frame, soon=False)
+        return frame is not None
+
+    def end(self, hold: Hold[Connection]) -> None:
+        self.look(hold, final=True)
+
+    def _again(self, *, final: bool) -> bytes | None:
+        broker, header, pops = self.broker, self.header, self.broker.pops
+        if pops.dry_at != broker.holds.holds.marks:
+            pops.dry, pops.dry_at = set(), broker.holds.holds.marks
+        alike = header.consumer_group, self.key, header.order
+        if alike in pops.dry and not final:
+            return None
+        terms = self.terms()
+        try:
+            search = read_nowait(broker.host.disk, partial(self.search, terms)) if self.loads < LOADS_MAX else self.search(terms)
+        except Held as held:
+            if final:
+                return self.answer(Search(pops, terms))
+            self.loads += 1
+            pops.dry.add(alike)
+            broker.nursery.start_soon(self._look_after, held)
+            return None
+        if search.count or final:
+            return self.answer(search)
+        if terms.invisible_ms is not None:  # it has passed the messages that its filter rejects
+            pops.dry.add(alike)
+            if search.unfinished:
+                broker.holds.look_again(self.key)
+        return None
+
+    async def _look_after(self, held: Held) -> None:
+        await held.over()
+        self.broker.holds.look_again(self.key)
+
+
+class Peek(Poll):
+    @property
+    def invisible_ms(self) -> None:
+        return None
+
+    def answer(self, search: Search) -> bytes:
+        code, remark = (ResponseCode.SUCCESS, "FOUND") if search.count else (ResponseCode.PULL_NOT_FOUND, NOTHING)
+        return encode_response(self.command, code, PopMessageResponse(rest_num=search.rest), remark=remark, body=b"".join(search.records))
+
+
+class Watch(Peek):
+    """A notification. If its filter rejects a long series of messages, the answer is yes, and the consumer's pop passes them."""
+
+    def search(self, terms: Terms) -> Search:
+        search = super().search(terms)
+        search.count |= search.unfinished
+        return search
+
+    def answer(self, search: Search) -> bytes:
+        return encode_response(self.command, ResponseCode.SUCCESS, NotificationResponse(bool(search.count)))
+
+    def too_many(self) -> bytes:
+        return encode_response(self.command, ResponseCode.SUCCESS, NotificationResponse(False, polling_full=True))

@@ -1,0 +1,444 @@
+"""Pulling: read a queue from an offset, filtered by tags or properties; hold the request when there is nothing yet.
+
+The checks come in Apache's order, since clients act on the first that fails. Every answer carries all four numbers, and
+`nextBeginOffset` is right also when nothing was found: the client adopts it. The answer's remark is the store's status.
+
+A pull that finds nothing and may wait is held (`holds`): it is run again when a message arrives in its queue, answered
+at its deadline, and ends with its connection. While held, messages its filter rejects only move its offset on.
+
+Source: ref:client#4, ref:store#14; `PullMessageProcessor`, `DefaultPullMessageResultHandler`.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+import trio
+from msgspec import Struct
+from msgspec.structs import replace
+
+from trmq.broker.clients.holds import Hold
+from trmq.broker.clients.sql_filter import switched_off
+from trmq.broker.clients.subscription import Subscription, parse
+from trmq.broker.operations.cold import waits_for_the_disk
+from trmq.broker.operations.offset_check import (
+    changed_at,
+    changed_beyond_the_end,
+    changed_for_pull,
+    checked_commit,
+    doubts_log,
+    in_doubt,
+    mark_served,
+    store_commit,
+    was_served,
+)
+from trmq.broker.operations.parts import is_physical
+from trmq.broker.state import BrokerState
+from trmq.broker.tables.deletion import without_deleted
+from trmq.broker.tables.mappings import led_parts, place_of, readable_parts
+from trmq.broker.tables.offset_guard import resume_at
+from trmq.errors import DiskFailed, RemoteProtocolError
+from trmq.host import NotInMemory
+from trmq.log import Pull, PullStatus
+from trmq.message import READ, RETRY_PREFIX
+from trmq.message_filter import TAG
+from trmq.remoting import Answer, Connection, Job, Steps, failure
+from trmq.wire.codes import ResponseCode
+from trmq.wire.command import Command, pull_answer
+from trmq.wire.headers.pull import OFFSET_RESET, OTHER_HISTORY, PULL_COMMIT_OFFSET, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
+
+from .offset import finished_by
+from .static_pull import PartPull, check_end, pull_older
+
+TRAIL_NEEDED = "SHOW_WHAT_WAS_READ"
+"""The remark that asks a consumer for a new trail, because the queue was created again since its last one."""
+
+STORED = " stored"
+"""An internal field of a pull that waits for the disk: the group's committed offset when the pull arrived."""
+
+FOUND = int(ResponseCode.SUCCESS)
+EMPTY = int(ResponseCode.PULL_NOT_FOUND)
+RETRY = int(ResponseCode.PULL_RETRY_IMMEDIATELY)
+MOVED = int(ResponseCode.PULL_OFFSET_MOVED)
+CODES = {
+    PullStatus.FOUND: FOUND,
+    PullStatus.NO_MATCHED_MESSAGE: RETRY,
+    PullStatus.MESSAGE_WAS_REMOVING: RETRY,
+    PullStatus.OFFSET_FOUND_NULL: EMPTY,
+    PullStatus.OFFSET_OVERFLOW_BADLY: MOVED,
+    PullStatus.OFFSET_OVERFLOW_ONE: EMPTY,
+    PullStatus.OFFSET_TOO_SMALL: MOVED,
+    PullStatus.NO_MATCHED_LOGIC_QUEUE: EMPTY,
+    PullStatus.NO_MESSAGE_IN_QUEUE: EMPTY,
+}
+"""The last two become MOVED if the pull's offset is not 0, because the consumer's queue no longer exists."""
+
+NO_QUEUE = frozenset({PullStatus.NO_MATCHED_LOGIC_QUEUE, PullStatus.NO_MESSAGE_IN_QUEUE})
+NOT_HERE = NO_QUEUE | {PullStatus.OFFSET_OVERFLOW_BADLY, PullStatus.OFFSET_TOO_SMALL}
+"""The results for which only a master may correct the offset. A slave may simply lack the messages."""
+ELSEWHERE_MS = 1_000
+"""How long a slave holds a pull that only its master can serve. A client that cannot reach the master repeats the pull at once."""
+
+CHARS_A_HOLD = 1024
+"""A pull with a longer filter lets other connections run first, and counts as several held pulls."""
+
+
+def try_pull(broker: BrokerState, conn: Connection, command: Command, has_turn: bool = False) -> Answer:
+    header = command.header(PullMessage)
+    if header.lite_topic:
+        raise RemoteProtocolError("a pull cannot read one liteTopic: subscribe to it and pop", ResponseCode.INVALID_PARAMETER)
+    if not has_turn and (len(header.subscription or "") > CHARS_A_HOLD or _announced_long_sql(broker, header)):
+        return _pull_with_long_filter(broker, conn, command)
+    if header.topic in broker.topics.mappings:
+        found = _logical(broker, command, header)
+        if isinstance(found, Job):
+            return found
+        header = found
+    try:
+        return _pull(broker, conn, command, header)
+    except NotInMemory:
+        if header.sys_flag & PULL_COMMIT_OFFSET and STORED not in command.ext:
+            command.fields = command.ext | {STORED: _stored(broker, header)}
+        raise
+
+
+pull_message = waits_for_the_disk(try_pull)
+
+
+def _logical(broker: BrokerState, command: Command, header: PullMessage) -> PullMessage | Job:
+    """A pull from a static topic: its physical form if it reads the last part, else the job that forwards it."""
+    if is_physical(broker, command):
+        check_end(broker, header)
+        return header
+    mapping = broker.topics.mappings[header.topic]
+    last, parts = led_parts(mapping, header.queue_id)[-1], readable_parts(mapping, header.queue_id)
+    place = place_of(parts, header.queue_offset)
+    if parts[place] is last:
+        return PartPull.of(header, last)
+    subscription = check(broker, replace(header, queue_id=last.queue_id))
+    return Job(partial(pull_older, broker, command, header, subscription, parts[place:]))
+
+
+def _announced_long_sql(broker: BrokerState, header: PullMessage) -> bool:
+    """Whether the group's heartbeat has a long SQL92 expression. Each pull may have to read it again, however small the pull is."""
+    known = broker.clients.consumers.get(header.consumer_group) if broker.config.enable_property_filter else None
+    found = None if known is None else known.subscriptions.get(header.topic)
+    return found is not None and found.kind != TAG and len(found.data.sub_string) > CHARS_A_HOLD
+
+
+def _pull_with_long_filter(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    yield
+    found = waits_for_the_disk(partial(try_pull, has_turn=True))(broker, conn, command)
+    assert found is None or isinstance(found, bytes | Job)
+    return found
+
+
+def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullMessage) -> Answer:
+    subscription = check(broker, header)
+    offset = header.queue_offset
+    if broker.offsets.resets and (reset := _told_of_reset(broker, command, header, offset)) is not None:
+        return reset
+    trail, shows = header.last_read, conn.state["history"].shows
+    if trail is None:
+        if header.consumer_group in shows and not was_served(broker, conn, header.consumer_group, header.topic, header.queue_id):
+            return _moved_answer(broker, command, header, offset, TRAIL_NEEDED, RETRY)
+    else:
+        conn.state["history"].shown(header.consumer_group)
+    if (trail or in_doubt(broker, header.topic)) and (found := changed_for_pull(broker, conn, command, header)) is not None:
+        if broker.is_slave:
+            if trail or broker.replication.link_is_up:  # only the master corrects the offset
+                elsewhere = _moved_answer(broker, command, header, offset, OTHER_HISTORY, RETRY)
+                return elsewhere if trail or not header.sys_flag & PULL_SUSPEND else Job(partial(_after_a_pause, elsewhere))
+            if broker.failover is not None:  # a new master comes soon; in a manual group, reading from the slave must go on
+                raise RemoteProtocolError(f"only a master can tell whether offset {offset} is of this log", ResponseCode.SYSTEM_BUSY)
+        else:
+            found = _resume_at(broker, header, offset, found)
+            if header.sys_flag & PULL_COMMIT_OFFSET:
+                broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, found)
+            return _moved_answer(broker, command, header, found, OTHER_HISTORY)
+    try:
+        pull, code = look(broker, header, subscription, offset)
+    except NotInMemory:
+        _commit(broker, conn, command, header)  # its consumer may be gone when the disk has answered
+        raise
+    if header.sys_flag & PULL_COMMIT_OFFSET:
+        _commit(broker, conn, command, header)
+    waits = code == EMPTY or (code == RETRY and pull.status in NOT_HERE)
+    if waits and header.sys_flag & PULL_SUSPEND and _hold(broker, conn, command, header, pull):
+        return None
+    return answer(broker, conn, command, header, pull, code)
+
+
+async def _after_a_pause(frame: bytes) -> bytes:
+    await trio.sleep(ELSEWHERE_MS / 1000)
+    return frame
+
+
+def _stored(broker: BrokerState, header: PullMessage) -> str:
+    return str(broker.offsets.query(header.consumer_group, header.topic, header.queue_id))
+
+
+def _commit(broker: BrokerState, conn: Connection, command: Command, header: PullMessage) -> None:
+    """Store the commit of a pull, unless the group's offset changed while the pull waited for the disk."""
+    before = None if command.fields is None else command.fields.get(STORED)
+    if not header.sys_flag & PULL_COMMIT_OFFSET or (before is not None and before != _stored(broker, header)):
+        return
+    group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
+    committed = checked_commit(broker, conn, group, topic, queue_id, header.commit_offset, header.last_read)
+    store_commit(broker, conn, header, committed)
+
+
+def check(broker: BrokerState, header: PullMessage) -> Subscription:
+    """Check that the pull may be served, and return its subscription. Raises the refusal of the first rule that fails.
+
+    Apache checks the group's permissions only if the pull has no filter of its own.
+    """
+    topic, group = header.topic, header.consumer_group
+    if broker.is_slave and not broker.config.slave_read_enable:
+        raise RemoteProtocolError(
+            f"the slave broker[{broker.config.broker_ip1}] does not serve pulls: slaveReadEnable=false", ResponseCode.SYSTEM_BUSY
+        )
+    broker.check_committed()
+    if not broker.readable:
+        raise RemoteProtocolError(f"the broker[{broker.config.broker_ip1}] pulling message is forbidden", ResponseCode.NO_PERMISSION)
+    group_config = broker.groups.find(group)
+    if group_config is None:
+        raise RemoteProtocolError(f"subscription group [{group}] does not exist", ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
+    if not group_config.consume_enable:
+        raise RemoteProtocolError(f"subscription group no permission, {group}", ResponseCode.NO_PERMISSION)
+    config = broker.topics.table.get(topic)
+    if config is None:
+        raise RemoteProtocolError(f"topic[{topic}] not exist, apply first please!", ResponseCode.TOPIC_NOT_EXIST)
+    if not config.perm & READ:
+        raise RemoteProtocolError(f"the topic[{topic}] pulling message is forbidden", ResponseCode.NO_PERMISSION)
+    if not 0 <= header.queue_id < config.read_queue_nums:
+        raise RemoteProtocolError(
+            f"queueId[{header.queue_id}] is illegal, topic:[{topic}] topicConfig.readQueueNums:[{config.read_queue_nums}]",
+            ResponseCode.INVALID_PARAMETER,
+        )
+    known = broker.clients.consumers.get(group)
+    if known is not None and known.broadcasting and not group_config.consume_broadcast_enable:
+        raise RemoteProtocolError(f"the consumer group[{group}] can not consume by broadcast way", ResponseCode.NO_PERMISSION)
+    if broker.groups.forbidden and broker.groups.forbids_reading(group, topic):
+        raise RemoteProtocolError(f"the consumer group[{group}] is forbidden for topic[{topic}]", ResponseCode.NO_PERMISSION)
+    if header.sys_flag & PULL_SUBSCRIPTION:
+        subscription = parse(topic, header.subscription, header.expression_type, header.sub_version)
+    else:
+        if known is None:
+            raise RemoteProtocolError("the consumer's group info not exist", ResponseCode.SUBSCRIPTION_NOT_EXIST)
+        found = known.subscriptions.get(topic)
+        if found is None:
+            raise RemoteProtocolError("the consumer's subscription not exist", ResponseCode.SUBSCRIPTION_NOT_EXIST)
+        if found.version < header.sub_version:
+            raise RemoteProtocolError("the consumer's subscription not latest", ResponseCode.SUBSCRIPTION_NOT_LATEST)
+        subscription = found
+    if subscription.kind != TAG and not broker.config.enable_property_filter:
+        raise switched_off(subscription.kind)
+    return subscription
+
+
+def read(broker: BrokerState, header: PullMessage, subscription: Subscription, offset: int) -> Pull:
+    most, size = limits(broker, header, offset)
+    most = min(max(header.max_msg_nums, 1), most)
+    if header.max_msg_bytes is not None and 0 < header.max_msg_bytes < size:
+        size = header.max_msg_bytes
+    unpacks = header.max_msg_bytes is not None  # this field came with inner batches, in Java's client 5.0
+    source = broker.compaction if broker.compaction.used else broker.store
+    began = trio.current_time()
+    pull = source.pull(header.topic, header.queue_id, offset, most, size, subscription.filter, unpacks)
+    if (ms := (trio.current_time() - began) * 1000) > broker.stats.get_max_ms:
+        broker.stats.get_max_ms = ms
+    if pull.count and header.topic.startswith(RETRY_PREFIX) and broker.deleted.latest > 0:
+        return without_deleted(pull, broker.deleted)
+    return pull
+
+
+def limits(broker: BrokerState, header: PullMessage, offset: int) -> tuple[int, int]:
+    """The most messages and bytes of a pull. They are lower if the data is probably not in the page cache.
+
+    Source: `DefaultMessageStore#isTheBatchFull`, which asks this of every message; here the first decides for all.
+    """
+    config, log = broker.config, broker.store.log
+    if log.max_phy - log.min_phy > broker.memory_reach:
+        queue = broker.store.queue(header.topic, header.queue_id)
+        where = None if queue is None else queue.unit(offset)
+        if where is not None and log.max_phy - where[0] > broker.memory_reach:
+            return config.max_transfer_count_on_message_in_disk, config.max_transfer_bytes_on_message_in_disk
+    return config.max_transfer_count_on_message_in_memory, config.max_transfer_bytes_on_message_in_memory
+
+
+def look(broker: BrokerState, header: PullMessage, subscription: Subscription, offset: int) -> tuple[Pull, int]:
+    """Read at an offset, and choose the response code. A slave corrects no offset: the consumer keeps it and asks the master.
+
+    Source: `PullMessageProcessor` (offsetCheckInSlave=false). Upholds P-SLV-4.
+    """
+    pull = read(broker, header, subscription, offset)
+    if pull.count:
+        return pull, FOUND
+    if broker.is_slave and pull.status in NOT_HERE and (offset or pull.status is PullStatus.OFFSET_TOO_SMALL):
+        return replace(pull, next_offset=offset), RETRY if broker.replication.link_is_up else EMPTY
+    if broker.is_slave and pull.status is PullStatus.NO_MATCHED_MESSAGE and subscription.filter is None:
+        return pull, EMPTY  # retries of deleted topics: the consumer does not let a slave skip them, so it waits for the next message
+    if pull.status is PullStatus.OFFSET_OVERFLOW_BADLY:
+        pull = replace(pull, next_offset=_resume_at(broker, header, offset, changed_beyond_the_end(broker, header, pull.max_offset)))
+    return pull, code_of(pull, offset)
+
+
+def _resume_at(broker: BrokerState, header: PullMessage, offset: int, changed: int | None) -> int:
+    queue = broker.store.queue(header.topic, header.queue_id)
+    if queue is None:
+        return 0
+    first = broker.compaction.min_offset(header.topic, header.queue_id)
+    return resume_at(offset, first, queue.max_offset, changed, finished_by(broker, header))
+
+
+def suggestion(broker: BrokerState, header: PullMessage, pull: Pull) -> int:
+    """The broker id to pull from next: a slave if the consumer reads outside the page cache, otherwise the master.
+
+    Source: `PullMessageProcessor#composeResponseHeader`.
+    """
+    if pull.last_phy < 0 or broker.store.log.max_phy - pull.last_phy <= broker.memory_reach:
+        return 0
+    if not broker.config.slave_read_enable:
+        return 0
+    group = broker.groups.get(header.consumer_group)
+    wanted = 1 if group is None else group.which_broker_when_consume_slowly
+    return broker.config.broker_id if broker.is_slave else broker.replication.busy_suggestion(wanted)
+
+
+def code_of(pull: Pull, offset: int) -> int:
+    if offset and pull.status in NO_QUEUE:
+        return MOVED
+    return CODES[pull.status]
+
+
+def answer(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, pull: Pull, code: int) -> bytes:
+    if header.consumer_group in conn.state["history"].shows or in_doubt(broker, header.topic):
+        mark_served(broker, conn, header.consumer_group, header.topic, header.queue_id)
+    broker.offsets.commit_pull(header.consumer_group, header.topic, header.queue_id, pull.next_offset)
+    if pull.count:
+        broker.stats.pulled(header.consumer_group, header.topic, pull.count, pull.size)
+    else:
+        broker.stats.missed += 1
+    return (header.answer if type(header) is PartPull else pull_answer)(
+        command,
+        code,
+        pull.status,
+        suggestion(broker, header, pull),
+        pull.next_offset,
+        pull.min_offset,
+        pull.max_offset,
+        pull.slices,
+        pull.size,
+    )
+
+
+def _told_of_reset(broker: BrokerState, command: Command, header: PullMessage, offset: int, *, held: bool = False) -> bytes | None:
+    """The answer that announces a pending reset, or None if there is none or it is complete. A slave sends the consumer to the master. A
+    `held` pull is older than the reset, and its consumer may have stopped waiting."""
+    group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
+    if not broker.offsets.reset_pending(group, topic, queue_id):
+        return None
+    known = broker.clients.consumers.get(group)
+    if header.own_place and known is not None and known.members and topic in known.subscriptions:
+        return None  # a reset is used once, so keep it for a member of the group
+    if broker.is_slave:
+        return _moved_answer(broker, command, header, offset, OFFSET_RESET, RETRY)
+    broker.store.queue(topic, queue_id)  # open the queue before the reset is used: a cold read runs this handler again
+    reset = broker.offsets.tell_reset(group, topic, queue_id, None if held else offset)
+    return None if reset is None else _moved_answer(broker, command, header, reset, OFFSET_RESET)
+
+
+def _moved_answer(broker: BrokerState, command: Command, header: PullMessage, offset: int, remark: str, code: int = MOVED) -> bytes:
+    queue = broker.store.queue(header.topic, header.queue_id)
+    low, high = (0, 0) if queue is None else (queue.min_offset, queue.max_offset)
+    return (header.answer if type(header) is PartPull else pull_answer)(command, code, remark, 0, offset, low, high, (), 0)
+
+
+# ------------------------------------------------------------------------------------------------------------------- holding
+
+
+def _hold(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, pull: Pull) -> bool:
+    """Hold the pull until a message arrives. Returns False if it may not wait, or at the limit of held pulls.
+
+    Some clients send the time in nanoseconds (ref:protocol#T16): the cap makes that harmless.
+    """
+    config = broker.config
+    wait_ms = min(header.suspend_timeout_millis, config.hold_ms_max) if config.long_polling_enable else config.short_polling_time_mills
+    if wait_ms <= 0:
+        return False
+    if broker.is_slave and broker.replication.link_is_up and pull.status in NOT_HERE and header.queue_offset:
+        wait_ms = min(wait_ms, ELSEWHERE_MS)
+    deadline = trio.current_time() + wait_ms / 1000
+    lean = Command(command.code, command.opaque, command.flag, command.language, command.version, serialize=command.serialize)
+    header = replace(header, last_read=None, proxy_froward_client_id=None)
+    request = HeldPull(broker, lean, header, broker.deleted.seen.get(header.topic, 0))
+    weight = 1 + len(header.subscription or "") // CHARS_A_HOLD
+    return broker.holds.hold(Hold(conn, (header.topic, header.queue_id), header.queue_offset, deadline, request, weight))
+
+
+class HeldPull(Struct):
+    """A pull that waits. It keeps only the fields that it needs: a request may have some MB, and a hundred thousand may wait."""
+
+    broker: BrokerState
+    command: Command
+    header: PullMessage
+    deleted_ms: int
+    """When its topic was deleted last."""
+
+    def look(self, hold: Hold[Connection], *, final: bool = False) -> bool:
+        """Messages have arrived, or the topic was deleted: answer if the filter lets a message through."""
+        try:
+            frame = _run_again(self, hold, final=final)
+        except Exception as error:
+            frame = _refusal(self.command, error)
+        if frame is None:
+            return False
+        hold.conn.post(frame, soon=False)
+        return True
+
+    def end(self, hold: Hold[Connection]) -> None:
+        answered = self.look(hold, final=True)
+        assert answered
+
+
+def _refusal(command: Command, error: Exception) -> bytes:
+    """The error answer for a held pull that failed. The failure affects only its client, as for any other request.
+
+    A failed disk or a failed assertion is raised instead, and stops the broker.
+    """
+    if isinstance(error, (DiskFailed, AssertionError)):
+        raise error
+    return failure(command, error) or b""
+
+
+def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes | None:
+    broker, command, header = held.broker, held.command, held.header
+    last_ms = broker.deleted.seen.get(header.topic, 0)
+    if last_ms > held.deleted_ms:  # the offset is from before the topic's deletion
+        parting = changed_at(broker, header)
+        if hold.offset > parting and broker.is_slave:
+            return _moved_answer(broker, command, header, hold.offset, OTHER_HISTORY, RETRY)
+        if hold.offset > parting:
+            return _moved_answer(broker, command, header, _resume_at(broker, header, hold.offset, parting), OTHER_HISTORY)
+        if header.topic not in broker.topics and not final:
+            return None  # the topic may be created again
+        held.deleted_ms = last_ms
+    if broker.is_slave and doubts_log(broker) and not was_served(broker, hold.conn, header.consumer_group, header.topic, header.queue_id):
+        return _moved_answer(broker, command, header, hold.offset, OTHER_HISTORY, RETRY)  # the doubt may be newer than the pull
+    if type(header) is PartPull and header.topic in broker.topics.mappings:
+        led_parts(broker.topics.mappings[header.topic], header.logical_id)  # the queue may have moved
+    subscription = check(broker, header)
+    if broker.offsets.resets and (reset := _told_of_reset(broker, command, header, hold.offset, held=True)) is not None:
+        return reset
+    while True:
+        pull, code = look(broker, header, subscription, hold.offset)
+        if code == RETRY and hold.offset < pull.next_offset:
+            hold.offset = pull.next_offset
+            if pull.next_offset < pull.max_offset and not final:
+                if subscription.kind != TAG or pull.effort:  # the read has done the work of one step; the consumer asks again at once
+                    return answer(broker, hold.conn, command, header, pull, code)
+                continue  # one read scans a limited number of units
+        if code in (EMPTY, RETRY) and not final:
+            return None
+        return answer(broker, hold.conn, command, header, pull, code)

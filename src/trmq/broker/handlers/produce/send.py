@@ -1,0 +1,476 @@
+"""Sending: one message (10, 310) or a batch (320, or any of them with `batch`), stored and answered.
+
+This is the meaning of a send, and the hot path of a broker without the kernel (`send_runs`). Each message costs one typed header, one topic
+lookup, one pass over the properties, one append and one formatted answer. Nothing waits here. `MainPort.finish` commits once per read
+batch, and the answers are sent after that.
+
+A message is stored as it was sent, plus MSG_REGION, TRACE_ON, CLUSTER and, if it has none, a UNIQ_KEY; POP_CK is removed. A
+DELAY level sends it through the schedule topic, a retry message beyond its limit into the dead-letter topic. With
+duplicateWindowKeys, a send that repeats a stored message stores nothing (`repeats`).
+
+Source: ref:protocol#7, #8, #11.2, ref:client#6; `AbstractSendMessageProcessor#msgCheck`,
+`SendMessageProcessor#sendMessage`.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Mapping, Sequence
+from functools import partial
+
+import msgspec
+
+from trmq.broker.dedup.recent_keys import has_window, key_hash
+from trmq.broker.handlers.produce.placing import by_priority, dead_letter
+from trmq.broker.handlers.produce.repeats import answer_fields, first_key, repeated, repeated_batch
+from trmq.broker.handlers.produce.shortcuts import Shortcut, shortcut_for
+from trmq.broker.handlers.produce.static_send import send_logical
+from trmq.broker.state import BrokerState
+from trmq.broker.tables.attributes import BATCH_QUEUES, QUEUE_TYPE, is_compacted
+from trmq.broker.write.detours import DETOUR_PROPERTIES, Draft, Encoded, take_detour
+from trmq.broker.write.pending_acks import SendAnswer
+from trmq.errors import RemoteProtocolError
+from trmq.host import Held
+from trmq.inner_batch import COUNT_MAX, FLAGS
+from trmq.log.base.dispatch import index_keys
+from trmq.log.batch import Batch, BatchPart
+from trmq.log.commitlog.limits import SHORT_BYTES, check_message
+from trmq.message import (
+    CLUSTER,
+    COMPRESSED,
+    DLQ_PREFIX,
+    INNER_BASE,
+    INNER_BATCH,
+    INNER_NUM,
+    KEY_SEPARATOR,
+    KEYS,
+    LITE_QUEUE,
+    LITE_SINCE,
+    LITE_TOPIC,
+    MSG_REGION,
+    MULTI_TAGS,
+    POP_CK,
+    PRIORITY,
+    PROPERTIES_BYTES_MAX,
+    RETRY_PREFIX,
+    TAGS,
+    TRACE_ON,
+    TRANSACTION_MASK,
+    UNIQ_KEY,
+    UNIT,
+    UNIT_SUBSCRIPTION,
+    WAIT,
+    WRITE,
+    decode_properties,
+    encode_properties,
+    tags_code,
+)
+from trmq.record import FIXED_SIZE
+from trmq.remoting import Answer, Connection, Steps
+from trmq.wire.batch import batch_parts
+from trmq.wire.bodies.route import TopicConfig
+from trmq.wire.codes import FLAG_ONEWAY, RequestCode, ResponseCode
+from trmq.wire.command import Command
+from trmq.wire.headers.send import SendMessage, SendMessageV2
+from trmq.wire.names import NOT_SENDABLE_TOPICS, check_topic
+
+ALONE = DETOUR_PROPERTIES | {LITE_TOPIC, LITE_SINCE, INNER_NUM}
+"""Properties that no message of a batch may have."""
+RARE = ALONE | {LITE_QUEUE, POP_CK, PRIORITY, CLUSTER, MSG_REGION, TRACE_ON}
+"""Properties that take a message off the fast path."""
+NOT_COMMON = RARE | {UNIQ_KEY, KEYS, TAGS}
+"""Batch properties that are not copied to its messages, because they would override theirs. Java gives the batch a UNIQ_KEY too."""
+SEND_BATCH_MESSAGE = int(RequestCode.SEND_BATCH_MESSAGE)
+PARTS_A_STEP, PROPERTY_BYTES_A_STEP = 1_000, 64 << 10
+"""The number of messages of a batch, and of bytes of their properties, that one step prepares."""
+KEYS_MAX, BATCH_KEYS_MAX = 1_000, 40_000
+"""Keys of a message, and of all messages of a batch. Each takes a microsecond or two when the message is indexed; without a limit a
+batch of 4 MB could have two million."""
+
+FEW_KEYS, FEW_KEY_CHARS = 8, 512
+"""The key index keeps up with messages that have at most this many keys and key characters."""
+
+
+def send_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    return _send(broker, conn, command, command.header(SendMessage))
+
+
+def send_message_v2(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    try:
+        header: SendMessage = command.header(SendMessageV2)
+    except RemoteProtocolError:
+        if "b" in command.ext or "topic" not in command.ext:
+            raise
+        header = command.header(SendMessage)  # some clients send the long names under the new codes
+    return _send(broker, conn, command, header)
+
+
+def slow_to_index(keys: Sequence[str], unique: str = "") -> bool:
+    return len(keys) > FEW_KEYS or len(unique) + sum(map(len, keys)) > FEW_KEY_CHARS
+
+
+def wait_for_index(broker: BrokerState) -> None:
+    """Hold the connection while the key index is too far behind. Call this before a message with many keys is stored."""
+    if broker.store.keys_behind:
+        raise Held(broker.store_service.keys_indexed)
+
+
+class PropertySummary(msgspec.Struct, frozen=True, gc=False):
+    """The facts about a message's properties that a send needs."""
+
+    rare: bool  # needs the slow path, which parses and encodes the properties again
+    shortcut: Shortcut | None  # stores a half message or a timer that is not rare
+    alone: bool  # not allowed in a batch
+    unique: str
+    tags_code: int
+    keys: tuple[str, ...]  # the index keys, without the unique key
+    keyless: bool  # KEYS is missing or blank
+    slow: bool  # slow to index
+    waits: bool  # the answer waits for flush and slaves
+
+
+def _pairs(text: str) -> dict[str, str]:
+    """Parse the properties, including those with an empty name or value. The last of two equal names wins."""
+    found = {}
+    for pair in text.split("\x02"):
+        name, mark, value = pair.partition("\x01")
+        if mark:
+            found[name] = value
+    return found
+
+
+def _read(text: str) -> PropertySummary:
+    if len(text) > PROPERTIES_BYTES_MAX:
+        raise too_long(text.encode())
+    pairs = _pairs(text)
+    unique, tags = pairs.pop(UNIQ_KEY, ""), pairs.get(TAGS)
+    if pairs.get(KEYS, "").count(KEY_SEPARATOR) >= KEYS_MAX:
+        raise RemoteProtocolError(f"a message may have {KEYS_MAX} keys at most", ResponseCode.MESSAGE_ILLEGAL)
+    keys = tuple(index_keys(pairs))
+    rare = not RARE.isdisjoint(pairs) or "" in pairs
+    shortcut = shortcut_for(pairs, RARE.intersection(pairs)) if rare and "" not in pairs else None
+    return PropertySummary(
+        rare=rare and shortcut is None,
+        shortcut=shortcut,
+        alone=not ALONE.isdisjoint(pairs),
+        unique=unique,
+        tags_code=tags_code(tags) if tags else 0,
+        keys=keys,
+        keyless=not pairs.get(KEYS, "").strip(),
+        slow=slow_to_index(keys, unique),
+        waits=pairs.get(WAIT) != "false",
+    )
+
+
+def _send(broker: BrokerState, conn: Connection, command: Command, header: SendMessage, physical: bool = False) -> Answer:
+    topic = header.topic
+    if topic in broker.topics.mappings and not physical:
+        return send_logical(broker, header, partial(_send, broker, conn, command, physical=True))
+    config = broker.topics.table.get(topic)
+    if config is None or not config.perm & WRITE or not broker.writable or topic in NOT_SENDABLE_TOPICS or topic == broker.pops.topic:
+        config = admit(broker, header)
+    queue_id = header.queue_id
+    if queue_id >= config.write_queue_nums and queue_id >= config.read_queue_nums:
+        raise RemoteProtocolError(
+            f"request queueId[{queue_id}] is illegal, topic {topic} has {max(config.write_queue_nums, config.read_queue_nums)} queues",
+            ResponseCode.INVALID_PARAMETER,
+        )
+    if queue_id < 0:
+        queue_id = broker.host.random.randrange(max(1, config.write_queue_nums))
+    if header.batch or command.code == SEND_BATCH_MESSAGE:
+        return _send_batch(broker, conn, command, header, config, queue_id)
+    body = command.body
+    if not body:
+        raise RemoteProtocolError("the message has no body: send at least one byte", ResponseCode.MESSAGE_ILLEGAL)
+
+    text = header.properties or ""
+    own = _read(text)
+    unique = own.unique
+    if config.attributes and own.keyless:
+        _check_keyless(config)
+    if own.slow:
+        wait_for_index(broker)
+    if topic[0] == "%" or own.rare or header.sys_flag & INNER_BATCH or (own.shortcut and header.reconsume_times):
+        return _send_rare(broker, conn, command, header, config, queue_id, _pairs(text))
+    if broker.replication.policy.gated and own.waits:
+        broker.replication.check()
+    if text and text[-1] != "\x02":
+        text += "\x02"
+    if not unique:
+        unique = broker.unique_key()
+        text += f"{UNIQ_KEY}\x01{unique}\x02"
+    stored = text.encode() + broker.properties_suffix
+    if len(stored) > PROPERTIES_BYTES_MAX:
+        raise too_long(stored)
+    sys_flag = header.sys_flag
+    if config.topic_filter_type == "MULTI_TAG":
+        sys_flag |= MULTI_TAGS
+    store, duplicates = broker.store, broker.duplicates
+    if duplicates is not None and not duplicates.window.add(hashed := key_hash((topic, unique)), phy := store.log.next_phy):
+        draft = Draft(topic, queue_id, body, decode_properties(stored), header.flag, sys_flag)
+        if (again := repeated(broker, duplicates, command, draft, hashed)) is not None:
+            return again
+        duplicates.window.add(hashed, phy)
+    born_ms, host, times, keys = header.born_timestamp, conn.state["born_host"], header.reconsume_times or 0, (unique, *own.keys)
+    try:
+        if own.shortcut is None:
+            put, more = store.append(topic, queue_id, body, stored, header.flag, sys_flag, born_ms, host, times, own.tags_code, keys), None
+            broker.stats.topic_puts[topic] += 1
+            broker.stats.topic_bytes[topic] += put.size
+        else:
+            message = Encoded(topic, queue_id, body, stored, header.flag, sys_flag, born_ms, host, times, own.tags_code, keys)
+            put, more = own.shortcut(broker, message)
+    except Exception:
+        if duplicates is not None:
+            duplicates.misplaced(hashed, phy, None)
+        raise
+    if duplicates is not None and put.phy_offset != phy:
+        duplicates.misplaced(hashed, phy, put.phy_offset)
+    message_id, queue_offset = broker.message_id_prefix + put.phy_offset.to_bytes(8).hex().upper(), put.queue_offset
+    answer = None if command.flag & FLAG_ONEWAY else broker.send_ok(command, 0, message_id, queue_id, queue_offset, unique, more=more)
+    return SendAnswer(
+        command, answer, put.phy_offset + put.size, own.waits, message_id, queue_id, queue_offset, unique, broker.send_ok, more
+    )
+
+
+def admit(broker: BrokerState, header: SendMessage) -> TopicConfig:
+    """The topic a message may be sent to, created if need be. Raises the refusal (16, 17, 29) otherwise."""
+    topic = header.topic
+    if not broker.writable:
+        raise RemoteProtocolError(
+            f"the broker[{broker.config.broker_ip1}] sending message is forbidden: brokerPermission lacks write", ResponseCode.NO_PERMISSION
+        )
+    complaint = check_topic(topic)
+    if complaint is not None:
+        raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
+    if topic in NOT_SENDABLE_TOPICS or topic == broker.pops.topic:
+        raise RemoteProtocolError(f"Sending message to topic[{topic}] is forbidden.", ResponseCode.NO_PERMISSION)
+    config = broker.topics.get(topic)
+    if config is None:
+        flag = 0
+        if header.unit_mode:
+            flag = UNIT_SUBSCRIPTION if topic.startswith(RETRY_PREFIX) else UNIT
+        config = broker.topics.create_for_send(topic, header.default_topic, header.default_topic_queue_nums, flag)
+    if config is None:
+        raise RemoteProtocolError(f"topic[{topic}] not exist, apply first please!", ResponseCode.TOPIC_NOT_EXIST)
+    if not config.perm & WRITE:
+        raise RemoteProtocolError(f"the topic[{topic}] sending message is forbidden", ResponseCode.NO_PERMISSION)
+    return config
+
+
+def _check_keyless(config: TopicConfig) -> None:
+    if is_compacted(config):
+        complaint = f"Required message key is missing: topic {config.topic_name} has cleanup.policy=COMPACTION, so set KEYS"
+        raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
+
+
+def too_long(stored: bytes) -> RemoteProtocolError:
+    return RemoteProtocolError(
+        f"the message's properties have {len(stored)} bytes (including the broker's own), at most {PROPERTIES_BYTES_MAX} can be stored",
+        ResponseCode.MESSAGE_ILLEGAL,
+    )
+
+
+def _send_rare(
+    broker: BrokerState,
+    conn: Connection,
+    command: Command,
+    header: SendMessage,
+    config: TopicConfig,
+    queue_id: int,
+    properties: dict[str, str],
+) -> Answer:
+    """The slow path, for delayed, retried and forwarded messages, and others without a shortcut. It encodes the properties again."""
+    topic = header.topic
+    if header.sys_flag & INNER_BATCH or INNER_NUM in properties:
+        raise _not_inner()
+    properties = {name: value for name, value in properties.items() if name and value and name not in (POP_CK, LITE_SINCE)}
+    if properties.get(WAIT) != "false":
+        broker.replication.check()
+    if PRIORITY in properties:
+        queue_id = by_priority(properties, config, queue_id)
+    if topic.startswith(RETRY_PREFIX):
+        topic, queue_id = dead_letter(broker, command, header, topic, queue_id, properties)
+    if not properties.get(UNIQ_KEY):
+        properties[UNIQ_KEY] = broker.unique_key()
+    properties.update(broker.own_properties)
+    sys_flag = header.sys_flag | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
+    born = header.born_timestamp, conn.state["born_host"]
+    draft = Draft(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
+    return _store_draft(broker, command, draft)
+
+
+def _store_draft(broker: BrokerState, command: Command, draft: Draft) -> SendAnswer:
+    topic, queue_id, properties = draft.topic, draft.queue_id, draft.properties
+    duplicates, hashed = broker.duplicates if has_window(topic) else None, key_hash((topic, properties[UNIQ_KEY]))
+    if duplicates is not None and (again := repeated(broker, duplicates, command, draft, hashed)) is not None:
+        return again
+    lite = _is_lite(broker, topic, properties)
+    moved = draft if lite else take_detour(broker.detours, draft)
+    put = broker.lite.append(draft) if lite else broker.put_as_it_is(moved)
+    if duplicates is not None:
+        duplicates.window.add(hashed, put.phy_offset)
+    message_id = f"{broker.message_id_prefix}{put.phy_offset:016X}"
+    unique, waits = properties[UNIQ_KEY], properties.get(WAIT) != "false"
+    more = answer_fields(broker, moved.topic, moved.properties)
+    answer = None if command.is_oneway else broker.send_ok(command, 0, message_id, queue_id, put.queue_offset, unique, more=more)
+    return SendAnswer(
+        command, answer, put.phy_offset + put.size, waits, message_id, queue_id, put.queue_offset, unique, broker.send_ok, more
+    )
+
+
+def _not_inner() -> RemoteProtocolError:
+    complaint = f"only the broker sets {INNER_NUM} and the sysFlag 0x80: leave them out, and send a batch to a batch topic"
+    return RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
+
+
+def _is_lite(broker: BrokerState, topic: str, properties: Mapping[str, str]) -> bool:
+    """A retried or dead message keeps its properties, but is in no lite topic."""
+    if LITE_QUEUE in properties and LITE_TOPIC not in properties and broker.config.enable_lmq:
+        complaint = f"light message queues ({LITE_QUEUE}) are not supported: use a lite topic ({LITE_TOPIC})"
+        raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
+    return LITE_TOPIC in properties and not topic.startswith((RETRY_PREFIX, DLQ_PREFIX))
+
+
+def _send_batch(broker: BrokerState, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int) -> Answer:
+    """Several messages for one queue: consecutive records, all or nothing. Very many are prepared in steps."""
+    if header.sys_flag & INNER_BATCH:
+        raise _not_inner()
+    inner = config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES and _can_be_inner(header)
+    steps = (_inner_in_steps if inner else _batch_in_steps)(broker, conn, command, header, config, queue_id)
+    try:
+        next(steps)
+    except StopIteration as end:
+        stored: Answer = end.value
+        return stored
+    return steps
+
+
+def _not_in_a_batch(properties: bytes) -> RemoteProtocolError:
+    complaint = "a batch cannot hold delayed or transactional messages, or those of a lite topic; send them one by one"
+    return _not_inner() if INNER_NUM in decode_properties(properties) else RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
+
+
+def _check_part(properties: bytes) -> None:
+    """A message of a batch must fit a record of its own, as a retry or a dead letter. There a byte that is not UTF-8 takes three."""
+    check_message(0, 0, encode_properties(decode_properties(properties)))
+
+
+def _can_be_inner(header: SendMessage) -> bool:
+    """The batch needs an id of its own, and flags that mean the same for the record as for its messages."""
+    return header.topic[0] != "%" and not header.sys_flag & (COMPRESSED | TRANSACTION_MASK) and bool(_read(header.properties or "").unique)
+
+
+def _inner_in_steps(
+    broker: BrokerState, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int
+) -> Steps:
+    """Store a batch as one record (`trmq.inner_batch`). Only the batch's own keys are indexed."""
+    topic, text, count, read = header.topic, header.properties or "", 0, 0
+    for count, (_, _, own) in enumerate(batch_parts(command.body, COUNT_MAX), 1):
+        if _read(own.decode("utf-8", "replace")).alone:
+            raise _not_in_a_batch(own)
+        if len(own) > SHORT_BYTES:
+            _check_part(own)
+        read += len(own)
+        if not count % PARTS_A_STEP or read > PROPERTY_BYTES_A_STEP:
+            read = 0
+            yield
+    summary = _read(text)
+    if summary.slow:
+        wait_for_index(broker)
+    if summary.waits:
+        broker.replication.check()
+    if topic not in broker.topics:
+        raise RemoteProtocolError(f"topic[{topic}] was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
+    properties = {name: value for name, value in decode_properties(text).items() if name not in RARE}
+    properties.update(broker.own_properties)
+    properties |= {INNER_NUM: str(count), INNER_BASE: str(broker.store.open_queue_nowait(topic, queue_id).next_offset)}
+    sys_flag = header.sys_flag | FLAGS | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
+    born = header.born_timestamp, conn.state["born_host"]
+    return _store_draft(
+        broker, command, Draft(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
+    )
+
+
+def _batch_in_steps(
+    broker: BrokerState, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int
+) -> Steps:
+    topic = header.topic
+    if topic.startswith(RETRY_PREFIX):
+        raise RemoteProtocolError("a batch cannot be sent to a retry topic", ResponseCode.MESSAGE_ILLEGAL)
+    common, waits = _common_properties(broker, header)
+    if waits:
+        broker.replication.check()
+    sys_flag = header.sys_flag | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
+    born_host = conn.state["born_host"]
+    batch = Batch(broker.store.config, topic, queue_id, sys_flag, header.born_timestamp, born_host, header.reconsume_times or 0)
+    parts: list[BatchPart] = []
+    parts_max = broker.store.config.batch_bytes_max // (FIXED_SIZE + len(common))
+    keys = read = 0
+    for flag, body, properties in batch_parts(command.body, parts_max):
+        own = _read(properties.decode("utf-8", "replace"))
+        if config.attributes and own.keyless:
+            _check_keyless(config)
+        if own.alone:
+            raise _not_in_a_batch(properties)
+        stored = properties + common if not properties or properties[-1] == 2 else properties + b"\x02" + common
+        if len(stored) > PROPERTIES_BYTES_MAX // 3:
+            if len(stored) > PROPERTIES_BYTES_MAX:
+                raise too_long(stored)
+            _check_part(stored)
+        parts.append((flag, body, stored, own.tags_code, (own.unique, *own.keys) if own.unique else own.keys))
+        keys += len(own.keys)
+        if keys > BATCH_KEYS_MAX:
+            raise RemoteProtocolError(
+                f"the messages of a batch may have {BATCH_KEYS_MAX} keys together; send it in parts", ResponseCode.MESSAGE_ILLEGAL
+            )
+        read += len(properties)
+        if len(parts) == PARTS_A_STEP or read > PROPERTY_BYTES_A_STEP:
+            batch.add(parts)
+            parts.clear()
+            read = 0
+            yield
+    large = len(batch) > 0 or keys + len(parts) >= PARTS_A_STEP  # too costly to repeat after `Held`
+    batch.add(parts)
+    if not large and (keys > FEW_KEYS or read > len(parts) * FEW_KEY_CHARS):
+        wait_for_index(broker)
+    while large and broker.store.put_keys():
+        yield  # index the keys of earlier batches first, or the backlog could grow without limit
+    return (yield from _store_batch(broker, command, header, batch, common, waits))
+
+
+def _store_batch(broker: BrokerState, command: Command, header: SendMessage, batch: Batch, common: bytes, waits: bool) -> Steps:
+    topic, hashed, begun = batch.topic, None, None
+    if (duplicates := broker.duplicates) is not None and has_window(topic) and (unique := first_key(command)):
+        hashed = key_hash((topic, unique))
+        found = yield from repeated_batch(broker, duplicates, command, header, common, hashed)
+        if isinstance(found, SendAnswer):
+            return found
+        if (begun := found) is not None:
+            batch.continue_in(begun.first.queue_id, len(begun.ids))
+            hashed = begun.hashed
+    if topic not in broker.topics:
+        raise RemoteProtocolError(f"topic[{topic}] was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
+    put = broker.store.append_prepared(batch)
+    if duplicates is not None and hashed is not None:
+        duplicates.window.add(hashed, put.phy_offset)
+    broker.stats.topic_puts[topic] += len(batch)
+    broker.stats.topic_bytes[topic] += put.size
+    prefix = broker.message_id_prefix
+    offsets = struct.pack(f">{len(batch)}Q", *batch.offsets)
+    message_id = prefix + offsets.hex(",", 8).upper().replace(",", "," + prefix)
+    queue_id, queue_offset = batch.queue_id, put.queue_offset
+    if begun is not None:
+        message_id, queue_offset = ",".join([*begun.ids, message_id]), begun.first.queue_offset
+    answer = None if command.is_oneway else broker.send_ok(command, 0, message_id, queue_id, queue_offset)
+    return SendAnswer(command, answer, put.phy_offset + put.size, waits, message_id, queue_id, queue_offset, "", broker.send_ok)
+
+
+def _common_properties(broker: BrokerState, header: SendMessage) -> tuple[bytes, bool]:
+    """The properties that each record of a batch gets from the request and the broker, and whether the answer waits."""
+    text = header.properties or ""
+    if len(text) > PROPERTIES_BYTES_MAX:
+        raise too_long(text.encode())
+    pairs = [pair.partition("\x01") for pair in text.split("\x02")]
+    kept = {name: value for name, mark, value in pairs if mark and name and value and name not in NOT_COMMON}
+    return encode_properties(kept) + broker.properties_suffix, kept.get(WAIT) != "false"

@@ -1,0 +1,1 @@
+"""Steps on the `BrokerState` that handlers and roles share."""

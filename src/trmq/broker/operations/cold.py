@@ -1,0 +1,63 @@
+"""Handlers that may read data outside the page cache. They wait for the disk in a thread, not on the event loop.
+
+Such a handler runs with `Disk.memory_only` set. Usually its data is cached and it answers at once. Otherwise a `Job` loads the missing
+bytes in a thread and runs the handler again. So the handler must change nothing before it reads. If a connection has `WAITING_MAX` jobs,
+the request waits for one of them to end, and the connection's later requests wait too.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from trmq.broker.state import BrokerState, Handler
+from trmq.host import Held, NotInMemory
+from trmq.log.base.cold_reads import loaded, read_nowait
+from trmq.remoting import Answer, Connection, Job
+from trmq.wire.command import Command
+
+WAITING_MAX = 32
+"""The number of jobs at which a connection may start no more disk reads."""
+
+
+class Crowded(Held):
+    """The connection has too many jobs to start this one."""
+
+    def __init__(self, conn: Connection, job: Job) -> None:
+        super().__init__(partial(conn.jobs.fewer_than, WAITING_MAX))
+        self.job = job
+
+
+def waits_for_the_disk(handler: Handler) -> Handler:
+    """Wrap `handler` so that its disk reads leave the event loop. It must finish reading before it changes anything."""
+
+    def run(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+        disk = broker.host.disk
+        disk.memory_only = True
+        try:
+            return handler(broker, conn, command)
+        except NotInMemory as missing:
+            first = missing
+        finally:
+            disk.memory_only = False
+        job = Job(lambda: _load_and_run(handler, broker, conn, command, first))
+        if len(conn.jobs) >= WAITING_MAX:
+            raise Crowded(conn, job)
+        command.body = b""  # the body is not needed, and the wait may be long
+        return job
+
+    return run
+
+
+def waits_in_order(handler: Handler) -> Handler:
+    """Wrap `handler` so that later requests of the connection wait while a thread loads its data."""
+    return lambda broker, conn, command: read_nowait(broker.host.disk, partial(handler, broker, conn, command))
+
+
+async def _load_and_run(handler: Handler, broker: BrokerState, conn: Connection, command: Command, missing: NotInMemory) -> bytes | None:
+    disk = broker.host.disk
+    await disk.load(missing)
+    answer = await loaded(disk, partial(handler, broker, conn, command))
+    if isinstance(answer, Job):  # a static topic was remapped meanwhile
+        return await answer.run()
+    assert answer is None or isinstance(answer, bytes)
+    return answer

@@ -1,0 +1,157 @@
+"""A master confirms a change of a mapping, and finishes a remapping that `mqadmin` has left.
+
+Consumers leave a part only when the next one has logical offsets. It gets them after the former leader has confirmed that it stores no
+more. So a slave that lacks this change may be promoted: the new leader tells it again before it reads the part's end.
+
+Source: `MQAdminUtils#remappingStaticTopic`.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+
+import trio
+from msgspec.structs import replace
+
+from trmq.broker.base.turns import finished
+from trmq.broker.state import BrokerState
+from trmq.broker.tables import topics
+from trmq.broker.tables.mappings import next_logic_offset
+from trmq.errors import RemoteProtocolError, RemoteRefused, TrmqError
+from trmq.message import AUTO_CREATE_TOPIC, MessageQueue
+from trmq.wire.bodies import decode_in_steps, encode_body
+from trmq.wire.bodies.mapping import Part, QueueMapping
+from trmq.wire.bodies.report import TopicStatsTable
+from trmq.wire.bodies.route import TopicConfigAndQueueMapping
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import fields_of
+from trmq.wire.headers.admin import CreateTopic
+
+logger = logging.getLogger("trmq.broker")
+
+PAUSE_S = 15.0
+"""A running `mqadmin` gets at least this time. If it is slower, it finds the same logical offsets."""
+ASK_S = 20.0
+
+
+async def mapping_confirmed(broker: BrokerState) -> None:
+    """Wait until the disk and the connected slaves have the mappings. Raises `RemoteProtocolError`.
+
+    It fails only below `minInSyncReplicas`. Apache's slaves confirm nothing, so they count as copies."""
+    await broker.metadata.confirmed()
+    replication = broker.replication
+    if broker.changes is not None:
+        await broker.changes.answer(None)
+    elif replication.policy.sync:
+        copies = await replication.tables_copied((topics.PATH,), broker.config.slave_timeout / 1000)
+        unasked = sum(slave.broker_id is None for slave in replication.slaves())
+        if 1 + copies + unasked < broker.config.min_in_sync_replicas:
+            remark = "the mapping is in effect, but too few slaves have it: start them; a queue that has begun to move then moves by itself"
+            raise RemoteProtocolError(remark, ResponseCode.SLAVE_NOT_AVAILABLE)
+
+
+def watch_remapping(broker: BrokerState, topic: str) -> None:
+    """Call this on a master for each mapping that it starts with or gets."""
+    if topic not in broker.routes.moving and _undecided(broker, topic):
+        broker.routes.moving.add(topic)
+        broker.nursery.start_soon(_finish, broker, topic)
+
+
+def _undecided(broker: BrokerState, topic: str) -> set[tuple[int, int]]:
+    """The queues that this group leads, and whose last part follows another and has no logical offsets, each with that part's gen."""
+    if (mapping := broker.topics.mappings.get(topic)) is None:
+        return set()
+    led = {number: mapping.hosted_queues[number] for number in mapping.led()}
+    return {(number, parts[-1].gen) for number, parts in led.items() if len(parts) > 1 and parts[-1].logic_offset < 0}
+
+
+async def _finish(broker: BrokerState, topic: str) -> None:
+    untold = False
+    try:
+        while (waiting := _undecided(broker, topic)) or untold:
+            await trio.sleep(PAUSE_S)
+            failed = set[str]()
+            for number, _ in sorted(waiting & _undecided(broker, topic)):
+                await trio.lowlevel.checkpoint()
+                with suppress(KeyError):  # the topic was deleted
+                    untold |= await _try_to_finish(broker, broker.topics.mappings[topic], number, failed)
+            if untold and not _undecided(broker, topic):
+                untold = not await _spread_epoch(broker, topic)
+    finally:
+        broker.routes.moving.discard(topic)
+
+
+async def _try_to_finish(broker: BrokerState, mapping: QueueMapping, number: int, failed: set[str]) -> bool:
+    """Returns whether it has finished the move. `failed` has the former leaders that this pass need not ask again."""
+    topic, parts = mapping.topic, mapping.hosted_queues[number]
+    if parts[-1].logic_offset >= 0 or parts[-2].bname in failed:
+        return False
+    try:
+        await mapping_confirmed(broker)
+        offset = next_logic_offset(parts[-2], await _close_part(broker, mapping, number, parts))
+    except (TrmqError, OSError) as error:
+        failed.add(parts[-2].bname)
+        logger.warning("consumers of queue %d of the static topic %s wait for its move from %s: %s", number, topic, parts[-2].bname, error)
+        return False
+    if (now := broker.topics.mappings[topic]).hosted_queues[number] != parts:
+        return False
+    hosted = now.hosted_queues | {number: [*parts[:-1], replace(parts[-1], logic_offset=offset)]}
+    broker.topics.update(broker.topics.table[topic], replace(now, hosted_queues=hosted))
+    logger.warning("the remapping of queue %d of the static topic %s was interrupted, and this broker has finished it", number, topic)
+    return True
+
+
+async def _spread_epoch(broker: BrokerState, topic: str) -> bool:
+    """`mqadmin` refuses a topic whose groups differ in their epochs. Returns whether all groups in the route have this one."""
+    route, done = await broker.routes.queues(broker.remoting, broker.config.namesrv_addresses, topic), True
+    if (own := broker.topics.mappings.get(topic)) is None or route is None:
+        return own is None
+    for name in sorted(route.masters.keys() - {own.bname}):
+        try:
+            there = await _config_at(broker, route.masters[name], topic)
+            if (theirs := there.mapping_detail) is not None and theirs.epoch < own.epoch:
+                await _tell(broker, route.masters[name], there, replace(theirs, epoch=own.epoch, hosted_queues={}), force=False)
+        except (TrmqError, OSError) as error:
+            logger.warning("mqadmin cannot change the static topic %s until %s has its new epoch: %s", topic, name, error)
+            done = False
+    return done
+
+
+async def _close_part(broker: BrokerState, mapping: QueueMapping, number: int, parts: list[Part]) -> int:
+    """Make the former leader give up the queue. Returns the physical end of its part."""
+    topic, former = mapping.topic, parts[-2]
+    address = await broker.routes.master(broker.remoting, broker.config.namesrv_addresses, topic, former.bname)
+    there = await _config_at(broker, address, topic)
+    theirs = there.mapping_detail
+    known = [] if theirs is None or theirs.bname != former.bname else theirs.hosted_queues.get(number, [])
+    if theirs is None or not known or (known[-1].gen, known[-1].bname) not in [(part.gen, part.bname) for part in parts]:
+        raise RemoteProtocolError("that group has another mapping of the queue")
+    told = replace(theirs, epoch=max(theirs.epoch, mapping.epoch), hosted_queues={number: parts})
+    await _tell(broker, address, there, told, force=True)  # another queue's leader may have brought this epoch
+    body = await _ask(broker, address, RequestCode.GET_TOPIC_STATS_INFO, {"topic": topic})
+    stats = await finished(decode_in_steps(body, TopicStatsTable))
+    if (ends := stats.offset_table.get(MessageQueue(topic, former.bname, former.queue_id))) is None:
+        raise RemoteProtocolError("that group does not name the end of its part")
+    return ends.max_offset
+
+
+async def _config_at(broker: BrokerState, address: str | None, topic: str) -> TopicConfigAndQueueMapping:
+    body = await _ask(broker, address, RequestCode.GET_TOPIC_CONFIG, {"topic": topic, "lo": "true"})
+    return await finished(decode_in_steps(body, TopicConfigAndQueueMapping))
+
+
+async def _tell(broker: BrokerState, address: str | None, there: TopicConfigAndQueueMapping, told: QueueMapping, *, force: bool) -> None:
+    """The group keeps the queues that `told` leaves out."""
+    shape = there.read_queue_nums, there.write_queue_nums, there.perm, there.topic_filter_type, there.order, there.topic_sys_flag
+    header = CreateTopic(told.topic, AUTO_CREATE_TOPIC, *shape, force=force)
+    await _ask(broker, address, RequestCode.UPDATE_AND_CREATE_STATIC_TOPIC, fields_of(header), encode_body(told, quoted_keys=True))
+
+
+async def _ask(broker: BrokerState, address: str | None, code: int, fields: dict[str, str], body: bytes = b"") -> bytes:
+    if address is None:
+        raise RemoteProtocolError("that group has no master now")
+    answer = await broker.remoting.request(address, code, fields, body, timeout=ASK_S)
+    if answer.code != ResponseCode.SUCCESS:
+        raise RemoteRefused(answer.code, answer.remark or "")
+    return bytes(answer.body)

@@ -1,0 +1,73 @@
+"""Queues that have messages, but that their topic's entry lacks. An operator has removed them, or the table is older than the log.
+
+Apache's broker and earlier versions note no `removal`. For their tables it is inferred: a removal is a change after the last message.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+
+import trio
+
+from trmq.broker.state import BrokerState
+from trmq.broker.tables.deletion import removal
+from trmq.broker.tables.topics import LOOKS_A_STEP, width
+from trmq.log import Store
+from trmq.log.base.cold_reads import loaded
+from trmq.log.base.index_files import UNUSABLE
+from trmq.wire.bodies.route import TopicConfig
+
+
+async def unlisted_queues(broker: BrokerState, table: Mapping[str, TopicConfig]) -> list[tuple[str, int, int]]:
+    """Those with messages after their last known removal: topic, queue id, and the log offset of that removal or 0."""
+    store, removals, found = broker.store, broker.deleted.removals(), list[tuple[str, int, int]]()
+    for number, (topic, queue_id) in enumerate(list(store.queues()), 1):
+        if not number % LOOKS_A_STEP:
+            await trio.lowlevel.checkpoint()
+        if (config := table.get(topic)) is None or topic in broker.topics.system or queue_id < width(config):
+            continue
+        await trio.lowlevel.checkpoint()
+        removed_at = max((end for first, end in removals.get(topic, ()) if first <= queue_id), default=0)
+        if await loaded(store.disk, partial(_ends_after, store, topic, queue_id, removed_at)):
+            found.append((topic, queue_id, removed_at))
+    return found
+
+
+async def inferred_removals(broker: BrokerState, table: Mapping[str, TopicConfig], changed_ms: int, since: int = 0) -> list[str]:
+    """The names for `DeletedTopics`. The table's master has changed it last at `changed_ms`.
+
+    The log below offset `since` may be from another master. This table may never have had the queues that began there."""
+    store, firsts, removed = broker.store, dict[str, int](), set[str]()
+    for topic, queue_id, removed_at in sorted(await unlisted_queues(broker, table)):
+        await trio.lowlevel.checkpoint()
+        inherited = removed_at < since and await loaded(store.disk, partial(began_below, store, topic, queue_id, since))
+        if not inherited and await loaded(store.disk, partial(_ended_by, store, topic, queue_id, changed_ms)):
+            removed.add(topic)
+        else:
+            firsts[topic] = queue_id + 1
+            removed.discard(topic)
+    return [removal(topic, firsts.get(topic, width(table[topic]))) for topic in sorted(removed)]
+
+
+def began_below(store: Store, topic: str, queue_id: int, end: int) -> bool:
+    """Whether the queue got a message below log offset `end`."""
+    with suppress(*UNUSABLE):
+        queue = store.queue(topic, queue_id)
+        return queue is not None and queue.holds_below(1, end)
+    return True
+
+
+def _ends_after(store: Store, topic: str, queue_id: int, phy: int) -> bool:
+    with suppress(*UNUSABLE):
+        queue = store.queue(topic, queue_id)
+        return queue is not None and queue.min_offset < queue.max_offset and queue.end_phy > max(phy, store.min_phy)
+    return False
+
+
+def _ended_by(store: Store, topic: str, queue_id: int, ms: int) -> bool:
+    with suppress(*UNUSABLE):
+        queue = store.queue(topic, queue_id)
+        return queue is not None and (store.store_time(topic, queue_id, queue.max_offset - 1) or 0) <= ms
+    return False

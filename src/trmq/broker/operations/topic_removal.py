@@ -1,0 +1,128 @@
+"""The steps that delete a topic, in the order that survives a crash. `deletion` explains the rules."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import nullcontext, suppress
+
+import trio
+
+from trmq.broker.base.turns import finished
+from trmq.broker.state import BrokerState
+from trmq.broker.table_log.change_writer import ChangeWriter
+from trmq.broker.tables import offsets
+from trmq.broker.tables.deletion import PATH
+from trmq.broker.tables.offset_keys import of_topic
+from trmq.errors import ConfigError, DiskFull, RemoteProtocolError
+from trmq.wire.codes import ResponseCode
+
+FORGET_S = 15.0
+"""How long a deletion waits for the offset file to be written without its topics."""
+
+
+async def delete_topics(broker: BrokerState, names: Iterable[str], *, unused: bool = False) -> None:
+    """Delete topics with their queues and offsets, durably, here and on the slaves. `unused` keeps topics that are created again meanwhile.
+    Raises `RemoteProtocolError`, and deletes nothing, if the offset file cannot be written."""
+    if broker.changes is not None and not unused:
+        await broker.changes.check()
+        await _delete_committed(broker, broker.changes, list(names))
+    else:
+        async with broker.deleted.turn:
+            await _delete_all(broker, list(names), unused)
+    with trio.CancelScope(shield=True):
+        await broker.metadata.saved()
+        await broker.replication.slaves_know()
+
+
+async def _delete_committed(broker: BrokerState, changes: ChangeWriter, names: list[str]) -> None:
+    """The offsets need not leave the disk first: after a crash, the record removes them again.
+
+    The task belongs to the round. So it outlives the client's connection, and holds up no change of the role."""
+    done, errors = trio.Event(), list[Exception]()
+
+    async def delete() -> None:
+        try:
+            async with broker.deleted.turn:
+                await broker.host.disk.ready()
+                broker.deleted.expire(broker.store.min_phy)
+                for name in names:
+                    async with changes.deleting(name) if "/" not in name else nullcontext():
+                        await _delete(broker, name, unused=False)
+                        broker.metadata.mark(offsets.PATH)
+        except (RemoteProtocolError, DiskFull, ConfigError, OSError) as error:
+            errors.append(error)
+            failover = broker.failover
+            if changes.unapplied_from is not None and failover is not None and failover.serving.rule is not None:
+                failover.resign(failover.serving.rule)  # the next master's log decides whether the topic exists
+        done.set()
+
+    broker.nursery.start_soon(delete)
+    await done.wait()
+    if errors:
+        raise errors[0]
+
+
+async def _delete_all(broker: BrokerState, names: list[str], unused: bool) -> None:
+    with trio.CancelScope(shield=True):  # finish even if the client disconnects; each wait has its own timeout
+        broker.offsets.unwritten.update(names)
+        try:
+            await _forget_offsets(broker, names)
+            await broker.host.disk.ready()
+            broker.deleted.expire(broker.store.min_phy)
+            for name in names:
+                await _delete(broker, name, unused)
+        finally:  # also after an error, or the offsets of a re-created topic would never be written
+            broker.offsets.unwritten.difference_update(names)
+
+
+async def _delete(broker: BrokerState, name: str, unused: bool) -> None:
+    await trio.lowlevel.checkpoint()  # there may be thousands
+    remove_offsets = await finished(broker.offsets.removal(of_topic(name)))
+    with suppress(DiskFull):
+        while len(broker.commits):  # the messages sent so far belong to the deleted topic
+            await broker.commit()
+    broker.offsets.unwritten.discard(name)  # the topic may be created again while the others are being deleted
+    if unused and name in broker.topics:
+        broker.metadata.mark(offsets.PATH)
+        return
+    queues = broker.topics.table[name].read_queue_nums if name in broker.topics else 0
+    broker.topics.delete(name)
+    remove_offsets()
+    broker.stats.forget(name)
+    if "/" not in name:
+        broker.store.delete_topic(name)
+        broker.deleted.heard(name, broker.store.max_phy, broker.now_ms())
+        for queue_id in range(queues):
+            broker.holds.arrived(name, queue_id, 0)
+
+
+async def _forget_offsets(broker: BrokerState, names: list[str]) -> None:
+    """Write the offset file without these topics. They must be in `unwritten`."""
+    broker.metadata.mark(offsets.PATH)
+    if await broker.metadata.saved_within(FORGET_S):
+        return None
+    reason = f"that took more than {FORGET_S:g} s; try again"
+    if broker.metadata.full:
+        try:
+            return await broker.metadata.write()
+        except DiskFull as error:
+            reason = f"{error}; free some space there"
+    broker.metadata.mark(offsets.PATH)
+    raise RemoteProtocolError(
+        f"{', '.join(names[:3])} cannot be deleted now: its consumer offsets must be removed from the disk first, and {reason}",
+        ResponseCode.SYSTEM_ERROR,
+    )
+
+
+async def end_with_log(broker: BrokerState) -> None:
+    """Lower the deletion offsets to the log's end, durably. Call this before new records are stored; see `deletion`."""
+    if not broker.deleted.end_at(broker.store.max_phy):
+        return
+    broker.metadata.mark(PATH)
+    try:
+        await broker.metadata.write()
+    except DiskFull:  # after a crash, a forgotten deletion is better than one that hides new messages
+        for name in (PATH, f"{PATH}.bak"):
+            broker.host.disk.remove(name)
+        await broker.host.disk.sync_directory("trmq")
+        broker.metadata.mark(PATH)

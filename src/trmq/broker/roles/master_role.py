@@ -1,0 +1,204 @@
+"""The master's role: serve the slaves, deliver delayed messages, and watch the group for a newer master.
+
+Source: `BrokerController#changeSpecialServiceStatus`. Upholds P-RT-7, P-RT-8.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+
+import trio
+
+from trmq.broker.cluster.cluster_lookup import is_master, newer_master, slaves_registered, vacant
+from trmq.broker.delay import service as delay
+from trmq.broker.operations.remapping import watch_remapping
+from trmq.broker.server.refusals import as_replaced, while_leaving
+from trmq.broker.server.requests import handlers
+from trmq.broker.state import BrokerState
+from trmq.broker.tables import offsets
+from trmq.config import BrokerConfig
+from trmq.remoting.lookup import ips_of
+from trmq.replica.master import Master
+from trmq.signals import Signal
+
+from .loading import prepare_master_tables
+from .moved_queues import watch_mappings
+
+logger = logging.getLogger("trmq.replica")
+
+HAND_OVER_S = 3.0
+"""How long a master that stops waits for its slaves."""
+LOOK_S = 30.0
+"""The longest time between two queries for the group's registered brokers."""
+STALE_S = 180.0
+"""A name server lists a broker for 120 s after a power loss. A broker that is still listed after this time is running."""
+
+
+class MasterRole:
+    """One round of a broker as the master of its group. `round.Role` describes the methods."""
+
+    def __init__(self, broker: BrokerState) -> None:
+        self._broker = broker
+        self._replication = broker.replication
+        self._look, self._unsaved = Signal(), Signal()
+        self._slave_ips: dict[str, list[str]] = {}
+        self._began = trio.current_time()
+        self.master = broker.replication.master = self._new_master(broker.config)
+        self.master.sessions.on_begin = broker.compaction.renew_below
+        broker.handlers = handlers()
+        broker.metadata.on_mark = broker.replication.table_changed
+        broker.registration.on_replaced = self.give_way
+
+    def _new_master(self, config: BrokerConfig) -> Master:
+        broker = self._broker
+        return Master(
+            broker.host,
+            config,
+            broker.store_service,
+            broker.replication.replicas,
+            on_ack=broker.acks.pending.replicated,
+            on_lag=broker.replication.confirm,
+            on_members=self._members_changed,
+            answered=broker.acks.answered,
+        )
+
+    def _members_changed(self) -> None:
+        self._look.set()
+        self._broker.group_file.note_slaves(self._replication.replicas.present)
+        if self._broker.group_file.unsaved:
+            self._unsaved.set()
+
+    async def _keep_group_file(self) -> None:
+        while True:
+            await self._broker.group_file.save()
+            await self._unsaved.wait()
+
+    async def prepare(self) -> None:
+        self._broker.group_file.note_whole()  # an operator has chosen this log
+        await prepare_master_tables(self._broker)
+        await self._broker.note_role()
+
+    async def start(self, nursery: trio.Nursery) -> None:
+        """Raises `ConfigError` if the HA port cannot be opened."""
+        broker, config = self._broker, self._broker.config
+        self.master.sessions.allow({} if config.namesrv_addresses else None)  # until the name servers have been asked
+        nursery.start_soon(self._keep_group_file)
+        if broker.group_file.lacks_from is None:
+            for work in broker.master_work:
+                nursery.start_soon(work.run)
+            broker.compaction.begin(nursery)
+            for topic in broker.topics.mappings:
+                watch_remapping(broker, topic)
+        if broker.failover is None and config.namesrv_addresses:
+            broker.routes.unchecked = set(broker.topics.mappings) if broker.offsets.guard.parted else set()
+            nursery.start_soon(watch_mappings, broker)
+        _, broker.registration.ha_port = await nursery.start(self.master.run, (config.bind_address, config.ha_listen_port))
+        nursery.start_soon(self._replication.tell_slaves)
+
+    async def release(self) -> None:
+        await self.finish()
+        await self._broker.store_service.drain()
+
+    async def finish(self) -> None:
+        self._broker.metadata.on_mark = None
+        self._broker.compaction.stop()
+
+    def give_way(self, address: str) -> None:
+        """Stop storing messages, because the group has a newer master and they would be lost. Disconnect the slaves, so that they find the
+        new master."""
+        broker, config = self._broker, self._broker.config
+        if self._replication.newer:
+            return
+        self._replication.newer = address
+        broker.handlers = handlers(as_replaced)
+        broker.registration.withdraw()
+        for work in broker.master_work:
+            work.stop()
+        broker.compaction.stop()
+        logger.error(
+            "this master of %s was replaced by the one at %s while it could not be reached: it takes no messages any more. "
+            "Run `trmq ha demote`, or start it as a slave (brokerRole=SLAVE, brokerId above 0); unreplicated messages then go to a file",
+            config.broker_name,
+            address,
+        )
+        self.master.sessions.dismiss(f"this master was replaced by the one at {address}")
+        self._look.set()
+
+    async def hand_over(self) -> None:
+        """Stop storing and delivering. Let the slaves copy the end of the log, the consumer offsets and the delay progress. A slave that
+        becomes the master without them would deliver messages twice."""
+        broker = self._broker
+        if self._replication.newer or (not self._replication.replicas.connected and not self._replication.joined):
+            return
+        if broker.group_file.lacks_from is not None:  # it refuses clients already, and must pass no table on (`late_log`)
+            await self._log_copied(trio.current_time() + HAND_OVER_S)
+            return
+        broker.handlers = handlers(while_leaving)
+        broker.compaction.stop()
+        for work in broker.master_work:
+            await work.stopped()
+        if broker.changes is not None:
+            await broker.changes.write()
+        deadline = trio.current_time() + HAND_OVER_S
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._log_copied, deadline)
+            nursery.start_soon(self._replication.tables_copied, (offsets.PATH, delay.PATH), HAND_OVER_S)
+        await self._log_copied(deadline)  # a send that was under way may have been stored and answered meanwhile
+
+    async def _log_copied(self, deadline: float) -> None:
+        """Wait for the slaves' acks. Slaves that did not JOIN, such as Apache's, report nothing else."""
+        with trio.move_on_at(deadline):
+            await self.master.log_copied()
+
+    async def run(self) -> None:
+        """Ask the name servers for the group's brokers when a slave connects or leaves, and every `LOOK_S`."""
+        config, guard = self._broker.config, self._broker.offsets.guard
+        may_be_wiped = guard.empty_ms > 0 and self._broker.failover is None
+        while config.namesrv_addresses:
+            self._look.clear()
+            if self._replication.newer:
+                await self._come_back()
+                return
+            found = await slaves_registered(self._broker.remoting, config, self._broker.config.namesrv_addresses)
+            if not self._replication.newer and (newer := await self._newer_master()):
+                self.give_way(newer)
+            if found is not None:
+                self._replication.policy.registered = found
+                guard.awaits_slave = may_be_wiped = may_be_wiped and bool(found) and not self._replication.replicas.connected
+                self.master.sessions.allow(await self._unidentified(found))
+            with trio.move_on_after(LOOK_S):
+                await self._look.wait()
+
+    async def _newer_master(self) -> str | None:
+        broker = self._broker
+        return await newer_master(broker.remoting, broker.config, broker.registration.broker_addr, broker.topics.version.state_version)
+
+    async def _come_back(self) -> None:
+        """Become the master again if the other master died before this broker started. Name servers list a dead broker for a while. If the
+        other master answers, or is still listed after `STALE_S`, this broker stays replaced."""
+        broker = self._broker
+        while trio.current_time() < self._began + STALE_S and not await is_master(broker.remoting, broker.config, self._replication.newer):
+            if await vacant(broker.remoting, broker.config, broker.registration.broker_addr):
+                logger.warning(
+                    "the other master of %s, at %s, is gone: this broker is the master again, with the messages that it has itself",
+                    broker.config.broker_name,
+                    self._replication.newer,
+                )
+                await broker.note_role(stands_back=True)
+                broker.rounds.restart_role()
+                return
+            await trio.sleep(LOOK_S)
+
+    async def _unidentified(self, registered: Mapping[int, str]) -> dict[str, int]:
+        """The number of registered slaves at each IP address that did not JOIN. A host name keeps its addresses if a lookup fails."""
+        counts: dict[str, int] = {}
+        known: dict[str, list[str]] = {}
+        for broker_id, address in registered.items():
+            if self.master.sessions.connected(broker_id) is None:
+                name = address.rpartition(":")[0]
+                known[name] = known.get(name) or await ips_of(self._broker.host, name) or self._slave_ips.get(name, [])
+                for ip in known[name]:
+                    counts[ip] = counts.get(ip, 0) + 1
+        self._slave_ips = known
+        return counts

@@ -1,0 +1,78 @@
+"""The master of a manual group gives up the static queues that have moved without its knowledge.
+
+A slave that was away during a remapping may be promoted, if its master has not waited for it (`remapping`). Consumers have left its part of
+the queue, and would miss what it stores there. So it takes no sends for a static topic before it has asked each group that has a higher
+epoch in the route. It asks again at intervals, because the queue's leader may be down. Under elections, every master has the last mapping.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+
+import trio
+
+from trmq.broker.base.turns import finished
+from trmq.broker.cluster.cluster_lookup import ASK_S
+from trmq.broker.state import BrokerState
+from trmq.broker.tables.mappings import without_moved
+from trmq.errors import TrmqError
+from trmq.route.selection import mapping_infos
+from trmq.wire.bodies import decode_in_steps
+from trmq.wire.bodies.route import TopicConfigAndQueueMapping, TopicRouteData
+from trmq.wire.codes import RequestCode, ResponseCode
+
+logger = logging.getLogger("trmq.broker")
+
+RETRY_S, PERIOD_S = 1.0, 30.0
+
+
+async def watch_mappings(broker: BrokerState) -> None:
+    unchecked = broker.routes.unchecked
+    while True:
+        async with trio.open_nursery() as nursery:
+            for topic in sorted(unchecked or broker.topics.mappings):
+                nursery.start_soon(_check, broker, topic)
+        await trio.sleep(RETRY_S if unchecked else PERIOD_S)
+
+
+async def _check(broker: BrokerState, topic: str) -> None:
+    """All name servers are asked, because one that has just started may not know the leader."""
+    found = [await _newer_groups(broker, name_server, topic) for name_server in broker.config.namesrv_addresses]
+    newer = sorted({address for addresses in found for address in addresses or ()})
+    answered = [await _follow(broker, address, topic) for address in newer]
+    if all(answered) and any(addresses is not None for addresses in found):
+        broker.routes.unchecked.discard(topic)
+
+
+async def _newer_groups(broker: BrokerState, name_server: str, topic: str) -> list[str] | None:
+    """An address of each other group with a higher epoch. None if the name server does not answer."""
+    with suppress(TrmqError, OSError):
+        answer = await broker.remoting.request(name_server, RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": topic}, timeout=ASK_S)
+        if answer.code == ResponseCode.TOPIC_NOT_EXIST or (own := broker.topics.mappings.get(topic)) is None:
+            return []
+        if answer.code == ResponseCode.SUCCESS:
+            route = await finished(decode_in_steps(answer.body, TopicRouteData))
+            infos = mapping_infos(topic, route) if route.topic_queue_mapping_by_broker else {}
+            names = {name for name, info in infos.items() if info.epoch > own.epoch and name != own.bname}
+            return [min(group.broker_addrs.items())[1] for group in route.broker_datas if group.broker_name in names and group.broker_addrs]
+    return None
+
+
+async def _follow(broker: BrokerState, address: str, topic: str) -> bool:
+    """Give up the queues that have moved by that broker's mapping. Returns whether it has answered."""
+    try:
+        answer = await broker.remoting.request(address, RequestCode.GET_TOPIC_CONFIG, {"topic": topic, "lo": "true"}, timeout=ASK_S)
+        if answer.code != ResponseCode.SUCCESS:
+            return False
+        other = (await finished(decode_in_steps(answer.body, TopicConfigAndQueueMapping))).mapping_detail
+    except (TrmqError, OSError):
+        return False
+    own = broker.topics.mappings.get(topic)
+    if own is not None and other is not None and other.epoch > own.epoch and (left := without_moved(own, other)) != own:
+        moved = sorted(own.led().keys() - left.led().keys())
+        logger.warning("this broker no longer leads the queues %s of the static topic %s: %s has a newer mapping", moved, topic, address)
+        broker.topics.update(broker.topics.table[topic], left)
+        for _, part in own.own():
+            broker.holds.arrived(topic, part.queue_id, 0)
+    return True

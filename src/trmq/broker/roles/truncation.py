@@ -1,0 +1,139 @@
+"""Truncates the log of a slave that has diverged from its master, between two rounds.
+
+**No table refers to truncated records.** Consumer offsets, resets and the delay progress are lowered and made durable before the log is
+truncated (`end_tables`). After a crash between the two steps, some messages are delivered twice. The other order would skip messages. The
+log offsets of topic deletions are compared with the log's end at every start (`topic_removal.end_with_log`).
+
+**A log that the master cannot continue is dropped whole** (`trmq.log.dropping`). The tables are then lowered as at any start. The broker
+keeps its id and its vote, so `lost_tail` must keep it from becoming the master with less than it had.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from functools import partial
+
+import trio
+
+from trmq.broker.base.turns import finished
+from trmq.broker.delay import service as delay
+from trmq.broker.delay.delayed_copy import source_of
+from trmq.broker.state import BrokerState
+from trmq.broker.tables import offsets
+from trmq.errors import DiskFull, OffsetOutOfRange, Unreadable
+from trmq.log.base.dispatch import UNQUEUED
+from trmq.log.base.index_files import UNUSABLE
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.commitlog.scan import Scan, Scanned, good_after
+from trmq.log.durability.durability import ReopenNeeded
+from trmq.log.truncate import remove_tail, save_tail
+from trmq.message import TRANSACTION_MASK
+from trmq.replica.slave_session import NewCopyNeeded, TruncationNeeded
+
+logger = logging.getLogger("trmq.replica")
+
+RECORDS_PER_SLICE = 200
+FOR_EVER = 1 << 63
+RETRY_S = 60.0
+ELECTED_RETRY_S = 2.0
+"""Under elections a diverged slave serves no consumers whom an attempt could disturb, and its group lacks a replica meanwhile."""
+IF_UNREADABLE = "if that lasts, stop this broker and run `trmq store resync --master-too` on its store"
+
+
+def note_damage(broker: BrokerState, cut: TruncationNeeded) -> None:
+    """If `cut` removes a damaged tail, the broker cannot become the master from now on."""
+    if not cut.diverged and cut.at < broker.store.max_phy:
+        _lose_tail(broker, cut.at)
+
+
+def _lose_tail(broker: BrokerState, at: int) -> None:
+    if broker.failover is None:
+        broker.lost_tail.note(at, 0, broker.store.max_phy)
+    else:
+        broker.failover.lose_tail(at)
+
+
+async def truncate_log(broker: BrokerState, cut: TruncationNeeded) -> None:
+    """Save the tail to a file, lower the tables, then truncate. A damaged tail may hold the last copy of a message, too.
+
+    On a full or unreadable disk the broker keeps its log and tries again later. Raises `ReopenNeeded` if recovery has to finish the work.
+    """
+    what = "the messages that only this broker held as the master" if cut.diverged else "the truncated bytes"
+    if isinstance(cut, NewCopyNeeded) and not broker.identity.was_master:
+        what = "the messages of its former log"
+    saved = partial(logger.warning, "%s: %s are kept in %s", cut, what)
+    try:
+        if broker.lost_tail.damaged_at is not None:
+            await broker.lost_tail.save()
+        if isinstance(cut, NewCopyNeeded):
+            if cut.at < broker.store.max_phy:
+                saved(await save_tail(broker.host.disk, broker.store.log, cut.at))
+            await _drop_log(broker, cut)
+        else:
+            await remove_tail(broker.store.log, cut.at, saved, partial(_truncate, broker))
+    except (DiskFull, OffsetOutOfRange, Unreadable, ReopenNeeded) as error:
+        if broker.store.max_phy > cut.at or isinstance(cut, NewCopyNeeded):
+            remedy = IF_UNREADABLE if isinstance(error, Unreadable) else "make room for it"
+            pause_s = ELECTED_RETRY_S if broker.config.elects and cut.diverged else RETRY_S
+            broker.rounds.truncation_failure = trio.current_time() + pause_s, f"{error}; {remedy}"
+            logger.error("the log was not cut at %d: %s", cut.at, error)
+        if isinstance(error, ReopenNeeded):
+            raise
+
+
+async def _drop_log(broker: BrokerState, cut: NewCopyNeeded) -> None:
+    _lose_tail(broker, 0)
+    await broker.lost_tail.save()
+    logger.warning("%s: this broker drops its log, and copies its master's from the beginning", cut)
+    broker.rounds.drop_log()
+
+
+async def _truncate(broker: BrokerState, at: int) -> None:
+    await end_tables(broker, at)
+    await broker.store_service.truncate(at)
+    broker.phy_at_start, broker.lost_tail.damaged_at = min(broker.phy_at_start, at), None
+
+
+async def end_tables(broker: BrokerState, at: int) -> None:
+    """Lower all tables to a log that ends at `at`, and make them durable. Raises `DiskFull`."""
+    first_offsets, undone = await _read_tail(broker.store.log, at)
+
+    def end_of(topic: str, queue_id: int) -> int | None:
+        try:
+            queue = broker.store.queue(topic, queue_id)
+            return 0 if queue is None else queue.max_offset if queue.end_phy <= at else queue.find(at)
+        except UNUSABLE:
+            return first_offsets.get((topic, queue_id))
+
+    await broker.transactions.position.end_with(at)
+    await finished(broker.offsets.end_with(end_of))
+    broker.delay.take_back(undone)
+    broker.metadata.mark(offsets.PATH)
+    broker.metadata.mark(delay.PATH)
+    await broker.metadata.write()
+
+
+async def _read_tail(log: CommitLog, at: int) -> tuple[dict[tuple[str, int], int], dict[int, int]]:
+    """The first queue offset of each queue in the tail, and of each delay level whose delivered copies are in the tail."""
+    first_offsets: dict[tuple[str, int], int] = {}
+    undone: dict[int, int] = {}
+    for count, record in enumerate(_valid_records(log, at)):
+        if record.sys_flag & TRANSACTION_MASK not in UNQUEUED:
+            first_offsets.setdefault((record.topic, record.queue_id), record.queue_offset)
+        source = source_of(log, record)
+        if source is not None:
+            level, offset = source
+            undone[level] = min(offset, undone.get(level, offset))
+        if count % RECORDS_PER_SLICE == 0:
+            await trio.lowlevel.checkpoint()
+    return first_offsets, undone
+
+
+def _valid_records(log: CommitLog, start: int) -> Iterator[Scanned]:
+    """All valid records from `start` on, including those after a damaged record."""
+    at: int | None = start
+    while at is not None and at < log.max_phy:
+        scan = Scan(log, at)
+        yield from scan
+        at = good_after(log, scan.end, FOR_EVER) if scan.end < log.max_phy else None

@@ -1,0 +1,1 @@
+"""The ports: the table of requests, access control, and refusals."""

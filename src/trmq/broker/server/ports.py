@@ -1,0 +1,162 @@
+"""The two ports for clients. The VIP port is two below the main port and serves no pulls, so that no send queues behind a slow pull.
+
+Source: `BrokerController#initialize` (remotingServer, fastRemotingServer).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from functools import partial
+
+import trio
+
+from trmq import kernel
+from trmq.broker.base.settings import remoting_limits
+from trmq.broker.operations.forwarding import FORWARDED, Forwarder, producers
+from trmq.broker.state import BrokerState
+from trmq.broker.tables.offset_guard import ConnectionHistory
+from trmq.broker.write.pending_acks import RunAnswer, SendAnswer, Stored
+from trmq.errors import DiskFailed, DiskFull
+from trmq.host import Address
+from trmq.message import encode_host
+from trmq.remoting import Answer, Connection, Deferred, Service, close_by_turns, serve_remoting, server_budget
+from trmq.wire.codes import ResponseCode
+from trmq.wire.command import Command, encode_response
+
+from .declined import not_supported
+from .gate import Gate, admin_codes
+from .refusals import refuse_leaving
+from .requests import REQUESTS
+from .send_runs import SendRuns
+
+VIP_PORT_STEP = 2
+CONNECTIONS_A_STEP = 256
+
+
+class MainPort:
+    """The broker as a `remoting.Service`."""
+
+    def __init__(self, broker: BrokerState, forwarder: Forwarder | None = None) -> None:
+        self.broker, self._forwarder = broker, forwarder
+        limits = remoting_limits(broker.config)
+        self.runs = SendRuns(broker, limits.frame_bytes_max, limits.header_bytes_max) if kernel.compiled else None
+
+    def handle(self, conn: Connection, command: Command) -> Answer:
+        broker = self.broker
+        if self._forwarder is not None:
+            if command.code in FORWARDED and self._forwarder.takes(conn, command):
+                broker.rounds.senders[conn] = None
+                self._forwarder.forward(conn, command)
+                return None
+            if broker.rounds.between:
+                return refuse_leaving(broker, conn, command)
+        handler = broker.handlers.get(command.code)
+        if handler is None:
+            return _not_supported(command)
+        try:
+            return handler(broker, conn, command)
+        except DiskFull as error:
+            broker.no_room.refused(error)
+            raise
+
+    def disk_failed(self, error: DiskFailed) -> None:
+        """The client gets an error answer, and the broker stops."""
+        self.broker.rounds.stop(error)
+
+    def finish(self, conn: Connection, deferred: list[Deferred]) -> Iterable[bytes]:
+        """Commit the records of a read batch. Returns the answers that are ready now."""
+        batch: list[Stored] = deferred  # type: ignore[assignment]  # every Deferred of a broker is a Stored
+        if isinstance(batch[0], (RunAnswer, SendAnswer)):
+            self.broker.rounds.senders[conn] = None
+        return self.broker.commits.add(conn, batch, self.broker.replication.policy.quorum())
+
+    def opened(self, conn: Connection) -> None:
+        if self.runs is not None:
+            conn.decoder.cut_sends, conn.take_sends = self.runs.cut, self.runs.take
+        conn.state["born_host"] = encode_host(conn.peer)
+        conn.state["history"] = self.broker.departures.histories[conn] = ConnectionHistory()
+
+    def closed(self, conn: Connection) -> None:
+        self.broker.replication.joined.pop(conn, None)
+        self.broker.rounds.senders.pop(conn, None)
+        self.broker.rounds.forwarded.pop(conn, None)
+        self.broker.departures.ended(conn)
+
+
+class VipPort(MainPort):
+    def handle(self, conn: Connection, command: Command) -> Answer:
+        if command.code in REQUESTS and REQUESTS[command.code].port == "main":
+            return _not_supported(command)
+        return super().handle(conn, command)
+
+
+def _not_supported(command: Command) -> bytes:
+    return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, remark=not_supported(command.code))
+
+
+def _guarded(port: MainPort) -> Service:
+    config = port.broker.config
+    return Gate(port.broker, port, port.runs, admin_codes(config)) if config.authentication_enabled or config.admin_listen_port else port
+
+
+class Ports:
+    """Opens and closes all ports for clients. They run in `nursery`, which outlives the rounds."""
+
+    def __init__(self, broker: BrokerState, nursery: trio.Nursery) -> None:
+        self._broker, self._nursery = broker, nursery
+        self._open: tuple[trio.CancelScope, trio.Event] | None = None
+
+    async def open(self) -> None:
+        """Serve the role of this round. Raises `ConfigError` for a busy port."""
+        self._broker.rounds.between = False
+        if self._open is None:
+            self._open = await self._nursery.start(self._run)
+
+    async def _run(self, *, task_status: trio.TaskStatus[tuple[trio.CancelScope, trio.Event]]) -> None:
+        closed = trio.Event()
+        try:
+            async with trio.open_nursery() as nursery:
+                await _listen(self._broker, nursery)
+                task_status.started((nursery.cancel_scope, closed))
+        finally:
+            closed.set()
+
+    async def close(self) -> None:
+        """Returns when all connections and their handlers have ended."""
+        if self._open is not None:
+            (scope, closed), self._open = self._open, None
+            scope.cancel()
+            await closed.wait()
+
+    async def keep_senders(self, *, also_consuming: bool) -> None:
+        """End all that the role has begun, but keep the listeners and the connections of producers. A producer may consume on the same
+        connection, and that must end before the log is truncated or gets a new history."""
+        broker, connections = self._broker, dict(self._broker.departures.histories)
+        broker.rounds.between = True
+        kept = {conn for conn in producers(broker) & connections.keys() if also_consuming or not connections[conn].size}
+        others = [conn for conn in connections if conn.language and conn not in kept]
+        await close_by_turns(others, "this broker has handed over", logging.DEBUG)
+        for number, conn in enumerate(connections, 1):
+            if not number % CONNECTIONS_A_STEP:
+                await trio.lowlevel.checkpoint()
+            await conn.interrupt()
+            await broker.holds.end_all(conn)
+            await conn.interrupt()  # the end of a hold may begin a job
+
+
+async def _listen(broker: BrokerState, nursery: trio.Nursery) -> None:
+    forwarder = None if broker.failover is None else Forwarder(broker, nursery)
+    config, limits = broker.config, remoting_limits(broker.config)
+    ip, port = config.bind_address, broker.address[1]
+    budget = broker.budget or server_budget(broker.host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
+    bound: Address = await nursery.start(serve_remoting, broker.host, _guarded(MainPort(broker, forwarder)), (ip, port), limits, budget)
+    broker.address = bound
+    if bound[1] != port:  # the system chose a free port
+        broker.use_store_host(broker.store_host)
+    if config.listen_port > VIP_PORT_STEP:
+        await nursery.start(serve_remoting, broker.host, _guarded(VipPort(broker, forwarder)), (ip, port - VIP_PORT_STEP), limits, budget)
+    if config.admin_listen_port:
+        admin = MainPort(broker, forwarder)
+        address, gate = (config.admin_bind_address or ip, config.admin_listen_port), Gate(broker, admin, admin.runs, frozenset())
+        await nursery.start(partial(serve_remoting, key="adminListenPort"), broker.host, gate, address, limits, budget)

@@ -1,0 +1,66 @@
+"""Refusals of master-only requests by a slave, a replaced master, or a master that is leaving its role. Upholds P-SLV-3."""
+
+from __future__ import annotations
+
+from trmq.broker.handlers.admin import access
+from trmq.broker.state import BrokerState, Handler
+from trmq.remoting import Answer, Connection
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command, encode_response
+
+from .requests import Request, in_steps
+
+
+def as_slave(request: Request) -> Handler:
+    """Producers and consumers get the response codes that Apache's slaves give them. A change of a user goes on to the master."""
+    if request.code == RequestCode.CONSUMER_SEND_MSG_BACK:
+        return _refuse_send_back
+    if request.code == RequestCode.END_TRANSACTION:
+        return _refuse_end
+    if request.handler.__module__ == access.__name__:
+        return in_steps(access.pass_on, copies_table=False)
+    return _refuse_write if request.action == "Pub" else _refuse_change
+
+
+def as_replaced(request: Request) -> Handler:
+    return _refuse_replaced
+
+
+def while_leaving(request: Request) -> Handler:
+    return refuse_leaving
+
+
+def _refused(broker: BrokerState, command: Command, code: ResponseCode, remark: str) -> Answer:
+    broker.stats.put_failed += code != ResponseCode.NO_PERMISSION
+    return None if command.is_oneway else encode_response(command, code, remark=remark)
+
+
+def _refuse_write(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    remark = "service not available now: this broker is a slave, messages are sent to the master of its group"
+    return _refused(broker, command, ResponseCode.SERVICE_NOT_AVAILABLE, remark)
+
+
+def _refuse_send_back(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    remark = f"no master available along with {broker.config.broker_ip1}"
+    return _refused(broker, command, ResponseCode.SYSTEM_ERROR, remark)
+
+
+def _refuse_end(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    return _refused(broker, command, ResponseCode.SLAVE_NOT_AVAILABLE, "this broker is a slave: end the transaction at its master")
+
+
+def _refuse_change(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    remark = f"the broker at {broker.public_address} is a slave: ask the master of {broker.config.broker_name}"
+    return _refused(broker, command, ResponseCode.NO_PERMISSION, remark)
+
+
+def _refuse_replaced(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    name, there = broker.config.broker_name, broker.replication.newer
+    remark = f"service not available now: this broker was replaced, the master of {name} is at {there}"
+    return _refused(broker, command, ResponseCode.SERVICE_NOT_AVAILABLE, remark)
+
+
+def refuse_leaving(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    return _refused(
+        broker, command, ResponseCode.SERVICE_NOT_AVAILABLE, "service not available now: this broker is stopping or changing its role"
+    )

@@ -1,0 +1,347 @@
+"""An elected master writes the changes of its tables into the log (`changes`).
+
+    a request that changes a table      its answer waits until the record is committed
+    a new or changed topic              appended in the same step, so it comes before the topic's next message
+    other changes without an answer     written in the next step
+    an offset lowered to its queue      written before the round's first message
+    a commit without an answer          gathered for `GATHER_S`, unless it is the group's first offset of that queue
+
+A slave with an empty log may never get the older records, and some entries may be older than the elections. So the master writes all
+entries again before it admits such a slave. Upholds P-EL-12.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import AsyncIterator, Collection, Iterable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Any
+
+import msgspec
+import trio
+
+from trmq.broker.tables.deletion import DeletedTopics
+from trmq.broker.write.commits import Commits
+from trmq.broker.write.pending_acks import Stored
+from trmq.config import BrokerConfig
+from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError
+from trmq.host import Held
+from trmq.log import Put, StoreService
+from trmq.log.base.cold_reads import loaded
+from trmq.log.base.index_files import UNUSABLE
+from trmq.remoting import Job
+from trmq.replica.commit import DEPOSED, CommitRule
+from trmq.signals import Signal
+from trmq.watermark import Watermark
+from trmq.wire.codes import ResponseCode
+from trmq.wire.command import Command
+
+from .changes import Began, Delay, Deletion, Forbidden, Group, Key, Mode, Offset, Tables, Topic, User, all_entries, log_topic
+from .lock_journal import LockJournal
+
+logger = logging.getLogger("trmq.replica")
+
+GATHER_S = 1.0
+"""Also the pause before the next try, if the disk is full or too few replicas are connected."""
+RECORD_BYTES = 16 << 10
+"""A record ends after this many bytes. One step writes one record."""
+KEYS_A_STEP = 1_000
+NEW_SLAVE_S = 1.0
+"""How long an empty slave waits for the commit of all entries. The group may need that slave for the commit."""
+UNWRITABLE = (DiskFull, MessageIllegal, *UNUSABLE)
+WHOLE = (None,)
+"""The parts of an entry that has none."""
+
+
+def _undecided(topic: str) -> RemoteProtocolError:
+    return RemoteProtocolError(f"{topic} may still exist, because {DEPOSED}; repeat the request", ResponseCode.SYSTEM_ERROR)
+
+
+class ChangeWriter:
+    """One per round of an elected master. It watches the tables while `run` runs.
+
+    This class is long because all records of changes must keep one order.
+    """
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        service: StoreService,
+        commits: Commits,
+        rule: CommitRule,
+        tables: Tables,
+        deleted: DeletedTopics,
+        locks: LockJournal,
+    ) -> None:
+        self.locks = locks
+        """Queue locks expire, so they have records of their own."""
+        self._service, self._store, self._commits, self._rule = service, service.store, commits, rule
+        self._tables, self._deleted = tables, deleted
+        self._topic, self._timeout_s = log_topic(config), config.slave_timeout / 1000
+        self._record_bytes = min(RECORD_BYTES, self._store.log.segment_size // 4)
+        self._due: dict[Key, set[Any]] = {}
+        """The entries to write. Their values are read when they are written."""
+        self._taken: dict[Key, set[Any]] = {}
+        """Those of the write that is under way."""
+        self._deletions: deque[Deletion] = deque()
+        self._changed, self._urgent = Signal(), Signal()
+        self._turn = trio.Lock()
+        self._committed = Watermark()
+        """A queue offset. The store dispatches a record when it is committed."""
+        self.unapplied_from: int | None = None
+        """The log offset of a deletion that this master has written, but not carried out."""
+        self._restated = -1, -1
+        """The part of the log in which all entries were written again."""
+
+    # --- changes
+
+    def _watch(self, on: bool) -> None:
+        topics, groups, offsets, worker = self._tables.topics, self._tables.groups, self._tables.offsets, self._tables.delay.worker
+        topics.on_entry, groups.on_entry = (self._topic_changed, self._group_changed) if on else (None, None)
+        offsets.on_offsets, offsets.on_began = (self._offsets_changed, self._began) if on else (None, None)
+        worker.on_moved = partial(self._note, (Delay, ""), WHOLE) if on else None
+        self._tables.modes.on_entry = (lambda topic, group: self._note((Mode, topic), (group,))) if on else None
+        self._tables.users.on_entry = (lambda name: self._note((User, name), WHOLE)) if on else None
+        self._deleted.on_deletion = self._deletion if on else None
+
+    def _note(self, key: Key, parts: Iterable[Any], urgent: bool = True) -> None:
+        if not self._due:
+            self._changed.set()
+        self._due.setdefault(key, set()).update(parts)
+        if urgent:
+            self._urgent.set()
+
+    def _topic_changed(self, name: str) -> None:
+        """The entry stays due, because nobody waits for the result of this write. So does an earlier deletion of the topic. It may be
+        written twice here, because no offset comes between the two."""
+        self._note((Topic, name), WHOLE)
+        if name in self._tables.topics and not self._rule.over:
+            with suppress(Held, *UNWRITABLE):
+                deletions = [msgspec.json.encode(deletion) for deletion in self._deletions if deletion.name == name]
+                self._append([*deletions[-1:], self._text((Topic, name), None)])
+                self._commits.commit_soon()
+
+    def _group_changed(self, name: str, forbidden: Collection[str]) -> None:
+        self._note((Group, name), WHOLE)
+        if forbidden:
+            self._note((Forbidden, name), forbidden)
+
+    def _offsets_changed(self, key: str, queue_ids: Iterable[int], urgent: bool) -> None:
+        self._note((Offset, key), queue_ids, urgent)
+
+    def _began(self, key: str) -> None:
+        self._note((Began, key), WHOLE)
+
+    def _deletion(self, name: str, end: int) -> None:
+        self._deletions.append(Deletion(name, end))
+        self._changed.set()
+        self._urgent.set()
+
+    def _note_lowered(self) -> None:
+        """A queue that this broker lacks begins at 0 again. Its older records must not bring back an offset that skips new messages."""
+        lowered = self._tables.offsets.lowered
+        while lowered:
+            key, queue_ids = lowered.popitem()
+            self._note((Offset, key), queue_ids)
+        for level in self._tables.delay.levels:
+            if level.lowered:
+                level.lowered = False
+                self._note((Delay, ""), WHOLE)
+
+    async def _note_zeros(self) -> None:
+        """An earlier process or round may have lowered offsets, and ended before their record was committed. They may be many, so sends do
+        not wait for them. Only a log that has lost its beginning can lack a queue."""
+        if not self._store.min_phy:
+            return
+        self._note((Delay, ""), WHOLE)
+        table = self._tables.offsets.table
+        for count, key in enumerate(list(table), 1):
+            if zeros := [queue_id for queue_id, offset in table.get(key, {}).items() if not offset]:
+                self._note((Offset, key), zeros)
+            if not count % KEYS_A_STEP:
+                await trio.lowlevel.checkpoint()
+
+    def arrived(self, queue_id: int, max_offset: int) -> None:
+        self._committed.advance(max_offset)
+
+    # --- answers
+
+    def answer_commit(self, command: Command, answer: bytes, key: str, queue_id: int) -> Stored | Job:
+        """Answer a consumer's commit like a send. An unchanged offset is written too: no record may have its value yet. A changed one
+        stays due, because the disk may refuse this record."""
+        if not self._deletions and self._rule.refusal() is None:
+            with suppress(Held, *UNWRITABLE):
+                put = self._append([self._text((Offset, key), queue_id)])
+                return Stored(command, answer, put.phy_offset + put.size, waits=True)
+        self._note((Offset, key), (queue_id,))
+        return Job(partial(self.answer, answer))
+
+    async def answer(self, answer: bytes | None) -> bytes | None:
+        """Return `answer` when all changes so far are committed. Raises `RemoteProtocolError`."""
+        if (problem := await self._commit_all()) is not None:
+            remark = f"the change is in effect, but a failover may undo it, because {problem}; repeat the request"
+            raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
+        return answer
+
+    async def check(self) -> None:
+        """Raises `RemoteProtocolError` unless the group commits a record now. Call it before a change that cannot be undone."""
+        if (problem := await self._commit_all(probe=True)) is not None:
+            raise RemoteProtocolError(f"nothing was changed, because {problem}; repeat the request", ResponseCode.SYSTEM_ERROR)
+
+    @asynccontextmanager
+    async def deleting(self, topic: str) -> AsyncIterator[None]:
+        """Commit the deletion of a topic. The block must then carry it out, which no truncation could undo. The log pauses meanwhile, so
+        that all brokers delete the same messages. Raises `RemoteProtocolError`: with `unapplied_from`, the master must then resign."""
+        store, resumed = self._store, trio.Event()
+        try:
+            try:
+                self.unapplied_from = await self._append_deletion(topic)
+                store.paused = resumed.wait
+                with trio.move_on_after(self._timeout_s):
+                    await self._commits.commit()
+            except UNWRITABLE as error:
+                self.unapplied_from = None
+                raise RemoteProtocolError(f"{topic} was not deleted: {error}; repeat the request", ResponseCode.SYSTEM_ERROR) from None
+            if not await self._is_committed(self._timeout_s):
+                raise _undecided(topic)
+            yield
+            self.unapplied_from = None
+        finally:
+            if store.paused == resumed.wait:
+                store.paused = None
+            resumed.set()
+
+    async def _append_deletion(self, topic: str) -> int:
+        while not self._rule.over:
+            try:
+                self._append([msgspec.json.encode(Deletion(topic, end := self._store.log.next_phy))])
+            except Held as held:
+                await held.over()
+            else:
+                return end
+        raise _undecided(topic)
+
+    async def _commit_all(self, *, probe: bool = False) -> str | None:
+        """Returns why the changes are not committed, or None."""
+        if (problem := self._rule.refusal() or await self.write(probe=probe)) is not None:
+            return problem
+        return None if await self._is_committed(self._timeout_s) else "the replicas did not confirm within slaveTimeout"
+
+    async def _is_committed(self, within_s: float) -> bool:
+        """Wait for the commit of the records that are written."""
+        queue = self._store.find_queue(self._topic, 0)
+        with trio.move_on_after(within_s) as waiting:
+            if queue is not None and queue.committed_next > queue.index.max_offset:
+                await self._committed.reach(queue.committed_next)
+        return not waiting.cancelled_caught
+
+    # --- slaves
+
+    def admit_empty_slave(self, *, from_last_file: bool) -> None:
+        """Raises `Held` until the part of the log that this slave will copy has all entries."""
+        if not self._has_all(from_last_file):
+            raise Held(partial(self._restate, from_last_file))
+
+    def _has_all(self, from_last_file: bool) -> bool:
+        (start, end), log = self._restated, self._store.log
+        return end >= log.max_phy - log.max_phy % log.segment_size if from_last_file else start >= log.min_phy
+
+    async def _restate(self, from_last_file: bool) -> None:
+        async with self._turn:
+            if self._has_all(from_last_file):  # for another slave
+                return
+            start, count = self._store.max_phy, 0
+            for count, (key, parts) in enumerate(all_entries(self._tables), 1):
+                self._note(key, parts, urgent=False)
+                if not count % KEYS_A_STEP:
+                    await trio.lowlevel.checkpoint()
+            if count and await self._write() is None:
+                await self._is_committed(NEW_SLAVE_S)
+            self._restated = start, self._store.max_phy
+
+    # --- writing
+
+    async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
+        """Never returns."""
+        with suppress(*UNUSABLE):  # an append cannot wait for the queue's file
+            await loaded(self._store.disk, partial(self._store.find_queue, self._topic, 0))
+        self._watch(True)
+        try:
+            self._note_lowered()
+            if self._due:
+                await self.write()
+            task_status.started()
+            await self._note_zeros()
+            while True:
+                await self._changed.wait()
+                with trio.move_on_after(GATHER_S):
+                    await self._urgent.wait()
+                if self._rule.refusal() or await self.write():
+                    await trio.sleep(GATHER_S)  # no event reports free space
+                    self._changed.set()
+        finally:
+            self._watch(False)
+
+    async def write(self, *, probe: bool = False) -> str | None:
+        """Write the changes so far, or an empty record as a `probe`. Returns why that failed, or None. The rest then stays due."""
+        async with self._turn:
+            return await self._write(probe=probe)
+
+    async def _write(self, *, probe: bool = False) -> str | None:
+        try:
+            for _ in range(2):  # the rest of a failed write, and then the changes since
+                if not self._taken:
+                    self._taken, self._due = self._due, {}
+                while self._deletions or self._taken or probe:
+                    if self._rule.over:
+                        return DEPOSED
+                    probe = not await self._write_record() and probe
+        except UNWRITABLE as error:
+            return f"the log did not take the record: {error}"
+        return None
+
+    async def _write_record(self) -> bool:
+        """Returns False if the log was busy. Values are read in the step that appends them, or they could follow newer ones."""
+        deletions, entries, texts = self._take()
+        try:
+            self._append(texts)
+            with trio.CancelScope(shield=True):  # a deletion must not be written twice
+                await self._commits.commit()
+        except (Held, DiskFull, *UNUSABLE) as error:
+            self._deletions.extendleft(reversed(deletions))
+            for key, part in entries:
+                self._taken.setdefault(key, set()).add(part)
+            if not isinstance(error, Held):
+                raise
+            await error.over()
+            return False
+        finally:
+            await trio.lowlevel.cancel_shielded_checkpoint()
+        return True
+
+    def _take(self) -> tuple[list[Deletion], list[tuple[Key, Any]], list[bytes]]:
+        """The changes for one record, and their texts."""
+        deletions, entries, texts, room = list[Deletion](), list[tuple[Key, Any]](), list[bytes](), self._record_bytes
+        while self._deletions and room > 0:
+            deletions.append(self._deletions.popleft())
+            texts.append(msgspec.json.encode(deletions[-1]))
+            room -= len(texts[-1])
+        while self._taken and room > 0:
+            key, parts = self._taken.popitem()
+            if parts:
+                entries.append((key, parts.pop()))
+                texts.append(self._text(*entries[-1]))
+                room -= len(texts[-1])
+            if parts:
+                self._taken[key] = parts
+        return deletions, entries, texts
+
+    def _text(self, key: Key, part: object) -> bytes:
+        kind, name = key
+        return msgspec.json.encode(kind.read(self._tables, name, part))
+
+    def _append(self, texts: list[bytes]) -> Put:
+        body, now_ms, host = b"[%b]" % b",".join(texts), self._service.host.wall_ms(), self._store.config.store_host
+        return self._store.append(self._topic, 0, body, b"", 0, 0, now_ms, host, 0, 0, (), again=True)

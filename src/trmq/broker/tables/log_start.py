@@ -1,0 +1,158 @@
+"""Where the log begins: the broker's consent to each deletion by retention, and the report of what a deletion cost.
+
+**The master decides for its group.** Any slave may be the next master, so it deletes only the files that its master has deleted. A master
+deletes a file only after it has copied the file's pending timers, and none while it lacks older records (`group_file`).
+
+An election writes a few bytes. So if all disks of a group are completely full, it gets no master that could decide. A broker without a
+master and without room for these bytes therefore deletes one file by itself, after a while.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import partial
+from math import inf
+
+import trio
+
+from trmq.errors import DiskFull
+from trmq.log import Store
+from trmq.log.base.cold_reads import loaded
+from trmq.log.base.index_files import UNUSABLE
+from trmq.wire.names import is_system_topic
+
+from .attributes import is_compacted
+from .group_file import GroupFile
+from .offsets import OffsetTable
+from .topics import TopicTable
+
+logger = logging.getLogger("trmq.broker")
+
+ELECTION_BYTES, MASTERLESS_S = 16 << 10, 60.0
+QUEUES_A_STEP = 32
+NAMED_MAX = 3
+"""A report names the groups that have missed the most."""
+
+
+class LogStart:
+    """`copied_out(end)` saves the timers below a log offset. `waiting` maps each kind of message that waits in the log to its lowest
+    log offset."""
+
+    def __init__(
+        self,
+        store: Store,
+        offsets: OffsetTable,
+        topics: TopicTable,
+        group_file: GroupFile,
+        is_slave: Callable[[], bool],
+        copied_out: Callable[[int], Awaitable[bool]],
+        waiting: Mapping[str, Callable[[], int]],
+        now_ms: Callable[[], int],
+        *,
+        elects: bool,
+    ) -> None:
+        self._elects = elects
+        self._blocked = -inf, -inf
+        """When retention first and last found neither a master nor room for an election. Infinite after that has cost a file."""
+        self._store, self._offsets, self._topics, self._group_file = store, offsets, topics, group_file
+        self._is_slave, self._copied_out, self._waiting, self._now_ms = is_slave, copied_out, waiting, now_ms
+        self._masters_start: Callable[[], Awaitable[int | None]] | None = None
+        self._asking = trio.CancelScope()
+        self._waited_below: dict[str, int] = {}
+        """The kinds of messages that waited in the files of this round."""
+        self._deletions, self._last, self._last_ms = 0, "", 0
+
+    @contextmanager
+    def following(self, masters_start: Callable[[], Awaitable[int | None]]) -> Iterator[None]:
+        """A slave can ask its master inside this block."""
+        self._masters_start = masters_start
+        try:
+            yield
+        finally:
+            self._masters_start = None
+            self._asking.cancel()
+
+    async def may_remove(self, end: int) -> bool:
+        """Whether the log below `end` may go."""
+        if not await self._is_spare(end):
+            return False
+        for kind, needed_from in self._waiting.items():
+            if await loaded(self._store.disk, needed_from) < end:
+                self._waited_below.setdefault(kind, end)
+        return True
+
+    async def _is_spare(self, end: int) -> bool:
+        if not self._is_slave():
+            self._blocked = -inf, -inf
+            return self._group_file.lacks_from is None and await self._copied_out(end) and not self._is_slave()
+        if self._masters_start is not None:
+            with trio.CancelScope() as self._asking:
+                if (start := await self._masters_start()) is not None:
+                    self._blocked = -inf, -inf
+                    self._group_file.compare(start)
+                    return end <= start
+        return self._elects and self._blocks_elections()
+
+    def _blocks_elections(self) -> bool:
+        config, now, (first, last) = self._store.config, trio.current_time(), self._blocked
+        total, free = self._store.disk.space(config.commit_log_path)
+        if not total or free >= ELECTION_BYTES or first == inf:
+            return False
+        self._blocked = first if now < last + config.clean_interval_s + MASTERLESS_S else now, now
+        if now < self._blocked[0] + MASTERLESS_S:
+            return False
+        self._blocked = inf, inf  # if one file does not help, another program takes the space
+        return True
+
+    async def removed(self, start: int, unexpired: int) -> None:
+        """The log began at `start` before this round. The queues must still have the units of the removed records."""
+        await self._group_file.save()
+        end, waited, self._waited_below = self._store.min_phy, self._waited_below, {}
+        unread, kinds = await self._unread(start, end), [kind for kind, below in waited.items() if below <= end]
+        if unexpired or unread or kinds:
+            self._deletions, self._last_ms = self._deletions + 1, self._now_ms()
+            self._last = describe_deletion(start, end, unexpired, unread, kinds)
+            logger.warning("%s", self._last)
+
+    async def _unread(self, start: int, end: int) -> Counter[tuple[str, str]]:
+        """(group, topic) -> how many of the removed messages lie at or after the group's offsets."""
+        unread, table, looks = Counter[tuple[str, str]](), self._offsets.table, 0
+        for key in list(table):
+            topic, _, group = key.rpartition("@")
+            counts = not is_system_topic(topic) and not is_compacted(self._topics.get(topic))
+            for queue_id, offset in list(table.get(key, {}).items()):
+                if not (looks := looks + 1) % QUEUES_A_STEP:
+                    await trio.lowlevel.checkpoint()
+                with suppress(DiskFull, *UNUSABLE):
+                    if counts and (count := await loaded(self._store.disk, partial(self._missed, topic, queue_id, offset, start, end))):
+                        unread[group, topic] += count
+        return unread
+
+    def _missed(self, topic: str, queue_id: int, offset: int, start: int, end: int) -> int:
+        index = self._store.queue(topic, queue_id)
+        if index is None or offset >= index.max_offset or (first_kept := index.find(end)) <= offset:
+            return 0
+        return first_kept - max(offset, index.find(start))
+
+    def report(self) -> dict[str, str]:
+        """For GET_BROKER_RUNTIME_INFO: the deletions of unexpired or unread messages since the store was opened."""
+        if not self._deletions:
+            return {}
+        return {"trmqDeletions": str(self._deletions), "trmqLastDeletion": self._last, "trmqLastDeletionTimestamp": str(self._last_ms)}
+
+
+def describe_deletion(start: int, end: int, unexpired: int, unread: Counter[tuple[str, str]], kinds: list[str]) -> str:
+    text = f"retention deleted the log from offset {start} to {end}"
+    if unexpired:
+        text += f", {unexpired} of its files before they expired, because the disk is too full (diskSpaceCleanForciblyRatio)"
+    named = [f"{count} of topic {topic} by group {group}" for (group, topic), count in unread.most_common(NAMED_MAX)]
+    if len(unread) > NAMED_MAX:
+        named.append(f"{unread.total() - sum(count for _, count in unread.most_common(NAMED_MAX))} more")
+    text += f"; messages that were not consumed: {', '.join(named)}" if named else "; no group's offset was in that part"
+    if kinds:
+        text += f"; {' and '.join(kinds)} may have waited there"
+    remedy = "free some space, or lower fileReservedTime" if unexpired or kinds else "start the consumers, or raise fileReservedTime"
+    return f"{text}; {remedy}"

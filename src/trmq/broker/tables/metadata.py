@@ -1,0 +1,198 @@
+"""The broker's tables on disk: written in the background when they change, and once more at a clean stop.
+
+**A table becomes durable only after the log that it refers to.** If consumer offsets or the delay progress survived a power loss and their
+messages did not, new messages would get the same offsets and be skipped. So every write, on master and slave, has three steps: encode the
+table, flush the log up to its current end, and then put the new file in place.
+
+A table is encoded in short steps. Other tasks may change it between two steps. They mark it, and it is written again.
+
+Changes that come while a file is being written are gathered into one more write, so a burst of new topics costs a few
+writes, not one each. A failed disk stops the broker; on a full one the tables stay in memory until there is room.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Protocol
+
+import trio
+
+from trmq.broker.base.turns import gathered
+from trmq.durable_file import Replacement
+from trmq.errors import DiskFull, RemoteProtocolError
+from trmq.host import Disk
+from trmq.signals import Signal
+from trmq.watermark import Watermark
+from trmq.wire.codes import ResponseCode
+
+logger = logging.getLogger("trmq.broker")
+
+FULL_DISK_PAUSE_S = 5.0
+SAVED_S = 2.0
+CONFIRMED_S = 15.0
+
+
+class Supplement(Protocol):
+    """A small file with the changes since a table was encoded last."""
+
+    path: str
+
+    def suffices(self) -> bool: ...
+
+    def encode(self) -> Iterable[bytes]: ...
+
+
+class Metadata:
+    """Writes the registered tables to their files. `flush_log` makes the whole log durable."""
+
+    def __init__(self, disk: Disk, flush_log: Callable[[], Awaitable[object]]) -> None:
+        self._disk = disk
+        self._flush_log = flush_log
+        self._encoders: dict[str, Callable[[], Iterable[bytes]]] = {}
+        self._supplements: dict[str, Supplement] = {}
+        self._as_encoded: set[str] = set()
+        """The tables whose last encoding is durable. Only they can have a supplement."""
+        self._dirty: dict[str, None] = {}
+        self._marked = Signal()
+        self._writing = trio.Lock()
+        self._marks = 0
+        self._saved = Watermark()
+        """The number of marks whose changes are durable."""
+        self.full = False
+        """The last write failed on a full disk, so marked changes are in memory only."""
+        self._after: set[str] = set()
+        self.whole: set[str] = set()
+        """The files that this process has found valid or has written. They need no `.bak`."""
+        self.on_mark: Callable[[str], None] | None = None
+        """Called with each marked path. A master uses it to notify its slaves."""
+
+    def register(
+        self, path: str, encode: Callable[[], Iterable[bytes]], *, after_all: bool = False, supplement: Supplement | None = None
+    ) -> None:
+        """Set the encoder of a file. With `after_all`, the file is written last, and only if all other tables fitted on the disk."""
+        self._encoders[path] = encode
+        if supplement is not None:
+            self._supplements[path] = supplement
+        if after_all:
+            self._after.add(path)
+
+    @property
+    def paths(self) -> Iterable[str]:
+        """The tables that were registered."""
+        return self._encoders
+
+    def mark(self, path: str) -> None:
+        """Schedule a write of the table at `path`. This is cheap, and allowed at any time."""
+        assert path in self._encoders, f"{path} was never registered"
+        self._dirty[path] = None
+        self._marks += 1
+        self._marked.set()
+        if self.on_mark is not None:
+            self.on_mark(path)
+
+    async def saved(self) -> None:
+        """Wait until all marked changes are durable, but at most 2 s, because the disk may be full."""
+        with trio.move_on_after(SAVED_S):
+            await self._saved.reach(self._marks)
+
+    async def saved_within(self, seconds: float) -> bool:
+        """Whether all marked changes become durable within `seconds`. On a full disk this waits at most 2 s."""
+        marks = self._marks
+        with trio.move_on_after(seconds):
+            await self.saved()
+            if not self.full:
+                await self._saved.reach(marks)
+                return True
+        return False
+
+    async def confirmed(self) -> None:
+        """Wait until a change is durable, before the client gets its answer. Raises `RemoteProtocolError` on a timeout."""
+        if not await self.saved_within(CONFIRMED_S):
+            state = "full" if self.full else "slow"
+            remark = f"the change is in effect, but the disk is {state} and does not have it yet: a crash would undo it"
+            raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
+
+    async def run(self) -> None:
+        """Write marked tables until cancelled. Retries on a full disk. Raises `DiskFailed`."""
+        while True:
+            await self._marked.wait()
+            try:
+                await self.write()
+            except DiskFull:
+                await trio.sleep(FULL_DISK_PAUSE_S)  # no event reports free space
+                self._marked.set()
+
+    async def write(self, *, everything: bool = False) -> None:
+        """Write the marked tables, or all, durably. Raises `DiskFailed` or `DiskFull`. On a full disk, the tables that fit are written and
+        the others stay marked."""
+        async with self._writing:  # `Replacement` allows one write at a time
+            marks = self._marks
+            full: DiskFull | None = None
+            for path in sorted(self._encoders if everything else self._dirty, key=self._after.__contains__):
+                if full is not None and path in self._after:
+                    continue
+                self._dirty.pop(path, None)
+                try:
+                    await self._write_table(path, everything=everything)
+                except DiskFull as error:
+                    self._dirty[path] = None
+                    full = error
+                except BaseException:
+                    self._dirty[path] = None
+                    raise
+            self.full = full is not None
+            if full is not None:
+                raise full
+            self._saved.advance(marks)
+
+    async def write_or_wait(self) -> None:
+        """Write the marked tables. On a full disk, log a warning and leave them to `run`. Raises `DiskFailed`."""
+        try:
+            await self.write()
+        except DiskFull as error:
+            logger.warning("tables in config/ are written when there is room: %s", error)
+
+    async def write_last(self) -> None:
+        """Write all tables at an orderly stop. A full disk causes only a warning, because the messages are safe. Raises `DiskFailed`."""
+        try:
+            await self.write(everything=True)
+        except DiskFull as error:
+            logger.warning("stopped without saving the last changes of a table in config/: %s", error)
+
+    async def _write_table(self, path: str, *, everything: bool) -> None:
+        supplement = self._supplements.get(path)
+        if supplement is not None and not everything and path in self._as_encoded and supplement.suffices():
+            await self._write(supplement.path, supplement.encode)
+            return
+        self._as_encoded.discard(path)
+        await self._write(path, lambda: self._encoders[path]())
+        self._as_encoded.add(path)
+
+    async def _write(self, path: str, encode: Callable[[], Iterable[bytes]]) -> None:
+        """Write one file. On a full disk, delete its `.bak` and try again, so that consumer offsets can still be saved."""
+        try:
+            await self._replace(path, encode)
+        except DiskFull:
+            if path not in self.whole or not self._disk.exists(path):  # the `.bak` is the only valid copy
+                raise
+            await self._disk.sync_directory(path.rpartition("/")[0])  # the renames of a killed process may not be durable yet
+            self._disk.remove(f"{path}.bak")
+            await self._replace(path, encode)
+        self.whole.add(path)
+
+    async def _replace(self, path: str, encode: Callable[[], Iterable[bytes]]) -> None:
+        await self._disk.ready()
+        fresh = Replacement(self._disk, path, backup=True)
+        try:
+            for piece in gathered(encode()):
+                fresh.write(piece)
+                await trio.lowlevel.checkpoint()
+            await self._log_is_durable()
+            await fresh.finish()
+        finally:
+            fresh.close()
+
+    async def _log_is_durable(self) -> None:
+        """Flush the log. The encoded table refers to nothing beyond its current end."""
+        await self._flush_log()

@@ -1,0 +1,475 @@
+"""How far each group has consumed: `topic@group` -> {queue id: offset}, persisted as Apache's config/consumerOffset.json.
+
+An offset names the next message to consume. A commit may lower it. The file is written every 5 s and at a clean stop. A crash loses the
+later commits, so messages are delivered again. A group's first offset of a queue is written at once, because a group without an offset
+would start at the queue's end.
+
+The table also has the time at which each group began to consume a topic. In a queue without an offset, the group starts at that time.
+Another broker may know an earlier time. So a start that skips messages is *provisional*, until somebody chooses an offset for that queue.
+
+After an operator's reset, commits to the queue are ignored until a consumer pulls from the new offset. Each pull gets the reset, because an
+answer may be lost. Pending resets are saved, or a running consumer would undo them after a broker restart. Only the master announces a
+reset; a slave sends the consumer to the master. The *pulled* offsets are in memory only, for statistics.
+
+Source: ref:store#9, ref:client#13; `ConsumerOffsetManager`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Container, Generator, Iterable, Iterator
+from typing import Any, TypeVar
+
+import msgspec
+
+from trmq.broker.base.version import next_version
+from trmq.wire.bodies import encode_body
+from trmq.wire.bodies.group import OffsetsAndResets
+from trmq.wire.bodies.route import DataVersion
+from trmq.wire.fastjson import Steps
+
+from .offset_guard import OffsetGuard
+from .offset_keys import LOOKS_A_STEP, Choice, prepared
+from .offset_text import KEYS_MAX, LARGE_QUEUES, decode_offsets, entries_of, joined
+from .slave_commits import SlaveCommits
+
+T = TypeVar("T")
+logger = logging.getLogger("trmq.broker")
+
+PATH = "config/consumerOffset.json"
+WITH_RESETS = "withResets"
+"""A field of GET_ALL_CONSUMER_OFFSET by which a trmq slave asks for pending resets too."""
+MAX_PHY = "maxPhyOffset"
+"""A field that a trmq master adds to answers with offset tables: the end of its log at that time."""
+QUEUES_MAX = 1_000_000
+"""The most offsets (one per group and queue) that clients may add after the start. At the limit, existing offsets still change."""
+COUNTED_EVERY = 1_000
+"""Requests that are refused before the offsets are counted again."""
+KEYS_PER_STEP = 20
+"""The number of keys that one step checks if it may have to open their queues."""
+BEGAN_MAX = 200_000
+"""The most start times (one per topic and group) that are kept. Beyond that, consumers choose their own start."""
+BEGINNINGS_A_STEP = 2_000
+"""The number of start times that a slave compares with its master's in one step."""
+TOLD_MAX = 10
+"""The most times that a reset is announced. A consumer that still ignores it manages its own offsets."""
+PULLED_MAX = 100_000
+"""Pairs of topic and group whose pulled offsets are remembered; they serve statistics only."""
+
+
+class OffsetTable:
+    """The consumer offsets of one broker. `dirty` means that they have changed since the last `encode`.
+
+    This class is long because offsets, resets and start times share their keys: a commit, a reset and a deletion each change several of
+    them in one step.
+    """
+
+    def __init__(
+        self, now_ms: Callable[[], int], soon: Callable[[], None] = lambda: None, make_room: Callable[[], None] = lambda: None
+    ) -> None:
+        self._now_ms = now_ms
+        self._make_room = make_room
+        """Called when the table reaches `QUEUES_MAX`; see `spare_offsets`."""
+        self.may_make_room = True
+        self.on_offsets: Callable[[str, Iterable[int], bool], None] | None = None
+        """Called with the key and the queue ids of changed offsets or resets, and whether the change must not wait."""
+        self.on_began: Callable[[str], None] | None = None
+        self.on_back: Callable[[str, str, int, int], None] = lambda group, topic, queue_id, offset: None
+        """Called when a commit or a clone has lowered an offset."""
+        self.lowered: dict[str, set[int]] | None = None
+        """Under elections: the keys and queue ids that `end_with` has changed, and that this broker has not written into the log."""
+        self.keeps_resets = False
+        """A slave keeps the pending resets while it has no master, because an election may make it the master."""
+        self._soon = soon
+        """Called when something changed that should not wait for the next regular write."""
+        self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
+        self.table: dict[str, dict[int, int]] = {}
+        self.pulled: dict[str, dict[int, int]] = {}
+        self.guard = OffsetGuard()
+        self.resets: dict[str, dict[int, int]] = {}
+        """Pending resets: offsets that an operator has set, and from which no consumer has pulled yet."""
+        self._resets_told: dict[str, dict[int, int]] = {}
+        """How often each reset was announced."""
+        self._room = self._refusals = self._at_start = 0
+        self.dirty = False
+        self.unwritten: set[str] = set()
+        """Topics and groups (`@` plus the name) that are being deleted. Their offsets are left out of the file."""
+        self.slave_commits: SlaveCommits | None = None
+        self.owed: dict[str, dict[int, int]] = {}
+        """On a slave: the commits that its master may not know. They are in the file too."""
+        self.heard: dict[str, dict[int, int]] = {}
+        """On a slave: the master's latest offsets, which may be ahead of the local log. In memory only."""
+        self.began: dict[str, int] = {}
+        """Since when (ms) groups consume topics; see `since_ms`."""
+        self.provisional: dict[str, dict[int, int]] = {}
+        """The queues whose start is provisional, each with the time (ms) that gave the start."""
+        self.rewound: dict[str, int] = {}
+        """When (ms) groups were last reset or moved back. A slave that learns of a later time drops the commits that it owes."""
+        self.log_end: int | None = None
+        """The log end that a slave's offsets were valid for, until `loading` has compared them with the queues."""
+
+    def commit(self, group: str, topic: str, queue_id: int, offset: int, *, hand_back: bool = True) -> bool:
+        """Record that `group` consumed up to `offset` (exclusive). Returns False, and changes nothing, if a reset is pending or the table
+        is full. With `hand_back`, a slave forwards the commit to its master."""
+        key = f"{topic}@{group}"
+        if self.resets and queue_id in self.resets.get(key, ()):
+            return False
+        queues = self.table.get(key)
+        if queues is None or queue_id not in queues:
+            if not self._has_room():
+                return False
+            if queues is None:
+                self.begin(group, topic)  # a deleted group may commit before its next heartbeat
+                queues = self.table[key] = {}
+            self._soon()
+        if (before := queues.get(queue_id)) != offset:
+            queues[queue_id] = offset
+            self.dirty = True
+            if self.on_offsets is not None:
+                self.on_offsets(key, (queue_id,), before is None)
+            if self.slave_commits is not None and hand_back:
+                self.owed.setdefault(key, {})[queue_id] = offset
+            if before is not None and offset < before:
+                self.on_back(group, topic, queue_id, offset)
+        return True
+
+    def note_rewind(self, key: str) -> None:
+        self.rewound[key] = max(self._now_ms(), self.rewound.get(key, 0) + 1)
+
+    def follow_rewinds(self, master: dict[str, int]) -> Steps[bool]:
+        """Returns whether a group was moved since the last call."""
+        news = False
+        for count, (key, ms) in enumerate(master.items(), 1):
+            if ms > self.rewound.get(key, 0):
+                self.rewound[key], self.dirty, news = ms, True, True
+                self.owed.pop(key, None)
+            if not count % BEGINNINGS_A_STEP:
+                yield
+        return news
+
+    def since_ms(self, group: str, topic: str) -> int | None:
+        """When the group began to consume the topic. 0 if the time is unknown, None if it never did."""
+        key = f"{topic}@{group}"
+        return self.began.get(key, 0 if key in self.table else None)
+
+    def begin(self, group: str, topic: str, ms: int | None = None) -> None:
+        """Record that the group consumes the topic since `ms`, or since now. The earliest time wins. Otherwise the group would skip new
+        messages after the clock is set back."""
+        ms, known = self._now_ms() if ms is None else ms, self.since_ms(group, topic)
+        if len(self.began) < BEGAN_MAX if known is None else ms < known:
+            self.began[key := f"{topic}@{group}"] = ms
+            self.dirty = True
+            self._soon()
+            if self.on_began is not None:
+                self.on_began(key)
+
+    def start_provisionally(self, group: str, topic: str, queue_id: int, offset: int, since_ms: int) -> None:
+        if self.commit(group, topic, queue_id, offset):
+            self.provisional.setdefault(key := f"{topic}@{group}", {})[queue_id] = since_ms
+            self._moved(key, (queue_id,))
+
+    def settle(self, key: str, queue_ids: Iterable[int]) -> bool:
+        """Make the start final in these queues: what the group has skipped there stays skipped. Returns whether one was provisional."""
+        queues = self.provisional.get(key, {})
+        if settled := [queue_id for queue_id in queue_ids if queues.pop(queue_id, None) is not None]:
+            if not queues:
+                del self.provisional[key]
+            self._moved(key, settled)
+        return bool(settled)
+
+    def _has_room(self, count: int = 1) -> bool:
+        """Reserve room for `count` more offsets. The table is recounted at intervals, because many operations remove offsets."""
+        if self._room < count:
+            self._refusals += 1
+            if self._refusals % COUNTED_EVERY == 1:
+                self._room = QUEUES_MAX + self._at_start - sum(map(len, self.table.values()))
+                if self._room < count and self.may_make_room:
+                    self.may_make_room = False
+                    self._make_room()
+                if self._room < count and self._refusals == 1:
+                    logger.error(
+                        "there is no room for more consumer offsets: new groups cannot save their progress. Delete groups and topics that "
+                        "are unused, or restart the broker"
+                    )
+            if self._room < count:
+                return False
+        self._refusals = 0
+        self._room -= count
+        return True
+
+    def forget_expired(self, begin_of: Callable[[tuple[str, int]], int], living: Container[str]) -> Steps[int]:
+        """Keep only one offset of a topic for each idle group whose consumed messages have all expired. Returns the number removed.
+
+        This must be true of all the topic's queues. Otherwise the returning group would skip the messages left in the others."""
+        forgotten = looks = 0
+        for key in list(self.table):
+            looks += 1 + len(queues := self.table.get(key, {}))
+            topic, _, group = key.rpartition("@")
+            idle = group not in living and key not in self.resets
+            if idle and all(offset <= begin_of((topic, queue_id)) for queue_id, offset in queues.items()):
+                if spare := list(queues)[1:]:
+                    self.provisional.pop(key, None)
+                    self.began.pop(key, None)  # the group continues with all remaining messages, even those older than itself
+                for queue_id in spare:
+                    del queues[queue_id]
+                forgotten += len(spare)
+            if looks >= LARGE_QUEUES:
+                looks = 0
+                yield
+        if forgotten:
+            self.dirty = True
+            self._refusals = 0  # count again
+        return forgotten
+
+    def become_slave(self) -> SlaveCommits:
+        if self.slave_commits is None:
+            self.slave_commits = SlaveCommits(self.owed, self._changed)
+            self.guard, self._resets_told = OffsetGuard(), {}
+            self.lose_master()
+        return self.slave_commits
+
+    def lose_master(self) -> None:
+        """Only a master tells consumers of resets, so a slave's would hold them up."""
+        if not self.keeps_resets:
+            self.resets = {}
+
+    def become_master(self) -> None:
+        self.slave_commits, self.heard, self.guard = None, {}, OffsetGuard()
+        if self.owed:
+            self.owed, self.dirty = {}, True
+
+    def _changed(self) -> None:
+        self.dirty = True
+
+    def _moved(self, key: str, queue_ids: Iterable[int]) -> None:
+        self.dirty = True
+        if self.on_offsets is not None:
+            self.on_offsets(key, queue_ids, True)
+
+    def end_with(self, end_of: Callable[[str, int], int | None]) -> Generator[None, None, int]:
+        """Lower each offset to at most `end_of(topic, queue_id)`, which returns None for an unknown end. Works in steps, and returns how
+        many offsets were lowered."""
+        lowered = 0
+        for table in (self.table, self.resets, self.owed):
+            for count, (key, queues) in enumerate(list(table.items())):
+                topic = key.rpartition("@")[0]
+                for queue_id, offset in queues.items():
+                    end = end_of(topic, queue_id)
+                    if end is not None and offset > end:
+                        queues[queue_id] = end  # adds no key, so the iteration is safe
+                        lowered += 1
+                        if self.lowered is not None:
+                            self.lowered.setdefault(key, set()).add(queue_id)
+                if count % KEYS_PER_STEP == 0:
+                    yield
+        self.dirty = self.dirty or lowered > 0
+        return lowered
+
+    def query(self, group: str, topic: str, queue_id: int) -> int | None:
+        """The pending reset, or else the committed offset. None if the group never committed."""
+        key = f"{topic}@{group}"
+        if self.resets and (reset := self.resets.get(key, {}).get(queue_id)) is not None:
+            return reset
+        return None if (queues := self.table.get(key)) is None else queues.get(queue_id)
+
+    def commit_pull(self, group: str, topic: str, queue_id: int, offset: int) -> None:
+        key = f"{topic}@{group}"
+        queues = self.pulled.get(key)
+        if queues is None:
+            if len(self.pulled) >= PULLED_MAX:
+                del self.pulled[next(iter(self.pulled))]
+            queues = self.pulled[key] = {}
+        queues[queue_id] = offset
+
+    def limit_pulled(self) -> None:
+        """Clear the pulled offsets if there are too many. Active consumers restore theirs with the next pull."""
+        if sum(map(len, self.pulled.values())) > QUEUES_MAX + self._at_start:
+            self.pulled.clear()
+
+    def query_pull(self, group: str, topic: str, queue_id: int) -> int | None:
+        return self.pulled.get(f"{topic}@{group}", {}).get(queue_id)
+
+    def reset(self, group: str, topic: str, queue_id: int, offset: int) -> None:
+        """Move a group: its next pull of the queue is told to go to `offset`."""
+        self.reset_all(group, topic, {queue_id: offset})
+
+    def reset_all(self, group: str, topic: str, moved: dict[int, int]) -> None:
+        """Reset a group's offsets in several queues."""
+        key = f"{topic}@{group}"
+        told = self._resets_told.get(key, {})
+        for queue_id in told.keys() & moved.keys():
+            del told[queue_id]
+        for table in (self.table, self.pulled, self.resets):
+            table.setdefault(key, {}).update(moved)
+        self.settle(key, moved)
+        self.note_rewind(key)
+        self._moved(key, moved)
+        self._soon()
+
+    def takes(self, group: str, topic: str, queues: dict[int, int]) -> bool:
+        """Reserve room for these offsets. Returns False if the table is full."""
+        new = len(queues.keys() - self.queues_of(group, topic).keys())
+        return not new or self._has_room(new)
+
+    def follow_resets(self, master: dict[str, dict[int, int]]) -> None:
+        """Copy the master's pending resets to this slave."""
+        self.resets = master
+
+    def follow_beginnings(self, master: OffsetsAndResets) -> Steps[None]:
+        """Copy the master's start times to this slave, also for groups whose offsets are not copied yet."""
+        for count, key in enumerate([*self.began, *master.began, *master.offset_table], 1):
+            ms = master.began.get(key, 0 if key in master.offset_table and key not in self.table else None)
+            if ms != self.began.get(key):
+                if ms is None:
+                    del self.began[key]
+                else:
+                    self.began[key] = ms
+                self.dirty = True
+            if not count % BEGINNINGS_A_STEP:
+                yield
+        for some in self._parts(master.provisional):
+            self.dirty |= any(queues != self.provisional.get(key) for key, queues in some.items())
+            yield
+        self.dirty |= len(self.provisional) != len(master.provisional)
+        self.provisional = master.provisional
+
+    def reset_pending(self, group: str, topic: str, queue_id: int) -> bool:
+        return queue_id in self.resets.get(f"{topic}@{group}", ())
+
+    def tell_reset(self, group: str, topic: str, queue_id: int, at: int | None) -> int | None:
+        """The reset offset for a consumer that pulls from `at`, or None if the reset is now complete. `at` is None for a pull that is older
+        than the reset."""
+        key = f"{topic}@{group}"
+        offset, told = self.resets[key][queue_id], self._resets_told.setdefault(key, {})
+        count = told.get(queue_id, 0)
+        if at is not None and count and (at == offset or count >= TOLD_MAX):
+            self.take_reset(group, topic, queue_id)
+            return None
+        told[queue_id] = count + 1
+        return offset
+
+    def take_reset(self, group: str, topic: str, queue_id: int) -> int | None:
+        """Remove and return the pending reset of a queue. None if there is none."""
+        if not self.resets:
+            return None
+        key = f"{topic}@{group}"
+        queues = self.resets.get(key)
+        if queues is None:
+            return None
+        offset = queues.pop(queue_id, None)
+        if not queues:
+            del self.resets[key]
+            self._resets_told.pop(key, None)
+        if offset is not None:
+            self._moved(key, (queue_id,))  # slaves need not send the consumer here any more
+            self._soon()
+        return offset
+
+    def topics_of(self, group: str) -> Steps[list[str]]:
+        """The topics a group has committed offsets of, sorted."""
+        mark, found = f"@{group}", []
+        for keys in self._keys():
+            found += [key.removesuffix(mark) for key in keys if key.endswith(mark)]
+            yield
+        return sorted(found)
+
+    def topics_by_group(self) -> Steps[dict[str, list[str]]]:
+        """Group -> the topics for which it has committed offsets."""
+        found: dict[str, list[str]] = {}
+        for keys in self._keys():
+            for topic, _, group in (key.rpartition("@") for key in keys):
+                found.setdefault(group, []).append(topic)
+            yield
+        return found
+
+    def _keys(self) -> Iterator[list[str]]:
+        """The table's keys, `LOOKS_A_STEP` at a time."""
+        keys = list(self.table)
+        return (keys[first : first + LOOKS_A_STEP] for first in range(0, len(keys), LOOKS_A_STEP))
+
+    def groups_of(self, topic: str) -> Steps[list[str]]:
+        """The groups that have committed offsets of a topic, sorted."""
+        mark, found = f"{topic}@", []
+        for keys in self._keys():
+            found += [key.removeprefix(mark) for key in keys if key.startswith(mark)]
+            yield
+        return sorted(found)
+
+    def queues_of(self, group: str, topic: str) -> dict[int, int]:
+        return self.table.get(f"{topic}@{group}", {})
+
+    def clone(self, source: str, target: str, topic: str) -> bool:
+        """Give `target` the offsets `source` has committed of `topic`; False if there is no room for them."""
+        queues = self.table.get(f"{topic}@{source}")
+        if queues and self.takes(target, topic, queues):
+            key, former = f"{topic}@{target}", self.queues_of(target, topic)
+            self.table[key] = dict(queues)
+            self.settle(key, former)
+            self._moved(key, former | queues)
+            self.note_rewind(key)
+            for queue_id in [queue_id for queue_id, offset in queues.items() if offset < former.get(queue_id, 0)]:
+                self.on_back(target, topic, queue_id, queues[queue_id])
+            return True
+        return not queues
+
+    def removal(self, choice: Choice) -> Steps[Callable[[], None]]:
+        """Search in steps, without changes. The returned function removes all chosen keys in one step, including those added since."""
+        choices = []
+        for table in self._tables():
+            quick = yield from prepared(choice, table)
+            choices.append(quick)
+        return lambda: self._remove(choices)
+
+    def load(self, data: bytes | None) -> None:
+        """Load the file's text (None if there is no file). Raises `RemoteProtocolError` if it is invalid."""
+        if data is not None:
+            found = decode_offsets(data)
+            self.table, self.resets, self.began, self.log_end = found.offset_table, found.resets, found.began, found.log_end
+            self.rewound, self.provisional = found.rewound, found.provisional
+            self.owed.clear()  # `slave_commits` shares it
+            self.owed.update(found.owed)
+            self.version = found.data_version or self.version
+            self._at_start = sum(map(len, self.table.values()))
+
+    def pieces(self, *, complete: bool = False, quoted_keys: bool = False, log_end: Callable[[], int] | None = None) -> Iterator[bytes]:
+        """Encode the table in Apache's format (unquoted integer keys), `KEYS_MAX` keys at a time. `complete` adds trmq's own fields, which
+        Apache ignores. `quoted_keys` gives standard JSON, which a trmq slave decodes much faster."""
+        yield b'{"dataVersion":' + encode_body(self.version) + b',"offsetTable":{'
+        yield from joined(entries_of(self._parts(self.table), quoted_keys))
+        for name, table in (b"resets", self.resets), (b"owed", self.owed), (b"provisional", self.provisional):
+            if complete and table:
+                yield b'},"%b":{' % name
+                yield from joined(entries_of(self._parts(table), quoted_keys))
+        for name, times in (b"began", self.began), (b"rewound", self.rewound):
+            if complete and times:
+                yield b'},"%b":{' % name
+                yield from joined(msgspec.json.encode(part)[1:-1] for part in self._parts(times))
+        yield b"}}" if log_end is None else b'},"logEnd":%d}' % log_end()
+
+    def _parts(self, table: dict[str, T]) -> Iterator[dict[str, T]]:
+        keys = list(table)
+        for first in range(0, len(keys), KEYS_MAX):
+            part = {key: table[key] for key in keys[first : first + KEYS_MAX] if key in table}
+            if self.unwritten:
+                part = {key: part[key] for key in part if self.unwritten.isdisjoint((key[: key.rfind("@")], key[key.rfind("@") :]))}
+            if part:
+                yield part
+
+    def encode(self, log_end: Callable[[], int] | None = None) -> Iterator[bytes]:
+        """The text of the file. A slave passes `log_end`, which is called after the last offset. Clears `dirty`."""
+        if self.dirty:
+            self.version = next_version(self.version, self._now_ms())
+            self.dirty = False
+        return self.pieces(complete=True, log_end=log_end)
+
+    def _tables(self) -> tuple[dict[str, Any], ...]:
+        merged = self.slave_commits.last_merged if self.slave_commits else {}
+        times = self.began, self.rewound, self.provisional
+        return self.table, self.pulled, self.resets, self._resets_told, self.owed, merged, self.heard, *times
+
+    def _remove(self, choices: list[Choice]) -> None:
+        for table, chosen in zip(self._tables(), choices, strict=True):
+            for key in chosen(table):
+                del table[key]
+                self.dirty = True
+                self._refusals = 0  # count again

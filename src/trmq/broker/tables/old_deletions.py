@@ -1,0 +1,33 @@
+"""Finds the topics that were deleted in a store of format 1, which notes no deletion.
+
+Their records are still in the log, and a slave still has their queues. So a rebuild or a promotion would bring them back. A topic counts
+as deleted if the table lacks it and has changed after the topic's last message.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from trmq.log import Store
+from trmq.log.commitlog.scan import Scan
+from trmq.wire.fastjson import Steps
+from trmq.wire.names import is_system_topic
+
+from .topics import TopicTable
+
+logger = logging.getLogger("trmq.broker")
+RECORDS_A_STEP = 1_000
+
+
+def unnoted_deletions(store: Store, topics: TopicTable) -> Steps[list[str]]:
+    """Reads the whole log."""
+    if not topics.version.counter:  # a slave that has never copied its master's table
+        return []
+    logger.info("this store has format 1: its log of %d MB is read once, to find deleted topics", (store.max_phy - store.min_phy) >> 20)
+    last_ms: dict[str, int] = {}
+    for number, record in enumerate(Scan(store.log, store.min_phy, check_body=False), 1):
+        if record.topic not in topics:
+            last_ms[record.topic] = max(record.store_ms, last_ms.get(record.topic, 0))
+        if not number % RECORDS_A_STEP:
+            yield
+    return sorted(topic for topic, ms in last_ms.items() if ms < topics.version.timestamp and not is_system_topic(topic))

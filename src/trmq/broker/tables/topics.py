@@ -1,0 +1,283 @@
+"""The topic table: queue counts and permissions. Persisted as Apache's config/topics.json.
+
+An unknown topic is created at its first message, from a template that the producer names. That is normally TBW102, which exists only with
+autoCreateTopicEnable. Retry and dead-letter topics are created on first use. At autoCreateTopicMax topics, clients get the answer for an
+unknown topic, but an operator can still create topics. Each change gets a new DataVersion. It is sent to the name servers at once, because
+clients ask for the route of a new topic immediately.
+
+Source: ref:protocol#7, ref:name-server#2; `TopicConfigManager`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+
+import msgspec
+
+from trmq.broker.base.version import newer_state, next_version
+from trmq.config import BrokerConfig
+from trmq.message import (
+    AUTO_CREATE_TOPIC,
+    BENCHMARK_TOPIC,
+    COMPACTED_TOPIC,
+    DELAY_LEVELS_MS,
+    DLQ_PREFIX,
+    HALF_TOPIC,
+    INHERIT,
+    MEMBER_TOPIC_PREFIX,
+    OFFSET_MOVED_TOPIC,
+    OP_HALF_TOPIC,
+    READ,
+    REPLY_TOPIC_SUFFIX,
+    RETRY_PREFIX,
+    REVIVE_TOPIC_PREFIX,
+    ROCKSDB_TOPICS,
+    SCHEDULE_TOPIC,
+    SELF_TEST_TOPIC,
+    TIMER_TOPIC,
+    WRITE,
+)
+from trmq.wire.bodies import Body, body_pieces, decode_body
+from trmq.wire.bodies.mapping import QueueMapping
+from trmq.wire.bodies.route import DataVersion, TopicConfig, TopicConfigSerializeWrapper
+from trmq.wire.names import check_topic
+
+from .mappings import MappingFile
+
+PATH = "config/topics.json"
+LOOKS_A_STEP = 2_000
+"""Topics that a slave compares with its master's in one step."""
+
+
+class Copied(Body):
+    """The Apache master from which a slave has its table; see `apache_topics`."""
+
+    master: str = ""
+    version: DataVersion = DataVersion()
+    since: int = 0
+    """The log below this offset may be from another master."""
+    hidden: list[str] = msgspec.field(default_factory=list)
+    """The topics that have messages, but that the master does not list."""
+
+
+def queues(name: str, count: int, perm: int = READ | WRITE, sys_flag: int = 0) -> TopicConfig:
+    return TopicConfig(topic_name=name, read_queue_nums=count, write_queue_nums=count, perm=perm, topic_sys_flag=sys_flag)
+
+
+def width(config: TopicConfig) -> int:
+    """The number of queues that can be read or written."""
+    return max(config.read_queue_nums, config.write_queue_nums)
+
+
+def system_topics(config: BrokerConfig) -> list[TopicConfig]:
+    """The topics every broker has and registers from the first moment."""
+    cluster, name = config.broker_cluster_name, config.broker_name
+    topics = [
+        queues(SELF_TEST_TOPIC, 1),
+        queues(BENCHMARK_TOPIC, 1024),
+        queues(cluster, 16, INHERIT | READ | WRITE if config.cluster_topic_enable else INHERIT),
+        queues(name, 1, INHERIT | READ | WRITE if config.broker_topic_enable else INHERIT),
+        queues(OFFSET_MOVED_TOPIC, 1),
+        queues(SCHEDULE_TOPIC, len(DELAY_LEVELS_MS)),
+        queues(cluster + REPLY_TOPIC_SUFFIX, 1),
+        queues(REVIVE_TOPIC_PREFIX + cluster, 8),
+        queues(MEMBER_TOPIC_PREFIX + name, 1, INHERIT),
+        queues(HALF_TOPIC, 1),
+        queues(OP_HALF_TOPIC, 1),
+        queues(TIMER_TOPIC, 1),
+        *(queues(topic, 1) for topic in ROCKSDB_TOPICS),
+    ]
+    if config.auto_create_topic_enable:
+        topics.append(queues(AUTO_CREATE_TOPIC, config.default_topic_queue_nums, INHERIT | READ | WRITE))
+    if config.trace_topic_enable:
+        topics.append(queues(config.msg_trace_topic_name, 1))
+    return topics
+
+
+class TopicTable:
+    """The topics of one broker. `changed(names)` is called after every change with the topics it touched."""
+
+    def __init__(self, config: BrokerConfig, now_ms: Callable[[], int], changed: Callable[[Iterable[str]], None]) -> None:
+        self._config = config
+        self._now_ms = now_ms
+        self._changed = changed
+        self.on_entry: Callable[[str], None] | None = None
+        """Called with each topic that was created, changed or deleted."""
+        self.on_first_send: Callable[[TopicConfig], None] | None = None
+        """Called with each topic that a send has created."""
+        self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
+        self.table: dict[str, TopicConfig] = {}
+        self.copied: Copied | None = None
+        self.mappings: dict[str, QueueMapping] = {}
+        """Those of the static topics. A mapping is copied and deleted with its topic's entry, and shares the table's version."""
+        self.had_mappings = False
+        """Only then is their file written."""
+        self.system: frozenset[str] = frozenset()
+        self.touched: set[str] = set()
+        """The topics that have changed since `TopicFile` last emptied this set."""
+        self._add_system_topics()
+
+    def get(self, topic: str) -> TopicConfig | None:
+        return self.table.get(topic)
+
+    @property
+    def full(self) -> bool:
+        """Whether the limit for auto-created topics is reached."""
+        config = self._config
+        return len(self.table) >= config.auto_create_topic_max
+
+    def __contains__(self, topic: str) -> bool:
+        return topic in self.table
+
+    def create_for_send(self, topic: str, template: str, queue_count: int, sys_flag: int = 0) -> TopicConfig | None:
+        """Return the topic, or create it for its first message, with the queues and permissions of `template`.
+
+        None when the template doesn't exist or may not be inherited from. A retry topic is made anyway, with one queue.
+        Source: `TopicConfigManager#createTopicInSendMessageMethod`, `AbstractSendMessageProcessor#msgCheck`.
+        """
+        known = self.table.get(topic)
+        if known is not None:
+            return known
+        if self.full:
+            return None
+        shape = self.table.get(template)
+        if shape is not None and shape.perm & INHERIT and (template != AUTO_CREATE_TOPIC or self._config.auto_create_topic_enable):
+            count = max(1, min(queue_count, shape.write_queue_nums))
+            made = queues(topic, count, shape.perm & ~INHERIT, sys_flag)
+        elif topic.startswith(RETRY_PREFIX):
+            made = queues(topic, 1, READ | WRITE, sys_flag)
+        else:
+            return None
+        self.update(made)
+        if self.on_first_send is not None:
+            self.on_first_send(made)
+        return made
+
+    def create(self, topic: str, queue_count: int, perm: int = READ | WRITE, sys_flag: int = 0) -> TopicConfig:
+        """Return the topic, or create it. The broker uses this for retry and dead-letter topics."""
+        known = self.table.get(topic)
+        if known is None:
+            known = queues(topic, queue_count, perm, sys_flag)
+            self.update(known)
+        return known
+
+    def adopt(self, topic: str, queue_count: int) -> TopicConfig | None:
+        """Add an entry, with at least `queue_count` queues, for a topic that has messages. Otherwise this broker and its slaves would lose
+        the topic. Returns None for an invalid name, and for the topic of snapshots, which no client may read.
+
+        Under a controller it gets no further queues. An Apache broker may be elected again before it has copied this entry, and its own
+        entry would hide their messages."""
+        if topic not in self.table and (check_topic(topic) is not None or topic == COMPACTED_TOPIC):
+            return None
+        if self.copied is not None and topic not in self.table:
+            self.copied.hidden.append(topic)
+        exact = topic.startswith((RETRY_PREFIX, DLQ_PREFIX)) or self._config.enable_controller_mode
+        return self.create(topic, queue_count if exact else max(queue_count, self._config.default_topic_queue_nums))
+
+    def update(self, config: TopicConfig, mapping: QueueMapping | None = None) -> None:
+        """Create or replace a topic. Without `mapping`, a static topic keeps its own."""
+        if mapping is not None:
+            self.mappings[config.topic_name], self.had_mappings = mapping, True
+        self.table[config.topic_name] = config
+        self._entries_changed((config.topic_name,))
+
+    def delete(self, topic: str) -> bool:
+        self.mappings.pop(topic, None)
+        if self.table.pop(topic, None) is None:
+            if self.on_entry is not None:  # no committed record may have an earlier deletion
+                self.on_entry(topic)
+            return False
+        self._entries_changed((topic,))
+        return True
+
+    def set_order(self, ordered: Iterable[str]) -> None:
+        """Mark the topics that the name server lists as ordered. Other topics keep their setting.
+
+        Source: `TopicConfigManager#updateOrderTopicConfig`.
+        """
+        touched = [name for name in ordered if name in self.table and not self.table[name].order]
+        for name in touched:
+            self.table[name] = msgspec.structs.replace(self.table[name], order=True)
+        if touched:
+            self._entries_changed(touched)
+
+    def reconfigure(self, config: BrokerConfig) -> None:
+        """Apply a new configuration. All topics are registered again, because permissions may have changed."""
+        self._config = config
+        self._add_system_topics()
+        self._next(list(self.table))
+
+    def registration(self, topics: Iterable[str] | None = None) -> TopicConfigSerializeWrapper:
+        """The registration body for all topics or for some. brokerPermission masks the permissions of each topic."""
+        names = self.table if topics is None else [name for name in topics if name in self.table]
+        mask = self._config.broker_permission | INHERIT
+        table = {}
+        for name in names:
+            config = self.table[name]
+            table[name] = config if config.perm & mask == config.perm else msgspec.structs.replace(config, perm=config.perm & mask)
+        static = {name: mapping.info() for name, mapping in self.mappings.items() if name in table}
+        return TopicConfigSerializeWrapper(topic_config_table=table, data_version=self.version, topic_queue_mapping_info_map=static)
+
+    def load(self, found: Mapping[str, TopicConfig | None], version: DataVersion, copied: Copied | None) -> None:
+        """Take the entries of a file. None stands for a deleted topic."""
+        for name, config in found.items():
+            if config is None or (name == AUTO_CREATE_TOPIC and not self._config.auto_create_topic_enable):
+                self.table.pop(name, None)
+            else:
+                self.table[name] = config
+        self.version, self.copied = version, copied
+
+    def load_mappings(self, data: bytes | None) -> None:
+        """Load their file after `load`. A crash may have come between the two writes, so each topic gets the queues of its mapping."""
+        self.mappings = {} if data is None else decode_body(data, MappingFile).topic_queue_mapping_info_map
+        self.had_mappings = bool(self.mappings)
+        for name, mapping in self.mappings.items():
+            count = 1 + max((part.queue_id for _, part in mapping.own()), default=-1)
+            config = self.table.setdefault(name, queues(name, count))
+            if config.read_queue_nums < count:
+                self.table[name] = msgspec.structs.replace(config, read_queue_nums=count, write_queue_nums=count)
+
+    def replace(self, found: TopicConfigSerializeWrapper, copied: Copied | None = None) -> Iterator[None]:
+        """Replace a slave's table with its master's. It is compared in steps and swapped in one, so readers never see a partial table
+        (P-META-2)."""
+        own = {topic.topic_name: topic for topic in system_topics(self._config)}
+        table: dict[str, TopicConfig] = {}
+        changed: dict[str, None] = {}
+        mappings = found.topic_queue_mapping_detail_map
+        for number, name in enumerate([*own, *found.topic_config_table], 1):
+            table[name] = config = found.topic_config_table.get(name) or own[name]
+            if self.table.get(name) != config or self.mappings.get(name) != mappings.get(name):
+                changed[name] = None
+            if not number % LOOKS_A_STEP:
+                yield
+        self.touched.update(changed, self.table.keys() - table.keys())
+        self.table, self.mappings = table, {name: mapping for name, mapping in mappings.items() if name in table}
+        self.had_mappings |= bool(mappings)
+        self.version, self.copied = found.data_version, copied
+        self._changed(list(changed))
+
+    def take_over(self, epoch: int | None = None) -> None:
+        """Raise the state version at a promotion. An elected master uses its `epoch`, as Apache's does."""
+        self.version, self.copied = newer_state(self.version, self._now_ms()), None
+        if epoch is not None:
+            self.version = msgspec.structs.replace(self.version, state_version=epoch)
+
+    def encode_mappings(self) -> Iterator[bytes]:
+        return body_pieces(MappingFile(self.version, dict(self.mappings)), quoted_keys=True)
+
+    def _add_system_topics(self) -> None:
+        topics = system_topics(self._config)
+        self.system = frozenset(topic.topic_name for topic in topics)
+        for config in topics:
+            self.table.setdefault(config.topic_name, config)
+
+    def _entries_changed(self, names: Collection[str]) -> None:
+        self._next(names)
+        if self.on_entry is not None:
+            for name in names:
+                self.on_entry(name)
+
+    def _next(self, touched: Collection[str]) -> None:
+        self.version = next_version(self.version, self._now_ms())
+        self.touched.update(touched)
+        self._changed(touched)

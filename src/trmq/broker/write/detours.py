@@ -1,0 +1,141 @@
+"""Detours: some messages wait in a system topic before they reach their own topic.
+
+`BrokerState.put` offers each `Draft` to the broker's list of detours. The first detour that returns another draft decides where the
+message is stored. A `QueueWorker` reads it there, and `RealTopics` puts it into its own topic. The usual half messages and timers
+skip the list (`handlers.shortcuts`).
+
+Source: `HookUtils#handleScheduleMessage`, `SendMessageProcessor#sendMessage`; ref:features#1.1, #2.1.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TypeAlias
+
+import attrs
+import msgspec
+from msgspec.structs import replace
+
+from trmq.broker.tables.deletion import DeletedTopics
+from trmq.broker.tables.topics import TopicTable
+from trmq.host import Buffer
+from trmq.message import (
+    DELAY,
+    HALF_TOPIC,
+    REAL_QID,
+    REAL_TOPIC,
+    RETRY_PREFIX,
+    RETRY_TOPIC,
+    TIMER_OUT_MS,
+    TIMERS,
+    TRAN_MSG,
+    StoredMessage,
+    encode_host,
+)
+
+DETOUR_PROPERTIES = frozenset({TRAN_MSG, DELAY, *TIMERS})
+"""The properties that ask for a detour. No detour sees a message without one of them, and no message of a batch may have one."""
+TIMED = DETOUR_PROPERTIES - {TRAN_MSG}
+"""Those that count for a message that was accepted before. A committed message keeps TRAN_MSG."""
+RECONSUME_TIMES_MAX = (1 << 31) - 1
+"""A record holds no higher retry count. A producer may send this one, and then a copy cannot add to it."""
+
+
+class Draft(msgspec.Struct, frozen=True):
+    """A message that is about to be stored. Without `born_ms` and `born_host` it was born now, at this broker."""
+
+    topic: str
+    queue_id: int
+    body: Buffer
+    properties: Mapping[str, str]
+    flag: int = 0
+    sys_flag: int = 0
+    born_ms: int | None = None
+    born_host: bytes | None = None
+    reconsume_times: int = 0
+    prepared_offset: int = 0
+    again: bool = False
+    """The message was accepted before, so it may be larger than is allowed now."""
+
+    @classmethod
+    def copy_of(cls, message: StoredMessage, topic: str, queue_id: int, properties: Mapping[str, str], **changes: int) -> Draft:
+        """A stored message for another queue. It keeps its body, flags, born time and host, and retry count, unless `changes` name them."""
+        born = message.born_ms, encode_host(message.born_host)
+        times = min(changes.pop("reconsume_times", message.reconsume_times), RECONSUME_TIMES_MAX)
+        kept = cls(topic, queue_id, message.body, properties, message.flag, message.sys_flag, *born, times, 0, True)
+        return replace(kept, **changes) if changes else kept
+
+    def via(self, topic: str, queue_id: int, properties: Mapping[str, str]) -> Draft:
+        """The message for a system queue. REAL_TOPIC and REAL_QID name its own queue."""
+        real = {REAL_TOPIC: self.topic, REAL_QID: str(self.queue_id)}
+        return replace(self, topic=topic, queue_id=queue_id, properties={**properties, **real})
+
+
+class Encoded(msgspec.Struct, frozen=True, gc=False):
+    """A message whose properties are encoded already: the arguments of `Store.append`. See `handlers.shortcuts`."""
+
+    topic: str
+    queue_id: int
+    body: Buffer
+    properties: bytes
+    flag: int
+    sys_flag: int
+    born_ms: int
+    born_host: bytes
+    reconsume_times: int
+    tags_code: int
+    keys: Sequence[str]
+    prepared_offset: int = 0
+    again: bool = False
+    decoded: Mapping[str, str] | None = None
+
+    @property
+    def real_queue(self) -> str:
+        """The properties that `Draft.via` adds."""
+        return f"{REAL_TOPIC}\x01{self.topic}\x02{REAL_QID}\x01{self.queue_id}\x02"
+
+
+Detour: TypeAlias = Callable[[Draft], Draft | None]
+"""Returns the draft to store instead, or None if the message does not ask for this detour. Raises a `TrmqError` to refuse the message."""
+
+
+def take_detour(detours: Iterable[Detour], draft: Draft) -> Draft:
+    """The draft that is to be stored."""
+    if draft.again and TIMER_OUT_MS in draft.properties and DELAY not in draft.properties:
+        return draft  # a timer has delivered it
+    if not (TIMED if draft.again else DETOUR_PROPERTIES).isdisjoint(draft.properties):
+        for detour in detours:
+            if (moved := detour(draft)) is not None:
+                return moved
+    return draft
+
+
+@attrs.frozen
+class RealTopics:
+    """The end of a detour: puts a message of a system queue into the topic that it was sent to."""
+
+    _topics: TopicTable
+    _deleted: DeletedTopics
+    _put: Callable[[Draft], object]
+
+    def deliver(self, message: StoredMessage, properties: Mapping[str, str], **changes: int) -> bool:
+        """Append a copy (see `Draft.copy_of`). False if the message names no real queue, or if its topic was deleted since."""
+        topic, queue = message.properties.get(REAL_TOPIC), message.properties.get(REAL_QID, "")
+        if not topic or not queue.isascii() or not queue.isdigit() or topic == HALF_TOPIC or self.was_deleted(message):
+            return False
+        self._put(Draft.copy_of(message, topic, self.read_queue(topic, int(queue)), properties, **changes))
+        return True
+
+    def was_deleted(self, message: StoredMessage) -> bool:
+        """Whether the message's topic was deleted since it was stored. Ask before it is copied: the copy lies behind the deletion."""
+        topic = message.properties.get(REAL_TOPIC, "")
+        if topic.startswith(RETRY_PREFIX) and self._deleted.covers(message.properties.get(RETRY_TOPIC, topic), message.phy_offset):
+            return True
+        return self._deleted.covers(topic, message.phy_offset)
+
+    def read_queue(self, topic: str, queue_id: int) -> int:
+        """A queue that consumers read. The topic may have fewer queues by now, or be in no table because the broker died just after the
+        message had come."""
+        config = self._topics.get(topic) or self._topics.adopt(topic, queue_id + 1)
+        count = 0 if config is None else config.read_queue_nums
+        return queue_id % count if count else queue_id

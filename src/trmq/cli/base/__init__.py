@@ -1,0 +1,1 @@
+"""What the commands share: their table, options, output and exit codes."""

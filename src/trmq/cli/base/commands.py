@@ -1,0 +1,140 @@
+"""The table of commands. It names their modules as strings, so that `--help` imports none of them."""
+
+from __future__ import annotations
+
+SUMMARY = "Apache RocketMQ's broker, name server and tools in Python. `trmq serve` starts both on loopback."
+EPILOGUE = """\
+Exit codes: 0 done, 1 failed, 2 wrong usage or configuration, 3 cannot connect,
+5 timeout (outcome unknown), 6 specification violated, 7 store damaged,
+130 interrupted.
+Environment: NAMESRV_ADDR (as Apache's tools read it), NO_COLOR,
+TRMQ_ACCESS_KEY and TRMQ_SECRET_KEY (the user that signs requests),
+TRMQ_PURE_PYTHON=1 (a broker does not use the compiled kernel), and
+TRMQ_<KEY> for any configuration key.
+"""
+
+
+VERBS = {
+    "serve": ("trmq.cli.servers.serve", "Run a broker until Ctrl-C, with a name server unless you name one."),
+    "namesrv": ("trmq.cli.servers.namesrv", "Run a name server until Ctrl-C."),
+    "controller": ("trmq.cli.servers.controller", "Run a controller until Ctrl-C. It elects the masters of broker groups."),
+    "testserver": (
+        "trmq.cli.servers.testserver",
+        "Run a broker in memory for a test suite. It prints its address and ends with its parent.",
+    ),
+    "dev": ("trmq.cli.local.dev", "Run a whole cluster on this machine, a process per node, with a live table."),
+    "produce": ("trmq.cli.tools.produce", "Send messages, one per line of standard input (text or jsonl)."),
+    "consume": ("trmq.cli.tools.consume", "Print messages as they arrive (text or jsonl)."),
+    "bench": ("trmq.cli.tools.bench", "Measure throughput and latency of any cluster."),
+    "sim": ("trmq_lab.cli", "Simulate a cluster with faults and check the run (needs trmq-lab)."),
+    "verify": ("trmq.cli.tools.verify", "Test any cluster, trmq's or Apache's, under load and faults."),
+}
+"""Commands of one word: the module with the function of that name, and the help line. `sim` is a plug-in from the package trmq-lab."""
+NOUN_HELP = {
+    "topic": "Create, list, describe and delete topics.",
+    "group": "Consumer groups: subscriptions, lag, offsets.",
+    "dlq": "Dead letters of a group: list, show, resend, export.",
+    "message": "Look messages up by id or key.",
+    "user": "Users and their policies (access control).",
+    "cluster": "The brokers registered at the name server.",
+    "ha": "Replication and failover: roles, offsets, lag, elections.",
+    "store": "Offline tools for a store: check, resync, tail.",
+    "spec": "The specification, clause by clause.",
+    "demo": "Demonstrations with real processes.",
+    "config": "Show and check configuration files.",
+}
+NOUNS: dict[str, dict[str, str]] = {
+    "topic": {
+        "list": "All topics of the cluster.",
+        "create": "Create a topic or change its queues and permission.",
+        "show": "Route, queues and offsets of a topic.",
+        "delete": "Delete a topic from brokers and name servers.",
+    },
+    "group": {
+        "list": "All consumer groups.",
+        "create": "Create a consumer group or change its settings.",
+        "show": "Members, offsets and lag of a group.",
+        "reset": "Set the group's offsets of a topic: earliest, latest or a time.",
+        "clone": "Give a group the offsets of another group.",
+        "delete": "Delete a consumer group.",
+    },
+    "message": {
+        "get": "One message by its id (offset id or unique key).",
+        "query": "Messages of a topic by key.",
+        "resume": "Ask the producers again about a transaction that had too many checks.",
+        "trace": "Who sent and who consumed a message.",
+    },
+    "user": {
+        "list": "All users.",
+        "create": "Create a user; the password is read from standard input.",
+        "update": "Change a user's password, type or status.",
+        "delete": "Delete a user and its policies.",
+        "allow": "Allow a user actions on a resource.",
+        "deny": "Deny a user actions on a resource.",
+        "revoke": "Remove a user's entry for a resource.",
+        "show": "The policy entries of a user, or of all.",
+    },
+    "dlq": {
+        "list": "The dead letters of a group.",
+        "show": "One dead letter with its body and properties.",
+        "resend": "Have the group get its dead letters again.",
+        "export": "Print dead letters as JSON lines.",
+    },
+    "cluster": {"list": "Brokers, addresses, versions and rates."},
+    "ha": {
+        "status": "Members, offsets, lag and links of every broker group.",
+        "promote": "Make a running slave the master of its group.",
+        "demote": "Make a running master a slave.",
+        "transfer": "Let an elected master hand over to one of its slaves.",
+        "elect": "Ask the controller to elect a slave.",
+        "forget": "Remove the id of a lost broker from the controller.",
+        "retire": "Let the name servers forget a broker group that is gone.",
+        "voters": "Add a voter to a running group, or remove one.",
+        "controllers": "Add a node to the running controller, or remove one.",
+        "epochs": "The epochs of a group's logs: which master wrote from where.",
+    },
+    "store": {
+        "check": "Verify log, queues, index and checkpoints of a store, trmq's or Apache's. Read-only.",
+        "resync": "Set a slave's log aside, so that it copies everything from its master again.",
+        "tail": "Print the messages that were truncated from a former master's log.",
+    },
+    "spec": {"list": "List all clauses.", "show": "A clause with its source, seeded bugs and tests; or a whole page."},
+    "demo": {"failover": "Kill a master under load and count the lost messages."},
+    "config": {
+        "check": "Judge a file as the server's start does.",
+        "show": "The effective configuration, with the origin of each value.",
+        "keys": "All supported keys, with defaults.",
+    },
+}
+
+
+def version_text() -> str:
+    from importlib.metadata import version
+
+    from trmq import kernel
+
+    return f"trmq {version('trmq')}, {kernel.describe()}"
+
+
+def unknown_command(word: str, noun: str | None = None) -> str:
+    """The message for a command that does not exist, with the most similar one."""
+    from difflib import get_close_matches
+
+    known = [*VERBS, *NOUNS] if noun is None else [*NOUNS.get(noun, {})]
+    near = get_close_matches(word, known, 1, 0.5)
+    hint = f" Did you mean {near[0]}?" if near else ""
+    typed = word if noun is None else f"{noun} {word}"
+    return f"there is no command {typed}.{hint} Known: {', '.join(known)}."
+
+
+def plain_help() -> str:
+    """The text of `trmq --help` without the extra [cli]."""
+    helps = {verb: text for verb, (_, text) in VERBS.items()} | NOUN_HELP
+    lines = "\n".join(f"  {name:<11}{text}" for name, text in helps.items())
+    note = "All commands except serve, namesrv, controller and testserver need the extra [cli]: pip install '.[cli]' in trmq's clone"
+    return f"Usage: trmq COMMAND\n\n{SUMMARY}\n\n{lines}\n\n{note}\n\n{EPILOGUE}"
+
+
+def module_of(noun: str) -> str:
+    """The module with the function `VERB_NOUN` for each verb of this noun."""
+    return "trmq.cli.local.demo" if noun == "demo" else f"trmq.cli.tools.{noun}"

@@ -1,0 +1,1 @@
+"""`trmq dev` and `trmq demo`: a cluster of processes on this machine."""

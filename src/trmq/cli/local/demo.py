@@ -1,0 +1,90 @@
+"""`trmq demo failover`: shows a failover with real processes, and counts the messages at the end."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import signal
+import sys
+import tempfile
+from pathlib import Path
+from typing import Annotated, Any
+
+import trio
+from cyclopts import Parameter
+
+from trmq.cli.base.exit_codes import EXIT_INTERRUPTED, EXIT_VIOLATED
+from trmq.cli.servers.nodes import plan
+from trmq.cli.servers.supervisor import Supervisor, choose_ports
+from trmq.config.shape import ClusterShape, Mode
+from trmq.errors import ConfigError
+
+from .demo_elections import WINDOW_KEYS, ElectionDemo
+from .demo_run import FailoverDemo
+
+SETTINGS = {"mappedFileSizeCommitLog": str(16 << 20), "maxHashSlotNum": "50000", "maxIndexNum": "200000"}
+
+
+def failover_demo(
+    *,
+    mode: Mode = "manual",
+    rate: float = 400.0,
+    keep: bool = False,
+    as_json: Annotated[bool, Parameter(name="--json", negative="")] = False,
+) -> int:
+    """Kill a master while messages flow. The consumer continues from the slave, and the producer with the other group.
+
+    Takes about 20 seconds. Exit code 0 if no acknowledged message was lost, 6 otherwise.
+
+    Parameters
+    ----------
+    mode
+        manual: two groups of a master and a slave. controller, raft: three brokers that elect a new master, five times.
+    rate
+        Messages per second.
+    keep
+        Keep the stores and logs.
+    as_json
+        Print the result as one JSON object. Progress goes to standard error.
+    """
+    if not 1 <= rate <= 5000:
+        raise ConfigError(f"--rate {rate:g}: give 1 to 5000 messages per second")
+    folder = Path(tempfile.mkdtemp(prefix="trmq-demo-"))
+    received: list[int] = []
+    show: dict[str, Any] = {}
+
+    async def main() -> None:
+        out = sys.stderr if as_json else sys.stdout
+        if mode == "manual":
+            shape, demo = ClusterShape(groups=2, settings=SETTINGS), FailoverDemo(folder, rate, out)
+        else:
+            shape = ClusterShape(slaves=2, settings=SETTINGS | {"duplicateWindowKeys": str(WINDOW_KEYS)}, mode=mode)
+            demo = ElectionDemo(folder, rate, out, mode=mode)
+        nodes = plan(shape, folder, await choose_ports(shape, None))
+        demo.supervisor = Supervisor(nodes, folder, False, lambda member: None)
+        async with trio.open_nursery() as outer:
+            scope = trio.CancelScope()
+            outer.start_soon(watch_signals, received, scope)
+            with scope:
+                show.update(await demo.run())
+            outer.cancel_scope.cancel()
+
+    try:
+        trio.run(main)
+    finally:
+        if not keep and not show.get("lost"):
+            shutil.rmtree(folder, ignore_errors=True)
+        else:
+            print(f"stores and logs are in {folder}", file=sys.stderr)
+    if received:
+        return EXIT_INTERRUPTED if received[0] == signal.SIGINT else 0
+    if as_json:
+        print(json.dumps(show))
+    return EXIT_VIOLATED if show["lost"] else 0
+
+
+async def watch_signals(received: list[int], scope: trio.CancelScope) -> None:
+    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
+        async for number in signals:
+            received.append(number)
+            scope.cancel()

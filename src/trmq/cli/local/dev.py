@@ -1,0 +1,196 @@
+"""`trmq dev`: a local cluster with one process per node, for development and for trying failures."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from collections import deque
+from datetime import datetime
+from pathlib import Path
+from typing import Any, Literal
+
+import trio
+
+from trmq.cli.base.common import folder_of, pairs_of
+from trmq.cli.base.exit_codes import EXIT_INTERRUPTED, EXIT_USAGE
+from trmq.cli.base.options import Settings, Switch
+from trmq.cli.servers.nodes import plan
+from trmq.cli.servers.supervisor import NodeProcess, Supervisor, choose_ports, take_folder
+from trmq.client import connect
+from trmq.config.shape import ClusterShape, Mode, usual_slaves
+from trmq.errors import ConfigError
+from trmq.real_host import RealHost, environment_credentials
+
+from .dev_table import SAMPLE_S, BrokerStatus, event_line, problems_of, rows_of, watch
+
+EVENTS_MAX = 8
+
+
+def dev(
+    *,
+    groups: int = 1,
+    slaves: int | None = None,
+    mode: Mode = "manual",
+    role: Literal["sync_master", "async_master"] = "sync_master",
+    base_port: int | None = None,
+    folder: Path | None = None,
+    flush: Literal["sync", "async"] = "async",
+    restart: Switch = True,
+    set: Settings = None,
+) -> int:
+    """Run a cluster on this machine until Ctrl-C: a process for the name server and for each broker, with a live table.
+
+    If you kill a process, the table shows it, and the process is restarted. The stores stay in the folder for the next run.
+
+    Example: trmq dev
+    Example: trmq dev --groups 2 --slaves 2 --role async_master
+    Example: trmq dev --mode raft
+
+    Parameters
+    ----------
+    groups
+        Broker groups, named a, b, c ...
+    slaves
+        Slaves of each group. Default: 1, or 2 if the master is elected.
+    mode
+        Who chooses the master. manual: an operator. controller: a controller process. raft: the brokers vote.
+    role
+        Role of the masters (brokerRole).
+    base_port
+        Port of the name server; brokers take PORT+10, PORT+20, ... Default: free ports from 9876 and 10911 on.
+    folder
+        Stores and logs of all nodes. Default: ./trmq-dev, or ./trmq-dev-MODE if the master is elected.
+    flush
+        Answer a send before (async) or after (sync) it is on disk (flushDiskType). Applies to masters and slaves.
+    restart
+        Restart a node when it dies.
+    set
+        Any other configuration key of the brokers, as KEY=VALUE; may be repeated.
+    """
+    shape = ClusterShape(groups, usual_slaves(mode) if slaves is None else slaves, role, flush, pairs_of(set), mode)
+    here = folder_of(folder or default_folder(mode))
+    received: list[int] = []
+
+    async def main() -> None:
+        ports = await choose_ports(shape, base_port)
+        screen = Screen(here, sys.stdout.isatty())
+        supervisor = Supervisor(plan(shape, here, ports), here, restart, screen.tell)
+        screen.supervisor = supervisor
+        async with trio.open_nursery() as outer:
+            scope = trio.CancelScope()
+            outer.start_soon(end_on_signal, received, scope, supervisor)
+            with screen:
+                async with supervisor.open():
+                    with scope:
+                        await run(supervisor, screen)
+            outer.cancel_scope.cancel()
+
+    lock = take_folder(here)
+    trio.run(main)
+    del lock
+    return EXIT_INTERRUPTED if received[:1] == [signal.SIGINT] else 0
+
+
+def default_folder(mode: Mode) -> Path:
+    """A store moves to another mode only in the right order. The third store of an earlier run could win with an old log."""
+    return Path("trmq-dev" if mode == "manual" else f"trmq-dev-{mode}")
+
+
+async def end_on_signal(received: list[int], scope: trio.CancelScope, supervisor: Supervisor) -> None:
+    """The first signal stops the cluster in order. A further Ctrl-C kills the nodes."""
+    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
+        async for number in signals:
+            if received and number == signal.SIGINT:
+                supervisor.kill_on_stop()
+            received.append(number)
+            scope.cancel()
+
+
+async def run(supervisor: Supervisor, screen: Screen) -> None:
+    """Start all nodes and watch them. Raises `ConfigError` if a node refuses its configuration."""
+    async with (
+        connect(supervisor.name_server, host=RealHost(screen.folder), credentials=environment_credentials()) as mq,
+        trio.open_nursery() as nursery,
+    ):
+        for broker_name in sorted({member.node.broker_name for member in supervisor.brokers}):
+            group = {name: member for name, member in supervisor.members.items() if member.node.broker_name == broker_name}
+            nursery.start_soon(watch, mq, group, screen.statuses)
+        nursery.start_soon(screen.keep_fresh)
+        await supervisor.start()
+        for member in supervisor.members.values():
+            if member.state == "down" and member.process is not None and member.process.returncode == EXIT_USAGE:
+                raise ConfigError(f"{member.node.name} does not start: {member.ended}")
+        screen.started()
+        await trio.sleep_forever()
+
+
+class Screen:
+    """A live table with the latest events below it. Without a terminal, it prints only the events."""
+
+    def __init__(self, folder: Path, live: bool) -> None:
+        self.folder = folder
+        self.statuses: dict[str, BrokerStatus] = {}
+        self._events: deque[str] = deque(maxlen=EVENTS_MAX)
+        self._is_live = live
+        self._live: Any = None
+        self._supervisor: Supervisor
+
+    @property
+    def supervisor(self) -> Supervisor:
+        return self._supervisor
+
+    @supervisor.setter
+    def supervisor(self, supervisor: Supervisor) -> None:
+        self._supervisor = supervisor
+        self.statuses = {member.node.name: BrokerStatus() for member in supervisor.brokers}
+
+    def __enter__(self) -> None:
+        if self._is_live:
+            from rich.live import Live
+
+            self._live = Live(auto_refresh=False)
+            self._live.start()
+
+    def __exit__(self, *_: object) -> None:
+        if self._live is not None:
+            self.draw()
+            self._live.stop()
+
+    def tell(self, member: NodeProcess) -> None:
+        line = f"{datetime.now():%H:%M:%S} {event_line(member)}"
+        if self._live is None:
+            print(line, flush=True)
+        else:
+            self._events.append(line)
+            self.draw()
+
+    def started(self) -> None:
+        if self._live is None:
+            print("\n".join(hints(self.supervisor, self.folder)), flush=True)
+
+    async def keep_fresh(self) -> None:
+        while True:
+            if self._live is not None:
+                self.draw()
+            await trio.sleep(SAMPLE_S)
+
+    def draw(self) -> None:
+        from rich.console import Group
+        from rich.text import Text
+
+        from trmq.cli.base.output import table
+
+        rows = rows_of(self.supervisor, self.statuses)
+        below = "\n".join(
+            [*problems_of(self.supervisor, self.statuses), "", *hints(self.supervisor, self.folder), "", *self._events]
+        ).lstrip("\n")
+        self._live.update(Group(table(rows), Text(below, overflow="ellipsis", no_wrap=True)), refresh=True)
+
+
+def hints(supervisor: Supervisor, folder: Path) -> list[str]:
+    """Hints on how to connect, experiment and stop."""
+    return [
+        f"connect   name server {supervisor.name_server}; in a shell: export NAMESRV_ADDR={supervisor.name_server}",
+        "try       kill -9 PID of any node; trmq ha status; trmq bench send",
+        f"stop      Ctrl-C; stores and logs are in {folder}/NODE",
+    ]

@@ -1,0 +1,105 @@
+"""A broker's configuration as `trmq serve` uses it: the loaded keys, fitted to the stores on this machine."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import attrs
+
+from trmq.cli.base.common import folder_of, text_of
+from trmq.cli.base.group_stores import LINK, log_inside, log_of, store_of
+from trmq.cli.base.store_folder import log_files
+from trmq.config import BrokerConfig, Loaded, load_broker
+from trmq.config.load import ALIASES, attributes
+from trmq.errors import ConfigError
+from trmq.real_host import claim_folder
+
+APACHE_STORE = "~/store"
+
+
+def broker_settings(file: Path | None, flags: Mapping[str, object]) -> Loaded[BrokerConfig]:
+    """This changes no file. Raises `ConfigError`."""
+    loaded = _with_old_sizes(load_broker(*text_of(file, "broker.conf"), environment=os.environ, flags=flags))
+    if not loaded.config.store_path_root_dir and _is_store(folder_of(Path(APACHE_STORE))):
+        warning = (
+            f"{APACHE_STORE} has the store of an Apache broker, but this broker uses {store_of(loaded.config)}: "
+            f"to serve its messages, stop that broker and give --store {APACHE_STORE}"
+        )
+        loaded = attrs.evolve(loaded, warnings=(*loaded.warnings, warning))
+    return loaded
+
+
+def _is_store(folder: Path) -> bool:
+    """A store without messages has no log yet, but it has topics."""
+    return bool(log_files(folder / LINK)) or os.path.isfile(folder / "config/topics.json")
+
+
+def _with_old_sizes(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
+    """Apache ignores the old spellings, so its store has files of the default size. That store must open with the same file."""
+    for setting in loaded.old_sizes:
+        key, config = ALIASES[setting.key], loaded.config
+        attribute = attributes(BrokerConfig)[key]
+        if loaded.origins[key] != setting.origin or getattr(config, attribute.name) == attribute.default:
+            continue
+        if any(file.stat().st_size == attribute.default for file in _files_of(config, key)[:1]):
+            default: dict[str, Any] = {attribute.name: attribute.default}
+            config, origins = attrs.evolve(config, **default), {**loaded.origins, key: "default"}
+            loaded = attrs.evolve(loaded, config=config, origins=origins, unneeded=(*loaded.unneeded, setting.key))
+        else:
+            warning = f"{setting.origin}: {setting.key} counts here, but Apache ignores it: write {key} on all brokers, or on none"
+            loaded = attrs.evolve(loaded, warnings=(*loaded.warnings, warning))
+    return loaded
+
+
+def _files_of(config: BrokerConfig, size_key: str) -> list[Path]:
+    if size_key == "mappedFileSizeCommitLog":
+        return log_files(folder_of(Path(config.store_path_commit_log or store_of(config) / LINK)))
+    return next(filter(None, map(log_files, store_of(config).glob("consumequeue/*/*"))), [])
+
+
+def log_elsewhere(config: BrokerConfig) -> Path | None:
+    """The folder of a commit log outside the store. Raises `ConfigError` if the two do not belong together."""
+    store, log = store_of(config), folder_of(Path(config.store_path_commit_log))
+    if log_inside(config) is not None:
+        return None
+    if store.resolve().is_relative_to(log.resolve()):
+        raise ConfigError(f"storePathCommitLog={log} contains the store {store}: give the commit log a folder of its own")
+    if (link := store / LINK).resolve() == log.resolve():
+        return log
+    if log_files(link):
+        raise ConfigError(f"storePathCommitLog is {log}, but {link.resolve()} has this store's log: move its files, or remove the key")
+    if _was_opened(log.parent) or (log_files(log) and not _was_opened(store)):
+        remedy = f"give each broker its own folder; if it is this broker's, run `ln -s {log} {link}`"
+        raise ConfigError(f"storePathCommitLog={log} seems to be the log of another store than {store}: {remedy}")
+    return log
+
+
+def _was_opened(store: Path) -> bool:
+    """Whether a broker runs in this folder, or has done so."""
+    return (store / "abort").is_file() or (store / "checkpoint").is_file()
+
+
+def with_linked_log(config: BrokerConfig) -> BrokerConfig:
+    """Link a commit log outside the store into it, so that the broker and the tools find it there. Raises `ConfigError`."""
+    store = store_of(config)
+    if (log := log_elsewhere(config)) is None:
+        inside = config.store_path_commit_log and str(log_of(config))
+        return attrs.evolve(config, store_path_root_dir=str(store), store_path_commit_log=inside)
+    link = store / LINK
+    try:
+        log.mkdir(parents=True, exist_ok=True)
+        if not claim_folder(log):
+            raise ConfigError(f"another broker writes its commit log in {log}: give each broker its own storePathCommitLog")
+        if link.resolve() != log.resolve():
+            store.mkdir(parents=True, exist_ok=True)
+            if link.is_symlink():
+                link.unlink()
+            elif link.exists():
+                link.rmdir()
+            link.symlink_to(log, target_is_directory=True)
+    except OSError as error:
+        raise ConfigError(f"cannot link {link} to storePathCommitLog={log}: {error.strerror}; create both yourself") from None
+    return attrs.evolve(config, store_path_root_dir=str(store), store_path_commit_log=str(link))

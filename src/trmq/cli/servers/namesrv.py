@@ -1,0 +1,46 @@
+"""`trmq namesrv`: runs a name server. It imports no broker code, so it starts faster and uses less memory."""
+
+from __future__ import annotations
+
+import os
+from argparse import Namespace
+from pathlib import Path
+
+import trio
+
+from trmq.cli.base.common import folder_of, text_of
+from trmq.config import load_namesrv
+from trmq.real_host import RealHost, raise_file_limit
+from trmq.remoting import server_budget
+from trmq.route import NameServer
+
+from .garbage import settle_memory
+from .running import report_keys, run_until_signal, say_namesrv
+
+
+def namesrv(options: Namespace) -> int:
+    store = options.store or Path("~/.trmq/namesrv")
+    loaded = load_namesrv(*text_of(options.config, "namesrv.conf"), environment=os.environ, flags=options.flags)
+
+    async def run(stop: trio.Event) -> None:
+        report_keys(loaded)
+        raise_file_limit()
+        host, config = RealHost(folder_of(store)), loaded.config
+        server = NameServer(host, config, origins=loaded.origins)
+        controller = None
+        async with trio.open_nursery() as nursery:
+            if config.enable_controller_in_namesrv:
+                from .controller import new_controller, say_controller  # 1 MB
+
+                controller = new_controller(config, store)
+                budget = server_budget(host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
+                server.budget = controller.budget = budget
+                say_controller(await nursery.start(controller.run))
+            say_namesrv(await nursery.start(server.run))
+            settle_memory()
+            await stop.wait()
+            if controller is not None:
+                await controller.node.resign()
+            nursery.cancel_scope.cancel()
+
+    return run_until_signal(run, options)

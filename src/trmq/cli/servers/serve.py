@@ -1,0 +1,102 @@
+"""`trmq serve`: runs a broker, and a name server unless the user names one.
+
+It reads Apache's configuration files unchanged. It also prints Apache's "boot success" lines, so existing scripts work.
+"""
+
+from __future__ import annotations
+
+import sys
+from argparse import Namespace
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+
+import attrs
+import trio
+
+from trmq import kernel
+from trmq.broker.operations.hand_over import drain
+from trmq.broker.service import Broker
+from trmq.cli.base.group_stores import refuse_to_hide_groups, store_of
+from trmq.config import BrokerConfig, Loaded
+from trmq.real_host import RealHost, raise_file_limit
+from trmq.remoting import parse_address, server_budget
+from trmq.tls import expect_name
+
+from .broker_settings import broker_settings, with_linked_log
+from .garbage import collect_old, expect_objects, settle_memory
+from .own_namesrv import own_name_server, start_name_server
+from .running import address_text, report_keys, run_until_signal
+from .server_options import WITH_NAMESRV
+
+REGISTERED_S = 2.0
+"""How long "boot success" waits for the first answer of a name server."""
+
+
+def serve(options: Namespace) -> int:
+    loaded = broker_settings(options.config, options.flags)
+    namesrv_port = own_name_server(loaded, options.namesrv_port)
+    if options.supervised:
+        from .siblings import Siblings
+
+        siblings = Siblings()
+        return run_until_signal(partial(_serve, loaded, namesrv_port, options.supervised, siblings.serve), options, siblings.received)
+    refuse_to_hide_groups(loaded.config, 1)
+    report_keys(loaded)
+    drains = not options.end_with  # a parent stops all its nodes, and does not wait long
+    return run_until_signal(partial(_serve, loaded, namesrv_port, None, None, drains=drains), options)
+
+
+async def _end_with(stop: trio.Event, scope: trio.CancelScope, broker: Broker, drains: bool) -> None:
+    await stop.wait()
+    if drains:
+        await drain(broker)
+    scope.cancel()
+
+
+async def _serve(
+    loaded: Loaded[BrokerConfig],
+    namesrv_port: int | None,
+    supervised: str | None,
+    beside: Callable[[Broker], Awaitable[None]] | None,
+    stop: trio.Event,
+    *,
+    drains: bool = False,
+) -> None:
+    """Run the servers, and the task `beside`. The name server stops last, so that the broker can unregister."""
+    raise_file_limit()
+    expect_objects()
+    folder, config = store_of(loaded.config), with_linked_log(loaded.config)
+    budget = server_budget(RealHost(folder), connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
+    async with trio.open_nursery() as outer:
+        if namesrv_port is not None:
+            config = attrs.evolve(config, namesrv_addr=await start_name_server(outer, config, folder, namesrv_port, budget))
+        broker = Broker(RealHost(folder), config, loaded.origins)
+        broker.budget = budget
+        broker.registration.with_own_name_server = namesrv_port is not None or supervised == WITH_NAMESRV
+        if broker.registration.with_own_name_server:  # the certificate need not name loopback
+            expect_name(broker.host, parse_address(config.namesrv_addr), broker.config.broker_ip1.strip("[]"))
+        async with trio.open_nursery() as inner:
+            inner.start_soon(_end_with, stop, inner.cancel_scope, broker, drains)
+            if beside is not None:
+                inner.start_soon(beside, broker)
+            _, port = await inner.start(broker.run)
+            with trio.move_on_after(REGISTERED_S):  # a first send needs the route
+                await broker.registration.answered.wait()
+            _say_broker(broker.config, port, folder)
+            settle_memory()
+            broker.rounds.began.clear()  # the first round has no garbage before it
+            outer.start_soon(collect_old, broker.rounds.began, lambda: broker.is_slave)
+        outer.cancel_scope.cancel()
+
+
+def _say_broker(config: BrokerConfig, port: int, folder: Path) -> None:
+    address = address_text(config.broker_ip1.strip("[]"), config.announced_port or port)
+    print(
+        f"The broker[{config.broker_name}, {address}] boot success. "
+        f"serializeType=JSON and name server is {config.namesrv_addr}, store {folder}, "
+        f"role {config.broker_role}, id {config.broker_id}, {kernel.describe()}",
+        flush=True,
+    )
+    if sys.stdout.isatty():
+        print(f"Clients connect to {config.namesrv_addr}. Stop with Ctrl-C.", flush=True)

@@ -1,0 +1,183 @@
+"""`trmq serve --groups N`: runs a broker process for each of N groups, so that one command uses N cores.
+
+This process supervises them, writes their log, and runs the name server unless the user names one. It imports no broker code. Group 1 is
+the broker of a plain `trmq serve`, with its name, ports and store.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import signal
+import sys
+from argparse import Namespace
+from functools import partial
+
+import trio
+
+from trmq.cli.base.exit_codes import EXIT_FAILED, fail
+from trmq.cli.base.group_stores import GROUPS, log_inside, log_of, refuse_to_hide_groups, store_of, stored_groups
+from trmq.config import BrokerConfig, Loaded
+from trmq.errors import ConfigError
+from trmq.real_host import RealHost, raise_file_limit, usable_cores
+from trmq.remoting import server_budget
+
+from .broker_settings import broker_settings
+from .garbage import settle_memory
+from .nodes import PORT_STEP, NodePlan
+from .own_namesrv import own_name_server, start_name_server
+from .running import report_keys, run_until_signal
+from .server_options import WITH_NAMESRV, WITHOUT_NAMESRV
+from .siblings import CREATED
+from .supervisor import BOOTED, NodeProcess, Supervisor, first_of
+
+logger = logging.getLogger("trmq.cli")
+
+GROUPS_MAX = 64
+SENTENCE = "trmq: "
+
+
+def serve_groups(options: Namespace) -> int:
+    loaded = broker_settings(options.config, options.flags)
+    count = group_count(options.groups, loaded.config)
+    refuse_conflicts(loaded, options, count)
+    namesrv_port = own_name_server(loaded, options.namesrv_port)
+    refuse_to_hide_groups(loaded.config, count)
+    report_keys(loaded)
+    groups = Groups(loaded.config, options, count)
+    code = run_until_signal(partial(groups.run, namesrv_port), options)
+    return code if groups.failure is None else fail(*groups.failure)
+
+
+def group_count(word: str, config: BrokerConfig) -> int:
+    if word == "auto":
+        return min(max([usable_cores(), *stored_groups(config)]), GROUPS_MAX)
+    if not (word.isdecimal() and len(word) < 10 and 1 <= int(word) <= GROUPS_MAX):
+        raise ConfigError(f"--groups {word}: give a number from 1 to {GROUPS_MAX}, or auto for one group on each core")
+    return int(word)
+
+
+def refuse_conflicts(loaded: Loaded[BrokerConfig], options: Namespace, count: int) -> None:
+    config = loaded.config
+    if config.elects or config.is_slave:
+        what = "an election needs the brokers of one group on several machines" if config.elects else "a slave follows one group"
+        raise ConfigError(f"--groups runs masters, but {what}: leave --groups out, and run one `trmq serve` for each broker")
+    if options.config is not None and (not options.config.is_file() or options.config.is_relative_to("/dev/fd")):
+        raise ConfigError(f"each broker of --groups reads {options.config} at its start, so it must be a regular file: save it as one")
+    log, others = log_of(config), store_of(config) / GROUPS
+    if count > 1 and (log.is_symlink() or log_inside(config) is None) and not others.exists():
+        raise ConfigError(f"{log} is a link, but new groups would keep their logs in {others}: create that folder, or link it to a disk")
+    for key, port in ports_of(config, count).items():
+        if port > 65535:
+            raise ConfigError(f"group {count} would have {key}={port}, and ports end at 65535: give a lower {key} or fewer --groups")
+
+
+def ports_of(config: BrokerConfig, number: int) -> dict[str, int]:
+    """A port of 0 stays 0, which takes a free one or means none."""
+    first = {"listenPort": config.listen_port, "haListenPort": config.ha_listen_port, "adminListenPort": config.admin_listen_port}
+    announced = {"announcedPort": config.announced_port, "announcedHaPort": config.announced_ha_port}
+    first |= {key: port for key, port in announced.items() if port}
+    return {key: port and port + PORT_STEP * (number - 1) for key, port in first.items()}
+
+
+def plan_groups(config: BrokerConfig, options: Namespace, count: int, own_namesrv: str | None) -> list[NodePlan]:
+    """Each broker reads the user's file, environment and flags itself. Group 1 starts first: if it cannot, no further store is made."""
+    first_name = config.broker_name or RealHost(store_of(config)).name
+    shared = ["serve", "--supervised", WITH_NAMESRV if own_namesrv else WITHOUT_NAMESRV, "--end-with", "stdin"]
+    shared += ["--log-format", "json", "--log-level", options.log_level or "info"]
+    shared += [] if options.config is None else [f"--config={options.config}"]
+    nodes = []
+    for number in range(1, count + 1):
+        name, ports = first_name if number == 1 else f"{first_name}-g{number}", ports_of(config, number)
+        own: dict[str, object] = {"namesrvAddr": own_namesrv} if own_namesrv else {}
+        if number > 1:
+            own |= {"brokerName": name, **ports, "storePathRootDir": store_of(config, number), "storePathCommitLog": log_of(config, number)}
+        keys = [f"--set={key}={value}" for key, value in (options.flags | own).items()]
+        nodes.append(NodePlan(name, config.broker_role, ports["listenPort"], min(number, 2), (*shared, *keys), name))
+    return nodes
+
+
+class Groups:
+    """One run of the command, and the `Listener` of its supervisor. `failure` is the sentence and the exit code, if a broker failed."""
+
+    def __init__(self, config: BrokerConfig, options: Namespace, count: int) -> None:
+        self.failure: tuple[str, int] | None = None
+        self._config, self._options, self._count = config, options, count
+        self._failed = trio.Event()
+        self._boot_lines: dict[str, str] | None = {}
+        """None once they are printed."""
+        self._sentences: dict[str, str] = {}
+        self._supervisor: Supervisor
+
+    async def run(self, namesrv_port: int | None, stop: trio.Event) -> None:
+        """The name server stops last, so that the brokers can unregister."""
+        raise_file_limit()
+        config, folder, own_namesrv = self._config, store_of(self._config), None
+        async with trio.open_nursery() as nursery:
+            if namesrv_port is not None:
+                budget = server_budget(RealHost(folder), connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
+                own_namesrv = await start_name_server(nursery, config, folder, namesrv_port, budget)
+            self._supervisor = Supervisor(plan_groups(config, self._options, self._count, own_namesrv), folder, True, self._changed, self)
+            async with self._supervisor.open():
+                await first_of(stop.wait, self._failed.wait, partial(self._start, own_namesrv or config.namesrv_addr))
+            nursery.cancel_scope.cancel()
+
+    async def _start(self, namesrv: str) -> None:
+        """Print the boot lines only when all groups are up. A script may create its topics after the first one."""
+        supervisor = self._supervisor
+        for rank in (1, 2):
+            await supervisor.until(partial(_all_up, supervisor.begin(rank)))
+        lines, self._boot_lines = self._boot_lines or {}, None
+        print("\n".join(lines[name] for name in supervisor.members), flush=True)
+        if sys.stdout.isatty():
+            print(f"Clients connect to {namesrv}. Stop with Ctrl-C.", flush=True)
+        settle_memory()
+        await trio.sleep_forever()
+
+    def _changed(self, member: NodeProcess) -> None:
+        name, code = member.node.name, member.process and member.process.returncode
+        if member.state == "up":
+            logger.info("the broker is up, process %s", member.pid, extra={"group": name})
+        if code is None or member.state not in ("down", "stopped"):
+            return
+        sentence = self._sentences.pop(name, "")
+        if member.state == "stopped":
+            if member.came_up and code not in (0, -signal.SIGTERM):
+                self._fail(f"group {name} did not stop cleanly: {sentence or member.ended}", code)
+        elif code > 0 and not member.came_up and self._boot_lines is not None:  # later, the other groups go on serving
+            self._fail(f"group {name} cannot start: {sentence or member.ended}", code)
+        else:
+            logger.warning("the broker has ended (%s) and is started again", sentence or member.ended, extra={"group": name})
+
+    def _fail(self, sentence: str, code: int) -> None:
+        self.failure = self.failure or (sentence, code if code > 0 else EXIT_FAILED)
+        self._failed.set()
+
+    def output(self, member: NodeProcess, line: str) -> None:
+        if line.startswith(CREATED):
+            for other in self._supervisor.members.values():
+                if other is not member:
+                    other.tell(line)
+        elif BOOTED in line and self._boot_lines is not None:
+            self._boot_lines[member.node.name] = line
+        elif line:
+            logger.info("%s", line, extra={"group": member.node.name})
+
+    def error(self, member: NodeProcess, line: str) -> None:
+        """Write a broker's log record into this process's log. Other text, such as a traceback, is logged as an error."""
+        name = member.node.name
+        if line.startswith(SENTENCE):
+            self._sentences[name] = line.removeprefix(SENTENCE)
+            return
+        try:
+            said = json.loads(line)
+            level = logging.getLevelNamesMapping()[said["level"]]
+            fields = {"name": said["logger"], "levelno": level, "levelname": said["level"], "msg": said["message"]}
+        except (ValueError, KeyError, TypeError):
+            logger.error("%s", line, extra={"group": name})
+        else:
+            logger.handle(logging.makeLogRecord(fields | {"exc_text": said.get("exception"), "group": name}))
+
+
+def _all_up(members: list[NodeProcess]) -> bool:
+    return all(member.state == "up" for member in members)

@@ -1,0 +1,169 @@
+"""The options of `trmq serve`, `namesrv`, `controller` and `testserver`. They use argparse, so a server needs no extra and starts fast.
+
+An option that sets a configuration key names the key here. Nothing else has to know the option.
+"""
+
+from __future__ import annotations
+
+from argparse import SUPPRESS, Action, ArgumentParser, Namespace, RawDescriptionHelpFormatter
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple, NoReturn, get_args
+
+from trmq.broker_roles import ROLES
+from trmq.cli.base.commands import VERBS
+from trmq.cli.base.common import DEFAULT_STORE, pairs_of
+from trmq.errors import ConfigError
+from trmq.log_output import Format, Level
+
+
+class Option(NamedTuple):
+    """`usage` holds the names and a word for the value. `choices` maps each allowed word to the value for the configuration `key`."""
+
+    usage: str
+    help: str
+    key: str = ""
+    type: Callable[[str], object] = str
+    choices: Mapping[str, str] | None = None
+    enables: str = ""
+    """A second key, which the option sets to true."""
+
+    @property
+    def names(self) -> list[str]:
+        return [word for word in self.usage.split() if word.startswith("-")]
+
+
+def _words(*words: str) -> dict[str, str]:
+    return {word: word for word in words}
+
+
+ROLE_WORDS = {role.lower(): role for role in ROLES}
+FLUSHES = {"async": "ASYNC_FLUSH", "sync": "SYNC_FLUSH"}
+WITH_NAMESRV, WITHOUT_NAMESRV = "with-namesrv", "without-namesrv"
+"""The values of the hidden option `--supervised`, which `trmq serve --groups` gives to its brokers: whether it runs their name server."""
+BIND = Option("--bind ADDRESS", "Address to listen on. Default: loopback only.", "bindAddress")
+COMMON = (
+    Option("--end-with", "Stop when standard input closes, so that the server ends with its parent process.", choices=_words("stdin")),
+    Option("--log-level", "The lowest level that is logged. Default: info.", choices=_words(*get_args(Level))),
+    Option("--log-format", "text (default), or json with one object per line.", choices=_words(*get_args(Format))),
+    Option("--log-file FILE", "Log to this file instead of standard error. It rotates at 100 MiB; nine old files are kept.", type=Path),
+)
+SERVERS = {
+    "serve": (
+        Option("--config -c FILE", "An Apache broker.conf, unchanged.", type=Path),
+        Option("--namesrv -n ADDRESSES", "Name servers as host:port;host:port. Default: start one in this process.", "namesrvAddr"),
+        Option("--store FOLDER", f"Folder of the store. Default: {DEFAULT_STORE}.", "storePathRootDir", Path),
+        Option("--groups N", "Run N broker groups, each in a process of its own, to use N cores. auto: one for each core."),
+        Option("--role", "A slave finds its master through the name servers, or by haMasterAddress.", "brokerRole", choices=ROLE_WORDS),
+        Option("--flush", "Answer a send before (async) or after (sync) it is on disk.", "flushDiskType", choices=FLUSHES),
+        Option("--listen-port PORT", "Port for clients. Default: 10911; 0 takes a free one.", "listenPort", int),
+        Option("--namesrv-port PORT", "Port of the name server in this process. Default: 9876; 0 takes a free one.", type=int),
+        Option("--broker-name NAME", "Name of the broker group: the same for a master and its slaves.", "brokerName"),
+        Option("--broker-id ID", "0 for the master, 1 or more for a slave.", "brokerId", int),
+        Option(
+            "--controller ADDRESSES",
+            "A controller elects the master: host:port;host:port.",
+            "controllerAddr",
+            enables="enableControllerMode",
+        ),
+        Option(
+            "--voters LIST",
+            "The group votes for its master: n0-host:port;n1-host:port;n2-host:port.",
+            "dLegerPeers",
+            enables="enableDLegerCommitLog",
+        ),
+        Option("--voter ID", "This broker's id among the voters, such as n0.", "dLegerSelfId", enables="enableDLegerCommitLog"),
+        Option("--cluster NAME", "Name of the cluster.", "brokerClusterName"),
+        BIND,
+        *COMMON,
+    ),
+    "namesrv": (
+        Option("--config -c FILE", "An Apache namesrv.conf, unchanged.", type=Path),
+        Option("--listen-port -p PORT", "Port for clients and brokers. Default: 9876; 0 takes a free one.", "listenPort", int),
+        Option("--store FOLDER", "Folder for the KV configuration. Default: ~/.trmq/namesrv.", type=Path),
+        BIND,
+        *COMMON,
+    ),
+    "controller": (
+        Option("--config -c FILE", "An Apache controller.conf, unchanged.", type=Path),
+        Option("--peers LIST", "All controllers as id-host:port;id-host:port. Default: n0-127.0.0.1:9878.", "controllerDLegerPeers"),
+        Option("--id ID", "This controller's id in the list. Default: n0.", "controllerDLegerSelfId"),
+        Option("--store FOLDER", "Folder of its log. Default: ~/.trmq/controller.", "controllerStorePath", Path),
+        Option("--bind ADDRESS", "Address to listen on. Default: its own in the list.", "controllerBindAddress"),
+        *COMMON,
+    ),
+    "testserver": (
+        Option("--topics LIST", "Topics to create, as NAME or NAME:QUEUES, separated by commas. A first send creates a topic too."),
+        Option("--parent PID", "End with this process. Default: the one that started this command.", type=int),
+        *(option._replace(help=option.help.replace("Default: info", "Default: warning")) for option in COMMON),
+    ),
+}
+EXAMPLES = {
+    "testserver": """example:
+  export NAMESRV_ADDR=$(trmq testserver --parent $$ --topics orders,audit:1 &)
+""",
+    "serve": """examples:
+  trmq serve --store ./data
+  trmq serve --store ./data --groups auto
+  trmq serve -c broker.conf -n 127.0.0.1:9876
+
+beside `trmq namesrv`, and `export NAMESRV_ADDR=127.0.0.1:9876`:
+  trmq serve --broker-name a --bind 127.0.0.3 --store ./a3 --role sync_master
+  trmq serve --broker-name a --bind 127.0.0.4 --store ./a4 --role slave --broker-id 1
+  trmq serve --broker-name b --bind 127.0.0.5 --store ./b5 --controller 127.0.0.1:9878
+  trmq serve --broker-name c --bind 127.0.0.6 --store ./c6 --voter n0 \\
+      --voters "n0-127.0.0.6:40911;n1-127.0.0.7:40911;n2-127.0.0.8:40911"
+
+On real machines, replace each 127.0.0.x with the address of a machine.
+""",
+}
+
+
+def parse_options(command: str, words: Sequence[str]) -> Namespace:
+    """The options by name, None where not given. `flags` holds the configuration keys. Raises `ConfigError`; `--help` exits."""
+    parser = _Parser(command)
+    options, unknown = parser.parse_known_args(words)
+    if unknown:
+        parser.refuse(unknown[0])
+    options.flags = {}
+    for option in SERVERS[command]:
+        if option.key and (value := getattr(options, option.key)) is not None:
+            options.flags[option.key] = option.choices[value] if option.choices else str(value)
+            options.flags |= {option.enables: "true"} if option.enables else {}
+    options.flags |= pairs_of(options.set)
+    return options
+
+
+class _Once(Action):
+    """Stores a value, and refuses a second one."""
+
+    def __call__(self, parser: ArgumentParser, namespace: Namespace, values: Any, option_string: str | None = None) -> None:
+        if getattr(namespace, self.dest) is not None:
+            parser.error(f"{option_string} is given more than once")
+        setattr(namespace, self.dest, values)
+
+
+class _Parser(ArgumentParser):
+    def __init__(self, command: str) -> None:
+        super().__init__(f"trmq {command}", "%(prog)s [OPTIONS]", formatter_class=RawDescriptionHelpFormatter, allow_abbrev=False)
+        self.description, self.epilog = VERBS[command][1], EXAMPLES.get(command)
+        self._options = SERVERS[command]
+        for option in self._options:
+            action = self.add_argument(*option.names, action=_Once, dest=option.key or None, type=option.type, choices=option.choices)
+            action.help = f"{option.help} ({option.key})" if option.key else option.help
+            action.metavar = None if option.choices else option.usage.split()[-1]
+        self.add_argument("--set", action="append", metavar="KEY=VALUE", help="Any other configuration key; may be repeated.")
+        if command == "serve":
+            self.add_argument("--supervised", choices=(WITH_NAMESRV, WITHOUT_NAMESRV), help=SUPPRESS)
+
+    def format_help(self) -> str:
+        return super().format_help().replace("usage:", "Usage:", 1)  # as in the help of the other commands
+
+    def error(self, message: str) -> NoReturn:
+        raise ConfigError(f"{message}. Try `{self.prog} --help`.")
+
+    def refuse(self, word: str) -> NoReturn:
+        from difflib import get_close_matches
+
+        near = get_close_matches(word, [option.names[0] for option in self._options], 1)
+        self.error(f"{self.prog} does not take {word!r}" + (f" (did you mean {near[0]}?)" if near else ""))

@@ -1,0 +1,40 @@
+"""`trmq cluster list`."""
+
+from __future__ import annotations
+
+from trmq.cli.base.options import Format, NameServer
+from trmq.cli.base.output import Output, show
+from trmq.cli.base.session import with_client
+from trmq.client import Client
+from trmq.client.core.broker_health import UNREACHABLE_HINT
+from trmq.errors import TrmqError
+
+
+def list_cluster(*, namesrv: NameServer = None, output: Format = Output.table) -> int:
+    """All brokers with version, rates, and the delay (p99.9) of trmq's event loop. (mqadmin clusterList)"""
+
+    async def work(mq: Client) -> None:
+        rows = []
+        for info in await mq.admin.cluster():
+            row = {"cluster": info.cluster, "broker": info.broker_name, "id": info.broker_id, "address": info.address}
+            try:
+                runtime = await mq.admin.broker_runtime(info.address)
+                row |= {
+                    "version": runtime.get("brokerVersionDesc"),
+                    "in_per_s": float((runtime.get("putTps") or "0").split()[0]),
+                    "out_per_s": float((runtime.get("getTransferredTps") or "0").split()[0]),
+                    "delay_ms": runtime.get("eventLoopDelay999", ""),
+                    "state": "up",
+                }
+            except TrmqError as error:
+                row |= {
+                    "version": "",
+                    "in_per_s": 0.0,
+                    "out_per_s": 0.0,
+                    "delay_ms": "",
+                    "state": str(error).removesuffix(UNREACHABLE_HINT),
+                }
+            rows.append(row)
+        show(rows, output, empty="no broker is registered")
+
+    return with_client(work, namesrv)

@@ -1,0 +1,92 @@
+"""`trmq config`: check a file, show the effective configuration, and list all keys."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any
+
+import attrs
+
+from trmq.broker.service import Broker
+from trmq.cli.base.common import pairs_of, text_of
+from trmq.cli.base.group_stores import store_of
+from trmq.cli.base.options import Format, Settings
+from trmq.cli.base.output import Output, show
+from trmq.cli.servers.broker_settings import broker_settings, log_elsewhere
+from trmq.cli.servers.controller import new_controller
+from trmq.cli.servers.own_namesrv import own_name_server
+from trmq.cli.servers.running import report_keys
+from trmq.config import BrokerConfig, Loaded, NamesrvConfig, load_namesrv, pairs, read_updates, updated, updates
+from trmq.config.load import attributes
+from trmq.log.base.config_file import load_json_text
+from trmq.real_host import RealDisk, RealHost
+
+
+def show_config(
+    file: Path | None = None, *, namesrv: bool = False, changed: bool = False, set: Settings = None, output: Format = Output.table
+) -> int:
+    """Show each configuration value with its origin: default, file, environment, option or admin command.
+
+    Parameters
+    ----------
+    file
+        A broker.conf (or, with --namesrv, a namesrv.conf).
+    namesrv
+        Read the file as a name server's.
+    changed
+        Show only values that differ from the default.
+    set
+        KEY=VALUE as `trmq serve --set` takes it.
+    """
+    loaded: Loaded[Any] = _name_server(file, set) if namesrv else _broker(file, set)
+    report_keys(attrs.evolve(loaded, unneeded=()))
+    rows = [{"key": key, "value": value, "origin": loaded.origins[key]} for key, value in pairs(loaded.config)]
+    rows += [{"key": key, "value": "", "origin": "known, not needed: no effect"} for key in loaded.unneeded]
+    show([row for row in rows if not changed or row["origin"] != "default"], output, empty="everything has its default")
+    return 0
+
+
+def check_config(file: Path, *, namesrv: bool = False, set: Settings = None) -> int:
+    """Judge a file as the server's start does, with the environment and the files for TLS. It opens no port and changes no store.
+
+    Example: trmq config check broker.conf
+
+    Parameters
+    ----------
+    file
+        A broker.conf (or, with --namesrv, a namesrv.conf or controller.conf).
+    namesrv
+        Read the file as a name server's or a controller's.
+    set
+        KEY=VALUE as `trmq serve --set` takes it.
+    """
+    loaded: Loaded[Any] = _name_server(file, set) if namesrv else _broker(file, set)
+    if isinstance(config := loaded.config, BrokerConfig):
+        own_name_server(loaded, None)
+        log_elsewhere(config)
+        broker = Broker(RealHost(store_of(config)), config)
+        broker.check_keys()
+        loaded = attrs.evolve(loaded, warnings=(*loaded.warnings, *filter(None, [broker.config.election_warning])))
+    else:
+        new_controller(config, Path())
+    report_keys(loaded)
+    print(f"{file} is valid")
+    return 0
+
+
+def _name_server(file: Path | None, settings: Settings) -> Loaded[NamesrvConfig]:
+    return load_namesrv(*text_of(file, "namesrv.conf"), environment=os.environ, flags=pairs_of(settings))
+
+
+def _broker(file: Path | None, settings: Settings) -> Loaded[BrokerConfig]:
+    loaded = broker_settings(file, pairs_of(settings))
+    return updated(loaded, read_updates(load_json_text(RealDisk(store_of(loaded.config)), updates.PATH)))[0]
+
+
+def keys_config(*, namesrv: bool = False, output: Format = Output.table) -> int:
+    """List the supported keys, with their defaults and meanings."""
+    kind: type[BrokerConfig] | type[NamesrvConfig] = NamesrvConfig if namesrv else BrokerConfig
+    defaults = dict(pairs(kind()))
+    show([{"key": key, "default": defaults[key], "meaning": a.metadata["doc"]} for key, a in attributes(kind).items()], output)
+    return 0

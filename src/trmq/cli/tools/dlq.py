@@ -1,0 +1,161 @@
+"""`trmq dlq`: list, show, resend and export the dead letters of a group."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from trmq.cli.base.bodies import Bodies
+from trmq.cli.base.common import moment_ms, when
+from trmq.cli.base.exit_codes import EXIT_DAMAGED, EXIT_FAILED, EXIT_TIMEOUT, fail
+from trmq.cli.base.options import Format, NameServer
+from trmq.cli.base.output import Output, printable, show, show_one
+from trmq.cli.base.session import unless_denied, with_client
+from trmq.client import Client
+from trmq.client.admin.dead_letters import DeadLetter, DeadLetters, Outcome
+from trmq.config.fields import LONG_MAX
+from trmq.errors import ConfigError, CorruptRecord
+
+from .message import fields
+
+
+@Parameter(name="*")
+@dataclass(kw_only=True)
+class Which:
+    id: Annotated[list[str], Parameter(help="Only this message id, or dead-letter id. Can be repeated.")] = field(default_factory=list)
+    topic: Annotated[str | None, Parameter(help="Only messages that came from this topic.")] = None
+    since: Annotated[str, Parameter(help="Only those that died at or after this time: 2026-11-20T08:00:00, or ms.")] = "earliest"
+    until: Annotated[str, Parameter(help="Only those that died at or before this time.")] = "latest"
+
+
+Visit = Callable[[DeadLetters, DeadLetter], Awaitable[bool]]
+"""Handles one dead letter, and returns whether it wants more."""
+
+
+def _each(group: str, which: Which | None, namesrv: str | None, visit: Visit) -> int:
+    """Visit the selected dead letters. An unknown group or id is a failure, and so is a damaged record."""
+    chosen = which or Which()
+    since_ms, until_ms = (LONG_MAX if ms < 0 else ms for ms in map(moment_ms, (chosen.since, chosen.until)))
+
+    async def work(mq: Client) -> int:
+        missing, found = set(chosen.id), False
+        letters = mq.admin.dead_letters_of(group, ids=chosen.id, topic=chosen.topic, since_ms=since_ms, until_ms=until_ms)
+        try:
+            async for letter in letters:
+                found = True
+                missing -= {letter.message_id, letter.offset_message_id}
+                if not await visit(letters, letter):
+                    return 0
+        except CorruptRecord as error:  # the others are still shown
+            return fail(str(error), EXIT_DAMAGED)
+        with unless_denied(f"whether group {group} exists"):
+            if not found and await mq.admin.group(group) is None:
+                return fail(f"group {group} does not exist")
+        return fail(f"group {group} has no dead letter {', '.join(sorted(missing))}") if missing else 0
+
+    return with_client(work, namesrv)
+
+
+def list_dlq(group: str, *, which: Which | None = None, max: int = 100, namesrv: NameServer = None, output: Format = Output.table) -> int:
+    """List a group's dead letters, oldest first. `trmq group list` counts them for all groups.
+
+    Parameters
+    ----------
+    max
+        Show at most this many.
+    """
+    rows: list[dict[str, object]] = []
+    bodies = Bodies()
+
+    async def visit(letters: DeadLetters, letter: DeadLetter) -> bool:
+        if len(rows) >= max:
+            print(f"there are more than {max}: raise --max, or use trmq dlq export", file=sys.stderr)
+            return False
+        about = {"died": when(letter.store_ms), "tries": letter.reconsume_times, "reason": letter.reason}
+        rows.append(_named(letter) | about | {"body": printable(letter.body)[:40] if bodies.readable(letter) else None})
+        return True
+
+    code = _each(group, which, namesrv, visit)
+    if rows or not code:
+        show(rows, output, empty=f"group {group} has no such dead letters")
+    return code or bodies.code
+
+
+def show_dlq(group: str, id: str, *, namesrv: NameServer = None, output: Format = Output.table) -> int:
+    """One dead letter with its body and properties, by its message id or dead-letter id."""
+    return _print(group, Which(id=[id]), namesrv, output)
+
+
+def export_dlq(group: str, *, which: Which | None = None, namesrv: NameServer = None) -> int:
+    """Print a group's dead letters with all their fields, one JSON object per line.
+
+    Example: trmq dlq export billing --topic orders > dead.jsonl
+    """
+    return _print(group, which, namesrv, Output.jsonl)
+
+
+def _print(group: str, which: Which | None, namesrv: str | None, output: Output) -> int:
+    bodies = Bodies()
+
+    async def visit(letters: DeadLetters, letter: DeadLetter) -> bool:
+        show_one(fields(letter, bodies, output) | {"origin_topic": letter.origin_topic, "reason": letter.reason}, output)
+        return True
+
+    return _each(group, which, namesrv, visit) or bodies.code
+
+
+def resend_dlq(
+    group: str,
+    *,
+    which: Which | None = None,
+    to_origin: bool = False,
+    again: bool = False,
+    dry_run: bool = False,
+    yes: bool = False,
+    namesrv: NameServer = None,
+    output: Format = Output.table,
+) -> int:
+    """Have the group get its dead letters again, and print the outcome of each; needs --yes or --dry-run.
+
+    Dead letters that were resent before are left out, so an interrupted run can be repeated.
+
+    Parameters
+    ----------
+    to_origin
+        Send each to its original topic, where every group gets it.
+    again
+        Also send those that were resent before.
+    dry_run
+        Make all checks, and send nothing.
+    """
+    if not (yes or dry_run):
+        raise ConfigError(f"resending makes group {group} handle these messages again; add --dry-run to see them, or --yes to do it")
+    rows: list[dict[str, object]] = []
+    counts: Counter[Outcome] = Counter()
+
+    async def visit(letters: DeadLetters, letter: DeadLetter) -> bool:
+        done = await letters.resend(letter, to_origin=to_origin, again=again, dry_run=dry_run)
+        counts[done.outcome] += 1
+        row = _named(letter) | {"outcome": done.outcome, "to": done.topic, "detail": done.detail}
+        if output is Output.jsonl:
+            show_one(row, output)
+        else:
+            rows.append(row)
+        return True
+
+    try:
+        code = _each(group, which, namesrv, visit)
+    finally:  # after an error too, the operator must see what was sent
+        if rows or output is Output.json:
+            show(rows, output)
+    print(", ".join(f"{count} {outcome}" for outcome, count in counts.items()) or "nothing to resend", file=sys.stderr)
+    return code or (EXIT_FAILED if counts[Outcome.FAILED] else EXIT_TIMEOUT if counts[Outcome.UNKNOWN] else 0)
+
+
+def _named(letter: DeadLetter) -> dict[str, object]:
+    return {"message_id": letter.message_id, "dead_letter_id": letter.offset_message_id, "topic": letter.origin_topic}

@@ -1,0 +1,116 @@
+"""`trmq store`: offline tools for a store. `check` writes nothing, not even a lock. The other commands have their own modules."""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+from typing import Any
+
+from trmq.cli.base.common import folder_of, when
+from trmq.cli.base.exit_codes import EXIT_DAMAGED
+from trmq.cli.base.group_stores import GROUPS
+from trmq.cli.base.options import Format
+from trmq.cli.base.output import Output, show, show_one
+from trmq.cli.base.store_folder import must_be_store
+from trmq.errors import ConfigError
+from trmq.log.check.check import check_store as verify
+from trmq.log.check.report import CheckReport, Finding
+from trmq.real_host import RealDisk
+
+from .resync import resync_store as resync_store
+from .tail import tail_store as tail_store
+
+KEYS_MAX = 100_000
+
+
+def check_store(
+    dir: Path,
+    *,
+    commit_log: str = "commitlog",
+    slots: int | None = None,
+    entries: int | None = None,
+    keys: int = KEYS_MAX,
+    output: Format = Output.table,
+) -> int:
+    """Verify log, queues, index, checkpoint and configuration of a store, trmq's or Apache's. Read-only; exit code 7 on damage.
+
+    Example: trmq store check ~/.trmq/store
+    Example: trmq store check /data/rocketmq/store -o json | jq .findings
+
+    Parameters
+    ----------
+    dir
+        The store's folder (storePathRootDir). If a broker is running on it, its newest writes can look unfinished.
+    commit_log
+        Folder of the commit log inside it (storePathCommitLog, if that lies inside).
+    slots, entries
+        maxHashSlotNum and maxIndexNum. Needed only if the index files use neither the defaults nor four entries per slot.
+    keys
+        How many keys to look up in the index; the links of all index files are followed in any case.
+    """
+    folder = folder_of(dir)
+    must_be_store(folder, commit_log)
+    if (slots is None) != (entries is None):
+        raise ConfigError("--slots and --entries belong together: give both or none")
+    layout = None if slots is None or entries is None else (slots, entries)
+    progress = Progress() if sys.stderr.isatty() else None
+    report = verify(RealDisk(folder), commit_log=commit_log, progress=progress, index_layout=layout, keys_max=keys)
+    if progress is not None:
+        progress.end()
+    print_report(folder, report, output)
+    for other in sorted((folder / GROUPS).glob("[0-9]*")):
+        print(f"trmq: the store of another broker group was not checked: run `trmq store check {other}`", file=sys.stderr)
+    return 0 if report.ok else EXIT_DAMAGED
+
+
+def print_report(folder: Path, report: CheckReport, output: Output) -> None:
+    if output is Output.json:
+        print(json.dumps(report.to_dict(), ensure_ascii=False))
+    elif output is Output.jsonl:
+        plain = report.to_dict()
+        for finding in plain.pop("findings"):
+            print(json.dumps(finding, ensure_ascii=False))
+        print(json.dumps(plain, ensure_ascii=False))
+    else:
+        show_report(folder, report)
+
+
+def show_report(folder: Path, report: CheckReport) -> None:
+    """Print the facts, the findings (worst first), and a one-line verdict."""
+    facts: dict[str, Any] = {"store": folder}
+    for name, value in report.facts.items():
+        if name == "checkpoint":
+            value = ", ".join(f"{mark.removesuffix('_ms')} {when(ms) or 'none yet'}" for mark, ms in value.items())
+        facts[name.replace("_", " ")] = {True: "yes", False: "no"}.get(value, value) if isinstance(value, bool) else value
+    show_one(facts, Output.table)
+    rank = {"error": 0, "warning": 1, "info": 2}
+    found = sorted(report.findings, key=lambda finding: rank[finding.severity])
+    if found:
+        print()
+        show([row(finding) for finding in found], Output.table)
+    for kind, more in report.hidden.items():
+        print(f"and {more} more of kind {kind}")
+    errors = report.facts.get("errors", 0)
+    print("\nThe store is fine." if report.ok else f"\nThe store is DAMAGED: {errors} error{'s' * (errors != 1)}.")
+
+
+def row(finding: Finding) -> dict[str, Any]:
+    text = finding.message + (f"; {finding.remedy}" if finding.remedy else "")
+    return {"severity": finding.severity, "file": finding.file, "byte": "" if finding.offset is None else finding.offset, "finding": text}
+
+
+class Progress:
+    """A progress line on standard error that updates in place."""
+
+    def __init__(self) -> None:
+        self._width = 0
+
+    def __call__(self, what: str, done: int, of: int) -> None:
+        share = f"{done * 100 // of}%" if of else ""
+        text = f"checking {what}: {done >> 20:,} of {of >> 20:,} MiB {share}" if what == "log" else f"checking {what}: {done:,} of {of:,}"
+        print(f"\r{text:<{self._width}}", end="", file=sys.stderr, flush=True)
+        self._width = len(text)
+
+    def end(self) -> None:
+        print(f"\r{'':<{self._width}}\r", end="", file=sys.stderr, flush=True)

@@ -1,0 +1,125 @@
+"""`trmq store tail`: prints the messages that were truncated from a former master's log, to read them or send them again."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+from trmq.cli.base.bodies import Bodies
+from trmq.cli.base.common import folder_of, when
+from trmq.cli.base.options import Format
+from trmq.cli.base.output import Output, as_json, printable, show
+from trmq.client.values.messages import Received, decode_received
+from trmq.errors import ConfigError, CorruptRecord
+from trmq.log.base.timer_code import KIND_BITS, timer_code
+from trmq.message import (
+    DELAY,
+    HALF_TOPIC,
+    OP_HALF_TOPIC,
+    REAL_QID,
+    REAL_TOPIC,
+    SCHEDULE_TOPIC,
+    TIMER_DEL_UNIQKEY,
+    TIMER_OUT_MS,
+    TIMER_TOPIC,
+    MessageQueue,
+)
+from trmq.real_host import RealDisk
+from trmq.record import BLANK_SIZE_MIN, MAGIC_BLANK, decode_record
+
+
+def tail_store(file: Path, *, topic: str | None = None, output: Format = Output.table) -> int:
+    """Print the messages of a file trmq/tail-<from>-<to>.log. A former master stored them, but the new master did not have them.
+
+    Example: trmq store tail /data/a/store/trmq/tail-40960-43008.log
+    Example: trmq store tail TAIL --topic orders -o jsonl | trmq produce orders --jsonl
+
+    Parameters
+    ----------
+    file
+        The file. It is only read.
+    topic
+        Only this topic's messages.
+    """
+    path = folder_of(file)
+    if not path.is_file():
+        raise ConfigError(f"{path} is not a file: give a file trmq/tail-<from>-<to>.log of a store")
+    bodies = Bodies()
+    found = ((message, level) for message, level in undelivered(path) if topic in (None, message.topic) and bodies.readable(message))
+    if output is Output.jsonl:
+        for message, level in found:
+            print(as_json(_fields(message, level)))
+    elif output is Output.json:
+        show([_fields(message, level) for message, level in found], output)
+    else:
+        rows = [_row(message) for message, _ in found]
+        show(rows, output, empty="no message" if topic is None else f"no message of topic {topic}")
+    return bodies.code
+
+
+def _fields(message: Received, level: str) -> dict[str, Any]:
+    """The fields for `trmq produce --jsonl`. A delayed message keeps its delay level, and a timer its time."""
+    later: dict[str, Any] = {"delay_level": int(level)} if level.isdigit() else {}
+    if code := timer_code(message.properties, message.store_ms):
+        later["deliver_at"] = datetime.fromtimestamp((code >> KIND_BITS) / 1000, UTC).isoformat()
+    return message.as_dict() | later | {"body": printable(message.body)}
+
+
+def undelivered(path: Path) -> Iterator[tuple[Received, str]]:
+    """The messages of the file. A delayed message gets its real topic, and is skipped if the file also holds its delivered copy.
+
+    Each comes with the level that it still has to wait for, or "". A delivered copy has DELAY too, but has waited already."""
+    last = {_identity(message): number for number, message in enumerate(messages_of(path))}
+    recalled = {message.message_id for message in messages_of(path) if TIMER_DEL_UNIQKEY in message.properties}
+    for number, message in enumerate(messages_of(path)):
+        if message.queue.topic in (HALF_TOPIC, OP_HALF_TOPIC):  # sending a half message again would commit it
+            continue
+        if message.queue.topic == TIMER_TOPIC and (TIMER_OUT_MS not in message.properties or message.message_id in recalled):
+            continue
+        level = message.properties.get(DELAY, "") if message.queue.topic == SCHEDULE_TOPIC else ""
+        if message.queue.topic in (SCHEDULE_TOPIC, TIMER_TOPIC):
+            queue = message.properties.get(REAL_QID, "")
+            message.queue = MessageQueue(message.properties.get(REAL_TOPIC, ""), "", int(queue) if queue.isdigit() else 0)
+            if last.get(_identity(message), -1) > number:
+                continue
+        yield message, level
+
+
+def _identity(message: Received) -> tuple[str, str, int, int]:
+    """Identifies one delivery. The message id is not enough: retries and repeated sends share it."""
+    return message.queue.topic, message.message_id, message.reconsume_times, message.born_ms
+
+
+def messages_of(path: Path) -> Iterator[Received]:
+    """The records of the file in order, without the padding at the end of a segment. Raises `CorruptRecord`."""
+    file = RealDisk(path.parent).open_read(path.name)
+    try:
+        at, end = 0, file.size
+        while at < end:
+            head = bytes(file.read_at(at, BLANK_SIZE_MIN))
+            size, magic = int.from_bytes(head[:4], "big"), int.from_bytes(head[4:], "big")
+            if magic == MAGIC_BLANK and size >= BLANK_SIZE_MIN:
+                at += size
+                continue
+            record = bytes(file.read_at(at, size)) if size <= end - at else b""
+            try:
+                decode_record(record)
+                yield from decode_received(record, "", Received)
+            except CorruptRecord as error:
+                raise CorruptRecord(f"{path} at byte {at}: {error}: is this a file trmq/tail-<from>-<to>.log?") from None
+            at += size
+    finally:
+        file.close()
+
+
+def _row(message: Received) -> dict[str, Any]:
+    return {
+        "topic": message.topic,
+        "queue": message.queue.queue_id,
+        "offset": message.offset,
+        "stored": when(message.store_ms),
+        "unique_key": message.message_id,
+        "body": printable(message.body)[:60],
+    }

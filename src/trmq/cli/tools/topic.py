@@ -1,0 +1,126 @@
+"""`trmq topic`: create, list, show, delete."""
+
+from __future__ import annotations
+
+from trmq.cli.base.common import when
+from trmq.cli.base.exit_codes import fail
+from trmq.cli.base.options import Format, NameServer
+from trmq.cli.base.output import Output, show, show_one
+from trmq.cli.base.session import with_client
+from trmq.client import Client
+from trmq.client.admin.admin_topics import NEW_TOPIC_QUEUES
+from trmq.errors import ConfigError
+from trmq.message import DLQ_PREFIX, REPLY_TOPIC_SUFFIX, RETRY_PREFIX
+
+
+def list_topic(*, all: bool = False, namesrv: NameServer = None, output: Format = Output.table) -> int:
+    """List the topics. `--all` includes system, retry and dead-letter topics. (mqadmin topicList)"""
+
+    async def work(mq: Client) -> None:
+        system = {info.broker_name for info in await mq.admin.cluster()} | {info.cluster for info in await mq.admin.cluster()}
+        names = [name for name in await mq.admin.topics() if all or not is_system(name, system)]
+        show([{"topic": name} for name in names], output, empty="no topics (yet); --all shows system topics")
+
+    return with_client(work, namesrv)
+
+
+def is_system(name: str, named_after: set[str]) -> bool:
+    from trmq.wire.names import is_system_topic
+
+    return name in named_after or is_system_topic(name) or name.startswith((RETRY_PREFIX, DLQ_PREFIX)) or name.endswith(REPLY_TOPIC_SUFFIX)
+
+
+def create_topic(
+    topic: str,
+    *,
+    queues: int | None = None,
+    perm: int | None = None,
+    order: bool | None = None,
+    priority: bool = False,
+    cluster: str | None = None,
+    broker: str | None = None,
+    yes: bool = False,
+    namesrv: NameServer = None,
+) -> int:
+    """Create a topic, or change one that exists. (mqadmin updateTopic)
+
+    Removing queues hides their messages from consumers, so it needs --yes.
+
+    Example: trmq topic create orders --queues 16
+
+    Parameters
+    ----------
+    topic
+        Letters, digits and %|-_, at most 127 characters.
+    queues
+        Queues on each broker. [default: unchanged; new topic: 8]
+    perm
+        2 write, 4 read, 6 both. [default: unchanged; new topic: 6]
+    order
+        Mark it as an order topic; --order=false removes the mark. [default: unchanged; new topic: False]
+    priority
+        Make it a priority topic. Each queue is one priority.
+    cluster
+        Only on this cluster's brokers.
+    broker
+        Only on the broker at this address (host:port).
+    yes
+        Remove queues even if they hold messages.
+    """
+
+    async def work(mq: Client) -> None:
+        before, messages = await mq.admin.hidden(topic, queues, cluster=cluster, broker=broker)
+        if messages and not yes:
+            raise ConfigError(
+                f"topic {topic} exists with {before} queues on a broker; with {queues} consumers would not see {messages:,} of its "
+                f"messages: add --yes to do it, or --queues {before}"
+            )
+        kind = {"message.type": "PRIORITY"} if priority else None
+        await mq.admin.create_topic(
+            topic, queues=queues, perm=perm, order=order, cluster=cluster, broker=broker, attributes=kind, shrink=True
+        )
+        if before and queues is None:
+            print(f"topic {topic} is set, and keeps its queues")
+            return
+        done = f"changed from {before} to" if before else "created with"
+        print(f"topic {topic} {done} {queues or NEW_TOPIC_QUEUES} queues on each broker")
+
+    return with_client(work, namesrv)
+
+
+def show_topic(topic: str, *, namesrv: NameServer = None, output: Format = Output.table) -> int:
+    """Brokers, queues, offsets and the newest message's time. (mqadmin topicStatus, topicRoute)"""
+
+    async def work(mq: Client) -> None:
+        stats = await mq.admin.topic_stats(topic)
+        rows = [
+            {
+                "broker": s.queue.broker_name,
+                "queue": s.queue.queue_id,
+                "min": s.min_offset,
+                "max": s.max_offset,
+                "messages": s.max_offset - s.min_offset,
+                "newest": when(s.last_update_ms),
+            }
+            for s in stats
+        ]
+        if output is Output.table:
+            show_one({"topic": topic, "queues": len(stats), "messages": sum(s.max_offset - s.min_offset for s in stats)}, output)
+        show(rows, output)
+
+    return with_client(work, namesrv)
+
+
+def delete_topic(topic: str, *, yes: bool = False, cluster: str | None = None, namesrv: NameServer = None) -> int:
+    """Delete a topic and its messages; needs --yes. (mqadmin deleteTopic)"""
+
+    async def work(mq: Client) -> int | None:
+        if topic not in await mq.admin.topics():
+            return fail(f"topic {topic} does not exist")
+        if not yes:
+            raise ConfigError(f"deleting topic {topic} loses its messages; add --yes to do it")
+        await mq.admin.delete_topic(topic, cluster=cluster)
+        print(f"topic {topic} deleted")
+        return None
+
+    return with_client(work, namesrv)

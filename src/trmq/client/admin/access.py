@@ -1,0 +1,196 @@
+"""`client.admin.access`: users and their policies, on trmq's brokers and on Apache's.
+
+Source: ref:features#5.2; `DefaultMQAdminExtImpl`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Protocol, TypeVar
+
+import attrs
+
+from trmq.client.core.instance import Instance
+from trmq.client.core.routes import MASTER
+from trmq.errors import ConfigError, RemoteRefused
+from trmq.wire.bodies import Body, decode_body, encode_body
+from trmq.wire.bodies.access import ACTIONS, KINDS, REPLICATED, SUBJECT_PREFIX, AclInfo, PolicyEntryInfo, PolicyInfo, UserInfo
+from trmq.wire.codes import RequestCode
+
+logger = logging.getLogger("trmq.client")
+
+T = TypeVar("T")
+CHANGE_S = 25.0
+"""A broker answers a change when its disk and its slaves have it."""
+
+
+class ListedBroker(Protocol):
+    @property
+    def cluster(self) -> str: ...
+    @property
+    def broker_name(self) -> str: ...
+    @property
+    def broker_id(self) -> int: ...
+    @property
+    def address(self) -> str: ...
+
+
+@attrs.frozen(order=True)
+class User:
+    """A Super user may do everything."""
+
+    name: str
+    is_super: bool
+    enabled: bool
+
+
+@attrs.frozen(order=True)
+class Permission:
+    """One entry of a user's policy. An entry that `is_default` counts only where no other one fits."""
+
+    user: str
+    resource: str
+    actions: tuple[str, ...]
+    allows: bool
+    source_ips: tuple[str, ...] = ()
+    is_default: bool = False
+
+
+class Access:
+    """Each broker has its own users. A change goes to all brokers, or to those of `cluster`, and raises `RemoteRefused` if one refuses it.
+    It raises `ConfigError` and changes nothing if a broker group has no master.
+
+    >>> async def main(namesrv):
+    ...     async with trmq.connect(namesrv, credentials=trmq.Credentials("root", "secret-1")) as mq:
+    ...         access = mq.admin.access
+    ...         await access.create_user("shop", "secret-2")
+    ...         await access.allow("shop", "Topic:orders-*", "Pub")
+    ...         await access.deny("shop", "Topic:orders-old", "All")
+    ...         await access.revoke("shop", "Topic:orders-old")
+    ...         await access.update_user("shop", enabled=False)
+    ...         print([(user.name, user.enabled) for user in await access.users()])
+    ...         print([(one.resource, one.actions) for one in await access.permissions("shop")])
+    ...         await access.delete_user("shop")
+    >>> root = '{"accessKey":"root","secretKey":"secret-1"}'
+    >>> with trmq.testing.broker(authenticationEnabled=True, innerClientAuthenticationCredentials=root) as broker:
+    ...     trio.run(main, broker.namesrv)
+    [('root', True), ('shop', False)]
+    [('Topic:orders-*', ('Pub',))]
+    """
+
+    def __init__(self, instance: Instance, brokers: Callable[[], Awaitable[Sequence[ListedBroker]]]) -> None:
+        self._instance, self._all_brokers = instance, brokers
+
+    async def create_user(self, name: str, password: str, *, is_super: bool = False, cluster: str | None = None) -> None:
+        """A new user may do nothing until `allow` says so, unless it is a Super user."""
+        await self._change(cluster, RequestCode.AUTH_CREATE_USER, {"username": name}, UserInfo(password, None, _type(is_super), name))
+
+    async def update_user(
+        self,
+        name: str,
+        *,
+        password: str | None = None,
+        is_super: bool | None = None,
+        enabled: bool | None = None,
+        cluster: str | None = None,
+    ) -> None:
+        """Change what is given, and keep the rest."""
+        if password is not None and not password.strip():
+            raise ConfigError("password is blank, and a broker would keep the old one: give another")
+        info = UserInfo(password, None if enabled is None else "enable" if enabled else "disable", _type(is_super), name)
+        await self._change(cluster, RequestCode.AUTH_UPDATE_USER, {"username": name}, info)
+
+    async def delete_user(self, name: str, *, cluster: str | None = None) -> None:
+        """Delete a user with its policies."""
+        await self._change(cluster, RequestCode.AUTH_DELETE_USER, {"username": name})
+
+    async def users(self, *, cluster: str | None = None) -> list[User]:
+        """The users of all masters. A user appears twice if two broker groups disagree about it."""
+        found = await self._read(cluster, RequestCode.AUTH_LIST_USER, {}, list[UserInfo])
+        return sorted({User(one.username or "", one.user_type == "Super", one.user_status != "disable") for one in found})
+
+    async def allow(
+        self, user: str, resource: str, *actions: str, source_ips: Sequence[str] = (), default: bool = False, cluster: str | None = None
+    ) -> None:
+        """Allow `actions` on `resource`, such as `Topic:orders`, `Group:shop-*` or `Cluster:*`. This replaces the user's entry for that
+        resource. `source_ips` limits the entry to addresses or networks."""
+        await self._put(cluster, user, _entry(resource, actions, "Allow", source_ips), default)
+
+    async def deny(
+        self, user: str, resource: str, *actions: str, source_ips: Sequence[str] = (), default: bool = False, cluster: str | None = None
+    ) -> None:
+        """Like `allow`. It makes an exception to an entry with a shorter prefix."""
+        await self._put(cluster, user, _entry(resource, actions, "Deny", source_ips), default)
+
+    async def revoke(self, user: str, resource: str | None = None, *, default: bool = False, cluster: str | None = None) -> None:
+        """Remove the user's entry for `resource`, or all its entries."""
+        if resource is not None:
+            _check_resource(resource)
+        fields = {"subject": SUBJECT_PREFIX + user, "policyType": _policy_type(default)} | ({"resource": resource} if resource else {})
+        await self._change(cluster, RequestCode.AUTH_DELETE_ACL, fields)
+
+    async def permissions(self, user: str | None = None, *, cluster: str | None = None) -> list[Permission]:
+        """The policy entries of one user or of all, at all masters."""
+        found = await self._read(cluster, RequestCode.AUTH_LIST_ACL, {"subjectFilter": SUBJECT_PREFIX + (user or "")}, list[AclInfo])
+        entries = {
+            Permission(name, one.resource or "", tuple(one.actions), one.decision == "Allow", tuple(one.source_ips), kind == "Default")
+            for name, policies in (((acl.subject or "").removeprefix(SUBJECT_PREFIX), acl.policies) for acl in found)
+            for kind, one in ((policy.policy_type, one) for policy in policies for one in policy.entries)
+            if user in (None, name)
+        }
+        return sorted(entries)
+
+    async def _put(self, cluster: str | None, user: str, entry: PolicyEntryInfo, default: bool) -> None:
+        subject = SUBJECT_PREFIX + user
+        body = AclInfo([PolicyInfo([entry], _policy_type(default))], subject)
+        await self._change(cluster, RequestCode.AUTH_UPDATE_ACL, {"subject": subject}, body)
+
+    async def _brokers(self, cluster: str | None) -> list[ListedBroker]:
+        brokers = [one for one in await self._all_brokers() if cluster in (None, one.cluster)]
+        if not brokers:
+            raise ConfigError(f"no broker is registered{f' in cluster {cluster!r}' if cluster else ''}")
+        if missing := {one.broker_name for one in brokers} - {one.broker_name for one in brokers if one.broker_id == MASTER}:
+            raise ConfigError(f"{', '.join(sorted(missing))} has no master now, and keeps users of its own: try again later")
+        return brokers
+
+    async def _change(self, cluster: str | None, code: int, fields: Mapping[str, str], body: Body | None = None) -> None:
+        """A trmq slave copies the users of its master. Apache's slaves need the request too."""
+        done: set[str] = set()
+        for broker in await self._brokers(cluster):  # each master comes before its slaves
+            if broker.broker_name not in done:
+                try:
+                    answer = await self._instance.ask(broker.address, code, fields, encode_body(body) if body else b"", timeout=CHANGE_S)
+                except RemoteRefused as error:
+                    raise RemoteRefused(error.code, f"{broker.broker_name} at {broker.address}: {error.remark}") from None
+                if answer.remark and REPLICATED in answer.ext:
+                    logger.warning("%s: %s", broker.broker_name, answer.remark)
+                if REPLICATED in answer.ext:
+                    done.add(broker.broker_name)
+
+    async def _read(self, cluster: str | None, code: int, fields: Mapping[str, str], kind: type[list[T]]) -> list[T]:
+        masters = [one.address for one in await self._brokers(cluster) if one.broker_id == MASTER]
+        bodies = [(await self._instance.ask(address, code, fields)).body for address in masters]
+        return [one for body in bodies if body for one in decode_body(body, kind)]
+
+
+def _type(is_super: bool | None) -> str | None:
+    return None if is_super is None else "Super" if is_super else "Normal"
+
+
+def _policy_type(default: bool) -> str:
+    return "Default" if default else "Custom"
+
+
+def _check_resource(resource: str) -> None:
+    """Apache's broker takes a resource that it cannot read for all resources of the user."""
+    kind, _, name = resource.partition(":")
+    if resource != "*" and not (name and kind in KINDS):
+        raise ConfigError(f"resource={resource!r}: write it as Topic:NAME, Group:PREFIX*, Cluster:* or *")
+
+
+def _entry(resource: str, actions: Sequence[str], decision: str, source_ips: Sequence[str]) -> PolicyEntryInfo:
+    _check_resource(resource)
+    if not actions or not {action.capitalize() for action in actions} <= set(ACTIONS):
+        raise ConfigError(f"actions={actions!r}: give some of {', '.join(ACTIONS)}")
+    return PolicyEntryInfo(list(actions), decision, resource, [source_ips] if isinstance(source_ips, str) else list(source_ips))

@@ -1,0 +1,233 @@
+"""`DeadLetters`: reads a group's dead-letter topic, and sends its messages again.
+
+A dead letter stays in its topic until retention deletes it. The copy that `resend` makes keeps the UNIQ_KEY, and names the dead letter in
+the property DEAD_LETTER_ID. So the key index tells whether a dead letter was resent, and an interrupted run can be repeated.
+
+The copy goes to the group's retry topic, because other groups have handled the message. That does not work for two kinds of group. A broker
+makes each retry of a group with queue locks a dead letter, and a `LiteConsumer` does not read the retry topic.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection
+from contextlib import suppress
+from enum import StrEnum
+from typing import Protocol, Self
+
+import attrs
+
+from trmq import message as names
+from trmq.client.core.instance import Instance
+from trmq.client.fetch.pull_source import plain_pull
+from trmq.client.send.sender import Sender
+from trmq.client.values.messages import Message, Received, SendStatus, decode_pulled
+from trmq.client.values.retry import BROKER_ADDS
+from trmq.errors import CorruptRecord, MessageIllegal, RemoteRefused, RouteNotFound, SendFailed, TrmqError
+from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue, encode_properties
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.names import INNER_PRODUCER_GROUP
+
+from .admin_topics import QueueStats
+
+PAGE = 32
+NOT_RESENT = frozenset(
+    {names.DELAY, names.REAL_TOPIC, names.REAL_QID, names.TRAN_MSG, names.POP_CK, names.WAIT, names.DEAD_LETTER_REASON}
+    | {names.RETRY_TOPIC, names.RECONSUME_TIME, names.MAX_RECONSUME_TIMES}
+    | names.TIMER_PROPERTIES
+)
+"""The properties that describe the former way of a message. They would delay the copy, or make it a dead letter at once."""
+
+
+class DeadLetter(Received):
+    """A message that its group gave up. `offset_message_id` names this dead letter, and `message_id` names the message."""
+
+    __slots__ = ()
+
+    @property
+    def origin_topic(self) -> str | None:
+        """The topic from which the group got the message. None if a producer sent it to the dead-letter topic."""
+        return self.properties.get(names.RETRY_TOPIC)
+
+    @property
+    def reason(self) -> str | None:
+        """The error of the handler's last try, the `reason` of its nack, or why a typed consumer refused the message."""
+        return self.properties.get(names.DEAD_LETTER_REASON)
+
+
+class Outcome(StrEnum):
+    """`UNKNOWN`: the copy may be stored. Repeat the call; it finds a stored copy."""
+
+    RESENT = "resent"
+    WOULD_RESEND = "would resend"
+    ALREADY_RESENT = "already resent"
+    FAILED = "failed"
+    UNKNOWN = "unknown"
+
+
+@attrs.frozen
+class Resent:
+    """What `resend` did with one dead letter. `topic` is where the copy goes. `detail` is the reason of a failure."""
+
+    outcome: Outcome
+    topic: str | None
+    detail: str = ""
+
+
+@attrs.frozen
+class Selection:
+    """Which dead letters to return. The times are store times, and inclusive."""
+
+    ids: Collection[str]
+    topic: str | None
+    since_ms: int
+    until_ms: int
+
+    def takes(self, letter: DeadLetter) -> bool:
+        named = not self.ids or letter.message_id in self.ids or letter.offset_message_id in self.ids
+        return named and self.topic in (None, letter.origin_topic) and self.since_ms <= letter.store_ms <= self.until_ms
+
+
+class Queries(Protocol):
+    """The part of `Admin` that `DeadLetters` uses."""
+
+    async def _dead_letter_queues(self, group: str) -> list[QueueStats]: ...
+    async def message_by_id(self, offset_message_id: str) -> Received: ...
+    async def _has_copy(self, topic: str, letter: Received) -> bool: ...
+    async def _retry_obstacle(self, group: str) -> str | None: ...
+
+
+class DeadLetters:
+    """The dead letters that a group had at the first step of the iteration: broker by broker, oldest first. See `Admin.dead_letters_of`.
+
+    Damaged records are passed over. The iteration then ends with `CorruptRecord`, after all other dead letters.
+
+    >>> async def main():
+    ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+    ...         await producer.send("orders", b"o-17")
+    ...         async with mq.consumer("orders", group="billing", from_where="first") as consumer:
+    ...             await (await anext(consumer)).nack(delay_level=-1)
+    ...         letters = mq.admin.dead_letters_of("billing")
+    ...         async for letter in letters:
+    ...             print(letter.origin_topic, letter.body)
+    ...             for dry_run in (True, False, False):
+    ...                 print((await letters.resend(letter, dry_run=dry_run)).outcome)
+    >>> trio.run(main)
+    orders b'o-17'
+    would resend
+    resent
+    already resent
+    """
+
+    def __init__(self, instance: Instance, admin: Queries, group: str, selection: Selection) -> None:
+        self._instance = instance
+        self._admin = admin
+        self._group = group
+        self._selection = selection
+        self._sender = Sender(instance, INNER_PRODUCER_GROUP, retries=0, create_topics=False)  # a second try could store a second copy
+        self._unread: deque[tuple[MessageQueue, int, int]] | None = None
+        """Queue, next offset and end."""
+        self._page: deque[DeadLetter] = deque()
+        self._damaged: list[tuple[MessageQueue, int]] = []
+        self._retry_topic_works = False
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> DeadLetter:
+        if self._unread is None:
+            queues = await self._admin._dead_letter_queues(self._group)
+            self._unread = deque((one.queue, one.min_offset, one.max_offset) for one in queues if one.min_offset < one.max_offset)
+        while not self._page and self._unread:
+            queue, offset, end = self._unread[0]
+            offset = await self._read(queue, offset, min(end, offset + PAGE), end)
+            self._unread[0] = queue, offset, end
+            if offset >= end:
+                self._unread.popleft()
+        if self._page:
+            return self._page.popleft()
+        if self._damaged:
+            queue, offset = self._damaged[0]
+            where = f"the first has offset {offset} on broker {queue.broker_name}; run `trmq store check` there"
+            raise CorruptRecord(f"{len(self._damaged)} damaged dead letter(s) of group {self._group} could not be read: {where}")
+        raise StopAsyncIteration
+
+    async def _read(self, queue: MessageQueue, offset: int, page_end: int, end: int) -> int:
+        """Fill the page, and return the next offset."""
+        fields = plain_pull(queue, offset, page_end - offset)
+        try:
+            answer = await self._instance.ask_queue(queue, RequestCode.PULL_MESSAGE, fields)
+        except RemoteRefused as error:
+            if error.code != ResponseCode.PULL_OFFSET_MOVED:
+                raise
+            first = await self._instance.ask_queue_offset(queue, RequestCode.GET_MIN_OFFSET, fields)
+            return first if first > offset else end  # retention, or the topic's deletion
+        letters, _ = decode_pulled(answer.body, queue, DeadLetter, offset, page_end)
+        if not letters and page_end > offset + 1:  # the damage may be in the next record
+            return await self._read(queue, offset, offset + 1, end)
+        following, intact = letters[-1].offset + 1 if letters else page_end, {letter.offset for letter in letters}
+        self._damaged += [(queue, one) for one in range(offset, following) if one not in intact]
+        self._page.extend(filter(self._selection.takes, letters))
+        return following
+
+    async def resend(self, letter: DeadLetter, *, to_origin: bool = False, again: bool = False, dry_run: bool = False) -> Resent:
+        """Have the group get the message again, with all its retries. A failure is returned, not raised.
+
+        `to_origin`: send it to its original topic, where every group gets it. `again`: send it even if it was resent before. `dry_run`:
+        make all checks, and send nothing.
+        """
+        if letter.origin_topic is None:
+            return Resent(Outcome.FAILED, None, f"it has no property {names.RETRY_TOPIC}, so its original topic is unknown")
+        topic = letter.origin_topic if to_origin else RETRY_PREFIX + self._group
+        try:
+            if not again and (found := await self._earlier_copy(letter, letter.origin_topic)) is not None:
+                return Resent(Outcome.ALREADY_RESENT, found)
+            copy = _copy(letter, letter.origin_topic, topic, self._instance.new_key() if again else None)
+            if (obstacle := await self._obstacle(topic)) is not None:
+                return Resent(Outcome.FAILED, topic, obstacle)
+            return Resent(Outcome.WOULD_RESEND, topic) if dry_run else await self._send(copy)
+        except TrmqError as error:
+            return Resent(Outcome.UNKNOWN if isinstance(error, SendFailed) and error.unknown else Outcome.FAILED, topic, str(error))
+
+    async def _earlier_copy(self, letter: DeadLetter, origin: str) -> str | None:
+        """The topic that has a copy of this dead letter."""
+        for topic in (RETRY_PREFIX + self._group, origin):
+            with suppress(RouteNotFound):
+                if await self._admin._has_copy(topic, letter):
+                    return topic
+        return None
+
+    async def _obstacle(self, topic: str) -> str | None:
+        if topic == RETRY_PREFIX + self._group and not self._retry_topic_works:
+            if (obstacle := await self._admin._retry_obstacle(self._group)) is not None:
+                return obstacle
+            self._retry_topic_works = True
+        return None if (await self._instance.route(topic)).publish else f"topic {topic} has no writable queue now"
+
+    async def _send(self, copy: Message) -> Resent:
+        sent = await self._sender.send(copy)
+        if sent.status in (SendStatus.FLUSH_DISK_TIMEOUT, SendStatus.FLUSH_SLAVE_TIMEOUT):
+            return Resent(Outcome.UNKNOWN, copy.topic, f"the copy is stored, but may still be lost: {sent.status.name}")
+        if copy.topic.startswith(RETRY_PREFIX):
+            try:
+                stored = await self._admin.message_by_id(sent.offset_message_id)
+            except TrmqError as error:
+                return Resent(Outcome.UNKNOWN, copy.topic, f"the copy is stored, but could not be read: {error}")
+            if stored.queue.topic.startswith(DLQ_PREFIX):
+                return Resent(Outcome.FAILED, copy.topic, "the copy is a dead letter too, because the group holds queue locks")
+        return Resent(Outcome.RESENT, copy.topic)
+
+
+def _copy(letter: DeadLetter, origin: str, topic: str, again_key: str | None) -> Message:
+    """`again_key` makes the copy differ from earlier ones, or a window for duplicates would drop it. Raises `MessageIllegal`."""
+    properties = {name: value for name, value in letter.properties.items() if name not in NOT_RESENT}
+    properties |= {names.UNIQ_KEY: letter.message_id, names.DEAD_LETTER_ID: letter.offset_message_id, names.WAIT: "true"}
+    if again_key is not None:
+        properties[names.DEAD_LETTER_AGAIN] = again_key
+    if topic != origin:
+        properties[names.RETRY_TOPIC] = origin
+    encoded = encode_properties(properties)
+    if len(encoded) > names.PROPERTIES_BYTES_MAX - BROKER_ADDS:
+        raise MessageIllegal(f"its properties have {len(encoded)} bytes, too many for a copy: export it, and send it with fewer")
+    key, lite = letter.lite_topic or letter.sharding_key, bool(letter.lite_topic)
+    return Message(topic, letter.body, letter.message_id, encoded.decode(), key, letter.flag, lite=lite)

@@ -1,0 +1,218 @@
+"""`client.admin.elections`: requests about broker groups that elect their master."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import TypeVar
+
+import attrs
+import trio
+
+from trmq.client.core.instance import Instance
+from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError
+from trmq.nursery import first_cause
+from trmq.route.controller_client import ASK_S, ControllerClient
+from trmq.wire.bodies import decode_body
+from trmq.wire.bodies.controller import BrokerReplicasInfo, EpochEntryCache, ReplicasInfo
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.controller import ChangeControllers, CleanBrokerData, GetControllerMetadataResponse
+
+from .role_change import CHANGE_S, until_role
+
+R = TypeVar("R")
+
+
+@attrs.frozen
+class ControllerReport:
+    """`nodes` maps each node's address to "leader", "follower" or "no answer". `error` tells why `groups` could not be read."""
+
+    nodes: dict[str, str]
+    groups: dict[str, ReplicasInfo] = attrs.field(factory=dict)
+    error: str = ""
+
+
+def controller_addresses(config: Mapping[str, str]) -> tuple[str, ...]:
+    """The controller of the broker with this configuration. Empty if it has none."""
+    text = config.get("controllerAddr", "") if config.get("enableControllerMode") == "true" else ""
+    return tuple(text.replace(";", " ").split())
+
+
+class Elections:
+    """`config_of` reads the configuration of the broker at an address."""
+
+    def __init__(self, instance: Instance, config_of: Callable[[str], Awaitable[dict[str, str]]]) -> None:
+        self._instance, self._config_of = instance, config_of
+
+    async def epochs(self, address: str) -> EpochEntryCache:
+        """The epochs of a broker's log.
+
+        >>> async def main(cluster):
+        ...     async with trmq.connect(cluster.namesrv) as mq:
+        ...         (master,) = await mq.admin.masters()
+        ...         print((await mq.admin.elections.epochs(master.address)).epoch_list[0].start_offset)
+        >>> with trmq.testing.cluster(mode="controller") as cluster:
+        ...     trio.run(main, cluster)
+        0
+        """
+        return decode_body((await self._instance.ask(address, RequestCode.GET_BROKER_EPOCH_CACHE)).body, EpochEntryCache)
+
+    async def transfer(self, master: str, slave: str) -> None:
+        """Let a trmq master hand its role and its consumer offsets to a slave. Returns when that slave serves as the master.
+
+        >>> async def main():
+        ...     async with trmq.testing.cluster(mode="raft", seed=1) as cluster, trmq.connect(cluster.namesrv) as mq:
+        ...         master = await cluster.master()
+        ...         slave = next(name for name in cluster.brokers if name != master)
+        ...         await mq.admin.elections.transfer(cluster.address(master), cluster.address(slave))
+        ...         print(await cluster.master() == slave)
+        >>> import trio.testing
+        >>> trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+        True
+        """
+        broker_id = (await self._slave(slave))["brokerId"]
+        try:
+            with suppress(ConnectionLost):  # the master closes its connections when it becomes a slave
+                await self._instance.ask(master, RequestCode.TRMQ_TRANSFER_MASTER, {"brokerId": broker_id}, timeout=CHANGE_S)
+        except RemoteRefused as error:
+            if error.code != ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
+                raise
+            raise ConfigError(f"the master at {master} is Apache's, and cannot hand over: ask the controller (trmq ha elect)") from None
+        await until_role(self._instance, slave, "SYNC_MASTER", 0)
+
+    async def elect(self, slave: str) -> None:
+        """Ask the controller of this slave to elect it. Returns when it serves as the master. The former master need not answer.
+
+        >>> async def main():
+        ...     async with trmq.testing.cluster(mode="controller", seed=1) as cluster, trmq.connect(cluster.namesrv) as mq:
+        ...         master = await cluster.master()
+        ...         slave = next(name for name in cluster.brokers if name != master)
+        ...         await mq.admin.elections.elect(cluster.address(slave))
+        ...         print((await mq.admin.broker_config(cluster.address(slave)))["brokerRole"])
+        >>> import trio.testing
+        >>> trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+        SYNC_MASTER
+        """
+        config = await self._slave(slave)
+        if not controller_addresses(config):
+            raise ConfigError(f"the broker at {slave} has no controller: in a voting group, the master can hand over (trmq ha transfer)")
+        group, broker_id = (config["brokerClusterName"], config["brokerName"]), int(config["brokerId"])
+        await self._at_controller(controller_addresses(config), lambda controller: controller.designate(*group, broker_id))
+        await until_role(self._instance, slave, "SYNC_MASTER", 0)
+
+    async def change_voters(self, master: str, peers: str) -> None:
+        """Give the group of this master a list of voters that has one more or less. Start a new voter first, with an empty store.
+
+        Returns when the list counts for good. After a timeout or a lost connection, call it again.
+
+        >>> async def main():
+        ...     async with trmq.testing.cluster(mode="raft", seed=1) as cluster, trmq.connect(cluster.namesrv) as mq:
+        ...         master = cluster.address(await cluster.master())
+        ...         config = await mq.admin.broker_config(master)
+        ...         voters = config["dLegerPeers"].split(";")
+        ...         voters.remove(next(one for one in voters if not one.startswith(config["dLegerSelfId"])))
+        ...         await mq.admin.elections.change_voters(master, ";".join(voters))
+        ...         print(len((await mq.admin.broker_config(master))["dLegerPeers"].split(";")))
+        >>> import trio.testing
+        >>> trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+        2
+        """
+        await self._instance.ask(master, RequestCode.TRMQ_CHANGE_VOTERS, {"peers": peers}, timeout=CHANGE_S)
+
+    async def change_controllers(self, peers: str) -> None:
+        """Give trmq's controller this list of nodes, which has one node more or less. Returns when a new node can vote.
+
+        After a timeout, or the answer that a node cannot vote yet, call it again.
+
+        Start a new node first, and append it, as in "n0-host:port;n1-host:port". The list that the controller has already changes nothing:
+
+        >>> async def main(cluster):
+        ...     async with trmq.connect(cluster.namesrv) as mq:
+        ...         await mq.admin.elections.change_controllers(f"n0-{cluster.address('controller')}")
+        >>> with trmq.testing.cluster(mode="controller") as cluster:
+        ...     trio.run(main, cluster)
+        """
+        from trmq.config.fields import peer_entries  # a client that never calls this starts without the configuration
+
+        if not (addresses := [address for _, address in peer_entries(peers) if address]):
+            raise ConfigError(f"{peers!r} is not a list of nodes: write it as n0-host:port;n1-host:port")
+        code, fields = RequestCode.TRMQ_CHANGE_CONTROLLERS, ChangeControllers(peers)
+        await self._at_controller(addresses, lambda controller: controller.ask(code, fields, timeout=CHANGE_S))
+
+    async def controller(self, addresses: Sequence[str], groups: Sequence[str]) -> ControllerReport:
+        """The nodes of the controller at these addresses, and what it knows of these broker groups.
+
+        >>> async def main(cluster):
+        ...     async with trmq.connect(cluster.namesrv) as mq:
+        ...         (master,) = await mq.admin.masters()
+        ...         report = await mq.admin.elections.controller([cluster.address("controller")], [master.broker_name])
+        ...         print(list(report.nodes.values()), report.groups[master.broker_name].master_address == master.address)
+        >>> with trmq.testing.cluster(mode="controller") as cluster:
+        ...     trio.run(main, cluster)
+        ['leader'] True
+        """
+        told = await self._nodes(addresses)
+        listed = [one for node in told.values() if node.is_leader for one in re.findall(r"(?:^|;)[^;:]+:([^;]+:\d+)", node.peers or "")]
+        told |= await self._nodes([address for address in listed if address not in addresses])
+        nodes = dict.fromkeys(listed or addresses, "no answer")
+        nodes |= {address: "leader" if told[address].is_leader else "follower" for address in nodes if address in told}
+        code, body = RequestCode.CONTROLLER_GET_SYNC_STATE_DATA, json.dumps(list(groups)).encode()
+        try:
+            answer = await self._at_controller(addresses, lambda controller: controller.ask(code, None, body))
+            return ControllerReport(nodes, decode_body(answer.body, BrokerReplicasInfo).replicas_info_table)
+        except TrmqError as error:
+            return ControllerReport(nodes, error=str(error))
+
+    async def forget(self, addresses: Sequence[str], cluster: str, group: str, broker_id: int) -> None:
+        """Remove the id of a broker from the controller. It refuses while that broker is alive.
+
+        >>> async def main():
+        ...     async with trmq.testing.cluster(mode="controller", seed=1) as cluster, trmq.connect(cluster.namesrv) as mq:
+        ...         slave = next(broker for broker in await mq.admin.cluster() if broker.broker_id != 0)
+        ...         await cluster.kill(next(name for name in cluster.brokers if cluster.address(name) == slave.address))
+        ...         await trio.sleep(30)
+        ...         nodes = [cluster.address("controller")]
+        ...         await mq.admin.elections.forget(nodes, slave.cluster, slave.broker_name, slave.broker_id)
+        ...         group = (await mq.admin.elections.controller(nodes, [slave.broker_name])).groups[slave.broker_name]
+        ...         print(len(group.in_sync_replicas), group.not_in_sync_replicas)
+        >>> import trio.testing
+        >>> trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+        2 []
+        """
+        fields = CleanBrokerData(group, cluster, str(broker_id), False, self._instance.host.wall_ms())
+        await self._at_controller(addresses, lambda controller: controller.ask(RequestCode.CLEAN_BROKER_DATA, fields))
+
+    async def _nodes(self, addresses: Sequence[str]) -> dict[str, GetControllerMetadataResponse]:
+        """The answers of the nodes that answer."""
+        told = {}
+
+        async def ask(address: str) -> None:
+            with suppress(TrmqError):
+                answer = await self._instance.ask(address, RequestCode.CONTROLLER_GET_METADATA_INFO, timeout=ASK_S)
+                told[address] = answer.header(GetControllerMetadataResponse)
+
+        async with trio.open_nursery() as nursery:
+            for address in addresses:
+                nursery.start_soon(ask, address)
+        return told
+
+    async def _at_controller(self, addresses: Sequence[str], work: Callable[[ControllerClient], Awaitable[R]]) -> R:
+        try:
+            async with trio.open_nursery() as nursery:
+                result = await work(
+                    ControllerClient(self._instance.host, nursery, addresses, lambda: None, self._instance.remoting.credentials)
+                )
+                nursery.cancel_scope.cancel()
+        except BaseExceptionGroup as group:
+            raise first_cause(group) from None
+        return result
+
+    async def _slave(self, address: str) -> dict[str, str]:
+        config = await self._config_of(address)
+        if "true" not in (config.get("enableControllerMode"), config.get("enableDLegerCommitLog")):
+            raise ConfigError(f"no election chooses the master of the broker at {address}: an operator promotes it (trmq ha promote)")
+        if config.get("brokerId") == "0":
+            raise ConfigError(f"the broker at {address} is the master of its group already")
+        return config

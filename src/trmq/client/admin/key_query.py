@@ -1,0 +1,79 @@
+"""`KeyQuery`: looks a message key up in the key indexes of all brokers of a topic, for `Admin`."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+import attrs
+
+from trmq.client.core.broker_groups import BrokerGroups, GroupAnswers, without_master
+from trmq.client.core.routes import TopicRoute
+from trmq.client.values.messages import Received, decode_received
+from trmq.errors import ConnectionLost, RemoteRefused
+from trmq.message import KEYS, SCHEDULE_TOPIC, TIMER_DEL_UNIQKEY, TIMER_TOPIC
+from trmq.wire.codes import RequestCode, ResponseCode
+
+logger = logging.getLogger("trmq.client")
+
+QUERY_TIMEOUT = 6.0
+UNCUT = 1 << 20
+"""A `max_count` that keeps all that the brokers return."""
+
+
+@attrs.frozen
+class KeyQuery:
+    """`unique`: the key is a UNIQ_KEY. The store times `begin_ms` and `end_ms` are inclusive.
+
+    `delayed`: also look among the messages that are not due yet. That needs a Super user.
+    """
+
+    key: str
+    max_count: int = 32
+    begin_ms: int = 0
+    end_ms: int = (1 << 63) - 1
+    unique: bool = False
+    delayed: bool = False
+
+    async def run(self, groups: BrokerGroups, route: TopicRoute) -> list[Received]:
+        """The messages, oldest first. Raises `ConnectionLost` if none was found while a master is away."""
+        for topic in (route.topic, SCHEDULE_TOPIC, TIMER_TOPIC) if self.delayed else (route.topic,):
+            result = await groups.collect(route.brokers, RequestCode.QUERY_MESSAGE, self._fields(topic), timeout=QUERY_TIMEOUT)
+            if found := self._matches(result):
+                break
+        missing = [*result.silent, *groups.gone(route)]
+        if not found and (unsure := [*missing, *result.by_slave]):
+            raise ConnectionLost(f"no message with key {self.key} was found, but it may exist: {without_master(unsure)}")
+        if missing:
+            logger.warning("%s: messages with key %s may be missing from the result", without_master(missing), self.key)
+        return sorted(found, key=lambda message: (message.store_ms, message.queue, message.offset))[: self.max_count]
+
+    async def any_is(self, wanted: Callable[[Received], bool], groups: BrokerGroups, route: TopicRoute) -> bool:
+        """Whether one of all the messages is `wanted`. A broker returns only its newest ones, so this goes back in time."""
+        query = attrs.evolve(self, max_count=UNCUT)
+        while found := [one for one in await query.run(groups, route) if one.store_ms <= query.end_ms]:  # Apache's index has seconds
+            if any(map(wanted, found)):
+                return True
+            oldest_ms = {one.queue.broker_name: one.store_ms for one in reversed(found)}
+            query = attrs.evolve(query, end_ms=max(oldest_ms.values()) - 1)
+        return False
+
+    def _fields(self, topic: str) -> dict[str, str]:
+        return {
+            "topic": topic,
+            "key": self.key,
+            "maxNum": str(self.max_count),
+            "beginTimestamp": str(self.begin_ms),
+            "endTimestamp": str(self.end_ms),
+            "_UNIQUE_KEY_QUERY": "true" if self.unique else "false",
+        }
+
+    def _matches(self, result: GroupAnswers) -> list[Received]:
+        """An index holds only hashes, so a broker may also return messages with other keys."""
+        for error in result.failures.values():
+            if isinstance(error, RemoteRefused) and error.code != ResponseCode.QUERY_NOT_FOUND:
+                raise error
+        read = [message for name, answer in result.answers.items() for message in decode_received(answer.body, name, Received)]
+        if self.unique:
+            return [message for message in read if message.message_id == self.key and TIMER_DEL_UNIQKEY not in message.properties]
+        return [message for message in read if self.key in message.properties.get(KEYS, "").split(" ")]

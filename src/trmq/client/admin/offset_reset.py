@@ -1,0 +1,75 @@
+"""`OffsetReset`: moves a consumer group to a time in every queue of a topic, or to given offsets."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import attrs
+
+from trmq.client.core.broker_groups import without_master
+from trmq.client.core.instance import Instance
+from trmq.client.core.routes import MASTER, TopicRoute
+from trmq.client.fetch.offsets import BrokerOffsets
+from trmq.errors import ConnectionLost, RemoteRefused
+from trmq.message import MessageQueue
+from trmq.wire import fastjson
+from trmq.wire.codes import RequestCode, ResponseCode
+
+
+@attrs.frozen
+class OffsetReset:
+    """`ms` is the time, or -1 for the end. Without `force`, queues only move back."""
+
+    instance: Instance
+    group: str
+    route: TopicRoute
+    ms: int
+    force: bool
+
+    async def run(self, masters: list[str]) -> dict[MessageQueue, int]:
+        """Returns the new offsets. A broker moves a group that is online; for an offline group, the offsets are stored from here."""
+        moved: dict[MessageQueue, int] = {}
+        offsets, queues = BrokerOffsets(self.instance, self.group), list(self.route.subscribe)
+        asked = [(address, -1) for address in masters]
+        if not self.force:  # brokers that reset offsets themselves do not look at isForce
+            queues = [queue for queue in queues if await self._offset_at(queue) < (await offsets.read(queue) or 0)]
+            asked = [(self.route.brokers[queue.broker_name][MASTER], queue.queue_id) for queue in queues]
+        for address, queue_id in asked:
+            moved |= await self._reset_at(address, queue_id)
+        done = {queue.broker_name for queue in moved}
+        rest = {queue: await self._offset_at(queue) for queue in queues if queue.broker_name not in done}
+        for queue, offset in rest.items():
+            await offsets.store(queue, offset)
+        return moved | rest
+
+    async def move(self, offsets: Mapping[MessageQueue, int]) -> None:
+        """Move these queues to these offsets."""
+        for queue, offset in offsets.items():
+            if not await self._reset_at(self.route.brokers[queue.broker_name][MASTER], queue.queue_id, offset):
+                await BrokerOffsets(self.instance, self.group).store(queue, offset)
+
+    async def _reset_at(self, address: str, queue_id: int, offset: int = -1) -> dict[MessageQueue, int]:
+        fields = {
+            "topic": self.route.topic,
+            "group": self.group,
+            "timestamp": str(self.ms),
+            "isForce": "true" if self.force else "false",
+            "queueId": str(queue_id),
+            "offset": str(offset),
+        }
+        try:
+            answer = await self.instance.ask(address, RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, fields, timeout=5.0)
+        except RemoteRefused as error:
+            if error.code != ResponseCode.CONSUMER_NOT_ONLINE:
+                raise
+            return {}
+        table = fastjson.loads(answer.body).get("offsetTable") if answer.body else None
+        return {queue: int(offset) for queue, offset in (table or {}).items()}
+
+    async def _offset_at(self, queue: MessageQueue) -> int:
+        address = self.route.address(queue.broker_name)
+        if address is None:
+            raise ConnectionLost(without_master([queue.broker_name]))
+        fields = {"topic": queue.topic, "queueId": str(queue.queue_id), "bname": queue.broker_name}
+        code = RequestCode.GET_MAX_OFFSET if self.ms < 0 else RequestCode.SEARCH_OFFSET_BY_TIMESTAMP
+        return await self.instance.ask_offset(address, code, fields if self.ms < 0 else {**fields, "timestamp": str(self.ms)})

@@ -1,0 +1,34 @@
+"""Asks a running broker to change its role. The broker answers first, and then closes all its connections for the change."""
+
+from __future__ import annotations
+
+import trio
+
+from trmq.client.core.instance import Instance
+from trmq.errors import ConnectionLost, RemoteRefused, RequestTimeout
+from trmq.wire.codes import RequestCode, ResponseCode
+
+CHANGE_S = 30.0
+ASK_AGAIN_S = 0.05
+
+
+async def change_role(instance: Instance, address: str, role: str, broker_id: int) -> None:
+    await instance.ask(address, RequestCode.TRMQ_CHANGE_ROLE, {"brokerRole": role, "brokerId": str(broker_id)}, timeout=CHANGE_S)
+    await until_role(instance, address, role, broker_id)
+
+
+async def until_role(instance: Instance, address: str, role: str, broker_id: int) -> None:
+    """No connection is left on which the broker could report the result, so this asks until it sees the new role."""
+    lines = {f"brokerRole={role}".encode(), f"brokerId={broker_id}".encode()}
+    with trio.move_on_after(CHANGE_S):
+        while True:
+            await trio.sleep(ASK_AGAIN_S)
+            try:
+                if lines.issubset(bytes((await instance.ask(address, RequestCode.GET_BROKER_CONFIG)).body).splitlines()):
+                    return
+            except (ConnectionLost, RequestTimeout):
+                pass
+            except RemoteRefused as error:
+                if error.code not in (ResponseCode.SERVICE_NOT_AVAILABLE, ResponseCode.SYSTEM_ERROR):  # between two roles
+                    raise
+    raise RequestTimeout(f"the broker at {address} does not serve as {role} after {CHANGE_S:g} s: look at its log")

@@ -1,0 +1,1 @@
+"""The consumer that holds queues and pulls them."""

@@ -1,0 +1,415 @@
+"""`Consumer`: an async iterator over the messages of a group's topics.
+
+One puller task per queue fills the caches, and `async for` takes from the queues in turn. An orderly queue gives its next message only
+after the previous one is acked or nacked. A message leaves its cache in the step in which the application gets it, so a cancellation loses
+no message. An ack frees the message's offset, and a nack goes to `Redelivery`.
+
+A closing consumer takes no new queues or messages. It finishes its nacks, commits and unlocks, at all brokers in parallel. Then it
+unregisters. This takes at most `drain_timeout` seconds, also after a cancellation. Unfinished messages go back to the group.
+
+Source: `ConsumeMessageConcurrentlyService`, `ConsumeMessageOrderlyService`; ref:client#4 to #6.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import Any, Generic, Self
+
+import trio
+
+from trmq.client.core.first_routes import first_routes
+from trmq.client.core.parallel import ask_each
+from trmq.client.fetch.filter_check import check_filters
+from trmq.client.fetch.offsets import BrokerOffsets, Offsets
+from trmq.client.fetch.stall_warnings import StallWarnings
+from trmq.client.send.message_trace import MessageTrace
+from trmq.client.send.sender import Sender
+from trmq.client.values.delivery import DECIDED, Delivery, V, pytest_phase
+from trmq.client.values.filters import Subscription, subscribe
+from trmq.client.values.options import ConsumerOptions
+from trmq.client.values.process_queue import ProcessQueue, caches_by_broker
+from trmq.client.values.retry import reason_of
+from trmq.errors import CLIENT_CLOSED, ConfigError, ConnectionLost
+from trmq.key_window import KeyWindow
+from trmq.message import MessageQueue
+
+from .assignment import Assignment
+from .broker_tasks import BrokerTasks
+from .controls import Controls
+from .handled import Handled
+from .puller import Puller
+from .ready_queues import ReadyQueues
+from .rebalancer import Rebalancer, Strategy
+from .redelivery import Redelivery
+
+logger = logging.getLogger("trmq.client")
+
+STOPPED_WAIT = 0.1
+"""After `Client.stop`, `receive` waits this long, so that a loop around it does not spin."""
+ENDING = 1.0
+"""A cancellation or Ctrl-C that ends a handler may also close its consumer. The nack waits this many seconds to find out."""
+
+
+class Consumer(Controls, Generic[V]):
+    """Made by `Client.consumer`. Iterate it from one task or from several; each message goes to one of them.
+
+    This class is long because it joins a consumer's parts: the pullers, the assignment and the decisions all call it.
+    """
+
+    def __init__(
+        self, sender: Sender, options: ConsumerOptions, offsets: Offsets, strategy: Strategy, pulls: trio.Nursery, work: trio.Nursery
+    ) -> None:
+        """When the consumer leaves, the caller cancels `pulls`, calls `close`, and then cancels `work`."""
+        super().__init__(offsets, self.gained)
+        self.instance = instance = sender.instance
+        self.options = options
+        self.group = options.group
+        self.pull_batch = options.pull_batch
+        self.raise_errors, self.opened_in = options.raise_errors, pytest_phase()
+        self.commits_with_pull = not options.broadcasting and not options.orderly  # see `Assignment.commit`
+        self.started_ms = instance.host.wall_ms()
+        self.client_stops = False
+        self.acked_count = 0
+        self.nacked_count = 0
+        wanted = list(options.subscriptions)
+        if not options.broadcasting:
+            wanted.append(subscribe(options.retry_topic, "*", self.started_ms))
+        self.subscriptions: tuple[Subscription, ...] = tuple(wanted)
+        self.stall_warnings = StallWarnings(options.group)
+        self.assignment = Assignment(instance, options, offsets, self)
+        self.ready = ReadyQueues(self.assignment.may_use)
+        size, seconds = options.duplicate_window, options.duplicate_window_s
+        self.handled = Handled(KeyWindow(size, seconds), self._finish, self._offer_again) if size else None
+        self.take_nowait = self.ready.take_nowait if self.handled is None else partial(self.handled.take, self.ready)
+        if options.decode is not None:
+            self.take_nowait = partial(self._take_decoded, self.take_nowait, options.decode)
+        self._trace: MessageTrace | None = None
+        self.opened = self.closed = False
+        self._rebalancer = Rebalancer(instance, options, self.assignment, strategy, self)
+        self._pulls: dict[ProcessQueue[Delivery], trio.CancelScope] = {}
+        self._pull_nursery = pulls
+        self._tasks = BrokerTasks(work)
+        self.redelivery = Redelivery(sender, options, self.ready, self._tasks, pulls)
+
+    # --- opening and leaving, driven by Client.consumer
+
+    def trace_to(self, trace: MessageTrace) -> None:
+        self._trace = trace
+        self.take_nowait = partial(trace.take, self.group, self.take_nowait)
+
+    async def open(self) -> None:
+        """Register the group with the brokers and start."""
+        self._refuse_second()
+        await first_routes(self.instance, [subscription.topic for subscription in self.options.subscriptions], self.group)
+        await check_filters(self.instance, self.options.subscriptions, self.group)
+        self._refuse_second()  # another one may have been opened meanwhile
+        if self.ready.stopped:
+            raise ConnectionLost(CLIENT_CLOSED, definite=True)
+        self.instance.consumers[self.group] = self
+        self.opened = True
+        for subscription in self.subscriptions:
+            self.instance.watch(subscription.topic, self.rebalance_soon)
+        await self.instance.heartbeats.send()
+        self._pull_nursery.start_soon(self._rebalancer.run, self._tasks.nursery)
+        self._pull_nursery.start_soon(self._keep_committing)
+        await self._rebalancer.begin()
+
+    def _refuse_second(self) -> None:
+        if self.group in self.instance.consumers:
+            raise ConfigError(f"group {self.group!r} has a consumer in this connection; open another trmq.connect() for a second member")
+
+    def stop(self) -> None:
+        """Deliver no more messages: every `async for` over this consumer ends."""
+        self.ready.stop()
+        self._rebalancer.freeze()
+
+    async def close(self) -> None:
+        """Finish nacks, commit, unlock and unregister, after the pulls have ended. The caller sets the time limit.
+
+        A quarter of the time is kept for unregistering. Without that step, the other members would not get our queues.
+        """
+        left = max(0.0, trio.current_effective_deadline() - trio.current_time())
+        names = self.assignment.brokers | self._tasks.brokers()
+        try:
+            await ask_each(sorted(names), partial(self._hand_over, left / 2), patience=left * 3 / 4)
+        finally:  # if the time is over, the group is unregistered after the next heartbeat
+            self._withdraw()  # first, or the next heartbeat would bring the group back
+            await self.instance.heartbeats.unregister(consumer=self.group)
+
+    async def _hand_over(self, patience: float, broker_name: str) -> None:
+        with trio.move_on_after(patience):
+            await self._tasks.finished(broker_name)
+        await self.assignment.hand_over(broker_name)
+        if self.nacked_count and not self.options.broadcasting and self.options.retry_topic not in self._rebalancer.shared:
+            await self._mark_retry_topic(broker_name)
+
+    async def _mark_retry_topic(self, broker_name: str) -> None:
+        """Give the group an offset in its retry topic, which is too new to have a route. A resend of dead letters looks for that offset."""
+        instance = self.instance
+        for subscription in self.options.subscriptions:
+            name = instance.home(MessageQueue(subscription.topic, broker_name, 0))  # an offset at any one broker is enough
+            if (master := instance.master(subscription.topic, name)) is not None and not instance.health.is_lost(master):
+                await BrokerOffsets(instance, self.group).store_first(master, MessageQueue(self.options.retry_topic, name, 0))
+                return
+
+    def detach(self) -> None:
+        """The last step of closing. It never waits."""
+        self.closed = True
+        self._tasks.cancel()
+        for cache in self.assignment.held():
+            cache.drop()
+        self._withdraw()
+
+    def _withdraw(self) -> None:
+        if self.instance.consumers.get(self.group) is self:
+            del self.instance.consumers[self.group]
+            for subscription in self.subscriptions:
+                self.instance.unwatch(subscription.topic, self.rebalance_soon)
+
+    # --- iteration
+
+    def __aiter__(self) -> Self:
+        if self.closed:
+            raise ConnectionLost("this consumer is closed: receive inside its `with` block, or open another", definite=True)
+        return self
+
+    async def __anext__(self) -> Delivery[V]:
+        await self.ready.yield_sometimes()
+        while not self.ready.stopped:
+            message = self.take_nowait()
+            if message is not None:
+                return message
+            if self.ready.caches:  # a long run of duplicates, or a message that did not fit
+                await self.ready.pass_turn()
+            else:
+                await self.ready.readers.park()  # no other checkpoint: a task cancelled there would lose its wake-up
+        raise StopAsyncIteration
+
+    async def receive(self, timeout: float | None = None) -> Delivery[V] | None:
+        """The next message, or None if none comes within `timeout` seconds. After `Client.stop` it is None, also without a timeout.
+
+        Raises `ConnectionLost` if the consumer is closed.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         sent = await producer.send("orders", b"o-17")
+        ...         async with mq.consumer("orders", group="billing", from_where="first") as consumer:
+        ...             await consumer.assigned()
+        ...             async with await consumer.receive(timeout=30) as message:
+        ...                 print(message.body, sent.queue in consumer.queues)
+        ...             print(await consumer.receive(timeout=0))
+        ...             consumer.stop()
+        ...             print([message async for message in consumer])
+        >>> trio.run(main)
+        b'o-17' True
+        None
+        []
+        """
+        with trio.move_on_after(inf if timeout is None else max(timeout, 0)):
+            async for message in self:
+                return message
+            if self.client_stops:
+                await trio.sleep(STOPPED_WAIT)
+                return None
+            raise ConnectionLost("this consumer is closed: receive inside its `with` block", definite=True)
+        return self.take_nowait()
+
+    async def receive_many(self, max_messages: int = 32, *, timeout: float | None = None) -> list[Delivery[V]]:
+        """Wait for a message as `receive` does, and add those that are cached already. [] if none comes in time.
+
+        Ack or nack each one: only the nacked ones come again. An orderly consumer gives at most one message of each queue.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await producer.send_batch("orders", [b"a", b"b", b"c"])
+        ...         async with mq.consumer("orders", group="billing", from_where="first") as consumer:
+        ...             good, bad = await consumer.receive_many(2)
+        ...             await good.ack()
+        ...             await bad.nack()
+        ...             print(good.body, bad.body)
+        >>> trio.run(main)
+        b'a' b'b'
+        """
+        if max_messages < 1:
+            raise ConfigError(f"max_messages={max_messages}: must be at least 1")
+        found = [] if (first := await self.receive(timeout)) is None else [first]
+        while 0 < len(found) < max_messages and (message := self.take_nowait()) is not None:
+            found.append(message)
+        return found
+
+    def _take_decoded(self, take: Callable[[], Delivery | None], decode: Callable[[bytes], object]) -> Delivery | None:
+        """The next message, with its value. None if there is none, or if it was refused. Each try gets a value of its own."""
+        if (message := take()) is not None:
+            try:
+                message.value = decode(message.body)
+            except Exception as error:
+                self._refuse(message, reason_of(error))
+                return None
+        return message
+
+    def take_again(self, message: Delivery) -> Delivery | None:
+        """For `serve`: the next try of a message that was put back, if no other worker has taken it."""
+        take: Callable[[], Delivery | None] = partial(message.cache.take_again, message)
+        if (decode := self.options.decode) is not None:
+            take = partial(self._take_decoded, take, decode)
+        return take() if self._trace is None else self._trace.take(self.group, take)
+
+    @property
+    def queues(self) -> tuple[MessageQueue, ...]:
+        """The queues this member holds now (its retry queues included)."""
+        return tuple(self.assignment.caches)
+
+    async def assigned(self) -> None:
+        """Wait until the first allocation is done."""
+        await self._rebalancer.first_round.wait()
+
+    # --- calls from the pullers and the assignment
+
+    def offer(self, cache: ProcessQueue[Delivery]) -> None:
+        self.ready.offer(cache)
+
+    def moved(self, cache: ProcessQueue[Delivery], to: int, *, reset: bool) -> None:
+        """Continue at `to`, because our offset is outside the broker's queue or was `reset`.
+
+        If our offset is beyond the end, Apache's brokers name the end. trmq's brokers name the offset at which the two logs diverge.
+        """
+        logger.warning("the offset of %s was moved from %d to %d by the broker", cache.queue, cache.pull_offset, to)
+        if to > cache.pull_offset and not reset:
+            cache.add((), to)  # keep the cached messages: the broker has deleted them, and those up to `to`
+            return
+        if reset and self.handled is not None:
+            self.handled.forget()
+        shorter = not reset and 0 < to == cache.max_offset < cache.pull_offset
+        if to < cache.pull_offset and not reset:
+            to = min(to, cache.commit_offset)  # unfinished messages below `to` must still be delivered
+        for dropped in self.assignment.drop_moved({cache.queue: to}):
+            self._tasks.start(
+                cache.queue.broker_name, self.assignment.resume_after_loss if shorter else self.assignment.resume_at, dropped, to
+            )
+
+    def reset(self, table: dict[MessageQueue, int]) -> None:
+        """A tool moved the group: drop these queues, store the new offsets and take the queues again."""
+        if self.handled is not None:
+            self.handled.forget()
+        for cache in self.assignment.drop_moved(table):
+            self._tasks.start(cache.queue.broker_name, self.assignment.resume_at, cache, table[cache.queue])
+
+    def gained(self, cache: ProcessQueue[Delivery], subscription: Subscription) -> None:
+        cache.suspended = cache.queue in self._pauses
+        scope = self._pulls[cache] = trio.CancelScope()
+        self._pull_nursery.start_soon(self._pull, scope, Puller(self, cache, subscription))
+
+    async def _pull(self, scope: trio.CancelScope, puller: Puller) -> None:
+        with scope:
+            await puller.run()
+
+    def lost(self, cache: ProcessQueue[Delivery]) -> None:
+        if (scope := self._pulls.pop(cache, None)) is not None:
+            scope.cancel()
+        if self.handled is not None:
+            self.handled.lost(cache)
+        self.ready.prune(len(self.assignment.caches))
+
+    # --- decisions
+
+    def acked(self, message: Delivery) -> None:
+        self.acked_count += 1
+        if self.closed:
+            self.stall_warnings.acked_late()
+        elif self._trace is not None:
+            self._trace.handled(self.group, message, success=True)
+        self._finish(message)
+        if self.handled is not None and not self.closed:  # the window needs Trio's clock, and a face's Trio may have ended
+            self.handled.acked(message)
+
+    def _finish(self, message: Delivery) -> None:
+        cache = message.cache
+        cache.finish(message)
+        if cache.orderly:
+            self.ready.advance(cache)
+
+    def nacked(self, message: Delivery, delay_level: int) -> None:
+        self.nacked_count += 1
+        if self._trace is not None and not self.closed:
+            self._trace.handled(self.group, message, success=False)
+        if self.handled is not None:
+            self.handled.not_acked(message)
+        cache = message.cache
+        if cache.dropped:
+            cache.free()
+        elif self.options.broadcasting:
+            logger.warning("%r failed; a broadcast message is not repeated", message)
+            cache.finish(message)
+        elif cache.orderly:
+            self.redelivery.retry_in_place(message, delay_level)
+        else:
+            self._tasks.start(message.queue.broker_name, self.redelivery.give_back, message, delay_level)
+
+    def _refuse(self, message: Delivery, reason: str) -> None:
+        """The application never sees this message. It stays unfinished until its dead letter is stored."""
+        message.failure, message.state = reason, DECIDED
+        self.nacked_count += 1
+        if self.handled is not None:
+            self.handled.not_acked(message)
+        if self.options.broadcasting:
+            logger.warning("%r is skipped, because a broadcasting group has no dead letters: %s", message, reason)
+            message.cache.finish(message)
+        else:
+            self._tasks.start(message.queue.broker_name, self.redelivery.refuse, message)
+
+    def put_back(self, message: Delivery) -> None:
+        if self.handled is not None:
+            self.handled.not_acked(message)
+        self._offer_again(message)
+
+    def _offer_again(self, message: Delivery) -> None:
+        message.cache.put_back(message.again())
+        self.ready.offer(message.cache)
+
+    def abandoned(self, message: Delivery) -> None:
+        """The handler was cancelled. If this consumer keeps running, the message is nacked. If the consumer closes too, nothing is
+        recorded, and the queue's next owner gets the message."""
+        if not self.ready.stopped:
+            self._pull_nursery.start_soon(self._decide_abandoned, message)
+
+    async def _decide_abandoned(self, message: Delivery) -> None:
+        await trio.sleep(ENDING)
+        if not self.ready.stopped:
+            self.nacked(message, 0)
+
+    def after_failure(self, message: Delivery) -> str:
+        return self.options.after_failure(message.reconsume_times)
+
+    # --- periodic work, and requests from brokers
+
+    def brokers_changed(self) -> None:
+        self.assignment.brokers_changed()
+
+    async def _keep_committing(self) -> None:
+        while True:
+            self.assignment.check_for_pause(self.options.commit_interval)
+            await trio.sleep(self.options.commit_interval)
+            self.stall_warnings.look(self.assignment.caches.values())
+            for name, caches in caches_by_broker(self.assignment.caches.values(), self.instance.home).items():
+                if self.options.orderly:
+                    self._tasks.start(name, partial(self.assignment.commit, caches, confirmed=True))  # `close` waits for its answer
+                else:
+                    await self.assignment.commit(caches, confirmed=False)
+
+    def rebalance_soon(self) -> None:
+        self.assignment.rebalance_soon()
+
+    def heartbeat(self) -> dict[str, Any]:
+        """ConsumerData of a heartbeat."""
+        options = self.options
+        return {
+            "consumeFromWhere": options.from_where.value,
+            "consumeType": "CONSUME_PASSIVELY",
+            "groupName": options.group,
+            "messageModel": "BROADCASTING" if options.broadcasting else "CLUSTERING",
+            "subscriptionDataSet": [subscription.to_wire() for subscription in self.subscriptions],
+            "unitMode": False,
+        }

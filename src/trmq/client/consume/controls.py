@@ -1,0 +1,250 @@
+"""`Controls`: the calls with which an application steers a `Consumer`: pause, seek, and the questions about its progress.
+
+A seek replaces the queue's cache, stores the new offset, and only then pulls again. Messages that the application has begun, and that lie
+before the new offset, move into the new cache. So they still hold the committed offset back, and their failure brings them again.
+
+The names follow aiokafka. Rejected: a seek while only a slave answers. The returning master would undo a seek back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
+
+import trio
+
+from trmq.client.core.broker_groups import without_master
+from trmq.client.core.instance import Instance
+from trmq.client.core.parallel import ask_together
+from trmq.client.fetch.offsets import Offsets
+from trmq.client.values.delivery import LINED_UP, Delivery
+from trmq.client.values.filters import Subscription
+from trmq.client.values.options import whole_ms
+from trmq.client.values.process_queue import ProcessQueue
+from trmq.errors import ConfigError, ConnectionLost
+from trmq.message import RETRY_PREFIX, MessageQueue
+from trmq.wire.codes import RequestCode
+from trmq.wire.trail import Trail
+
+from .assignment import Assignment
+from .handled import Handled
+from .pauses import Pauses
+from .ready_queues import ReadyQueues
+
+
+class Controls:
+    """The base class of `Consumer`. A call without queues means all queues of the consumer's topics that this member has now."""
+
+    instance: Instance
+    group: str
+    subscriptions: tuple[Subscription, ...]
+    assignment: Assignment
+    ready: ReadyQueues
+    handled: Handled | None
+
+    def __init__(self, offsets: Offsets, pull: Callable[[ProcessQueue[Delivery], Subscription], None]) -> None:
+        self._offsets = offsets
+        self._start_pulling = pull
+        self._pauses = Pauses()
+        self._seeking = trio.Lock()
+
+    # --- pausing
+
+    def pause(self, *queues: MessageQueue) -> None:
+        """Hand out no more messages of these queues. Without queues: none at all, also no retries and none of queues that come later.
+
+        Messages in work go on. The member stays in its group, keeps its locks and commits. A pause belongs to this consumer: it holds again
+        when a queue comes back, and another member that gets the queue consumes it.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_topic("orders", queues=1)
+        ...         sent = await producer.send("orders", b"one")
+        ...         async with mq.consumer("orders", group="billing") as consumer:
+        ...             await consumer.assigned()
+        ...             consumer.pause(sent.queue)
+        ...             print(consumer.paused() == {sent.queue}, sum((await consumer.lag()).values()))
+        ...             consumer.resume()
+        ...             async with await anext(consumer) as message:
+        ...                 print(message.body)
+        >>> trio.run(main)
+        True 1
+        b'one'
+        """
+        self._pauses.set(self._of_our_topics(queues), paused=True)
+        self._apply_pauses()
+
+    def resume(self, *queues: MessageQueue) -> None:
+        """End the pause of these queues. Without queues: end every pause."""
+        self._pauses.set(self._of_our_topics(queues), paused=False)
+        self._apply_pauses()
+
+    def paused(self) -> frozenset[MessageQueue]:
+        """The paused ones of the queues that this member has now."""
+        return frozenset(queue for queue in self.assignment.caches if queue in self._pauses)
+
+    def _apply_pauses(self) -> None:
+        for cache in self.assignment.held():
+            cache.suspended = cache.queue in self._pauses
+            self.ready.offer(cache, len(cache.pending))
+        self.ready.unlist_suspended()
+
+    # --- progress
+
+    def position(self, queue: MessageQueue) -> int:
+        """The offset at which the consumer goes on in this queue: that of the next message that it hands out, or a lower one if a filter
+        leaves messages out. Raises `ConfigError` if this member does not have the queue now."""
+        cache = self._cache(queue)
+        return min(_waiting(cache), default=cache.pull_offset)
+
+    async def committed(self, queue: MessageQueue) -> int | None:
+        """The group's stored offset in any queue of its topics, or None. It follows the finished messages within 5 s."""
+        self._of_our_topics([queue])
+        return await self._offsets.read(queue)
+
+    async def lag(self, *queues: MessageQueue) -> dict[MessageQueue, int]:
+        """For each queue, the number of messages from the first unfinished one to the end. The brokers are asked for the ends.
+
+        `mq.admin.progress` shows the whole group. Raises `ConnectionLost` or `RequestTimeout` if no broker of a queue answers.
+        """
+        caches = [self._cache(queue) for queue in self._chosen(queues)]
+        ends = await _ask_all([cache.queue for cache in caches], self._end)
+        return {cache.queue: max(0, ends[cache.queue] - cache.commit_offset) for cache in caches}
+
+    # --- seeking
+
+    async def seek(self, queue: MessageQueue, offset: int) -> None:
+        """Go on at `offset`, and commit that for the group. A seek forward skips the messages from `position` up to `offset`.
+
+        Handlers that are at work go on, and a handler may seek. A message in work before `offset` still has to be finished, and the
+        committed offset waits for it. One at `offset` or later comes again, whatever its handler decides.
+
+        Raises `ConfigError` if this member does not have the queue, or if `offset` is beyond its end. Raises `ConnectionLost` if the master
+        does not store the offset. After an error or a cancellation, the queue goes on at its first unfinished message.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_topic("orders", queues=1)
+        ...         queue = (await producer.send_batch("orders", [b"a", b"b", b"c"])).queue
+        ...         async with mq.consumer("orders", group="billing") as consumer:
+        ...             await consumer.assigned()
+        ...             await consumer.seek(queue, 1)
+        ...             print(await consumer.committed(queue), (await anext(consumer)).body)
+        ...             await consumer.seek_to_beginning(queue)
+        ...             print(consumer.position(queue))
+        ...             await consumer.seek_to_end(queue)
+        ...             print(consumer.position(queue))
+        ...             await consumer.seek_to_time(0, queue)
+        ...             print(consumer.position(queue))
+        >>> trio.run(main)
+        1 b'b'
+        0
+        3
+        0
+        """
+        self._cache(queue)
+        if not 0 <= offset <= (end := await self._end(queue)):
+            raise ConfigError(f"offset {offset} is outside {queue}, which ends at {end}; see seek_to_beginning and seek_to_end")
+        await self._move({queue: offset})
+
+    async def seek_to_beginning(self, *queues: MessageQueue) -> None:
+        """`seek` to the oldest message that each queue still has."""
+        await self._move(await _ask_all(self._chosen(queues), lambda queue: self._ask(queue, RequestCode.GET_MIN_OFFSET)))
+
+    async def seek_to_end(self, *queues: MessageQueue) -> None:
+        """`seek` past the messages that are stored now. Retries of earlier failures still come."""
+        await self._move(await _ask_all(self._chosen(queues), self._end))
+
+    async def seek_to_time(self, ms: float, *queues: MessageQueue) -> None:
+        """`seek` to the first message that was stored at `ms` (since the epoch) or later."""
+        await self._move(await _ask_all(self._chosen(queues), partial(self.assignment.start_offsets.since, ms=whole_ms("ms", ms))))
+
+    async def _move(self, targets: Mapping[MessageQueue, int]) -> None:
+        """One seek at a time. Otherwise a failed one would go back to the target of another that fails too."""
+        async with self._seeking:
+            await self._move_alone(targets)
+
+    async def _move_alone(self, targets: Mapping[MessageQueue, int]) -> None:
+        old = [self._cache(queue) for queue in targets]
+        masters = {(name := self.instance.home(queue)): self.instance.master(queue.topic, name) for queue in targets}
+        if missing := sorted(name for name, at in masters.items() if at is None or self.instance.health.is_lost(at)):
+            raise ConnectionLost(f"{without_master(missing)}: no queue was moved; seek again when the master is back", definite=True)
+        if self.handled is not None:
+            self.handled.forget()
+        self.assignment.start_offsets.moved(targets)
+        new = [self._replace(cache, targets[cache.queue]) for cache in old]
+        stored: set[MessageQueue] = set()
+        try:
+            stored = await self.assignment.commit_chosen(new)
+        finally:
+            for before, cache in zip(old, new, strict=True):
+                if self.assignment.caches.get(cache.queue) is cache and not cache.dropped:
+                    if cache.queue in stored:
+                        cache.trail = Trail()
+                    kept = cache if cache.queue in stored else self._replace(cache, before.commit_offset)  # a stopped consumer commits too
+                    if not self.ready.stopped:
+                        self._go_on(kept)
+        if failed := [queue for queue in targets if queue not in stored]:
+            raise ConnectionLost(f"the new offset of {failed[0]} was not stored, so {len(failed)} queues stay where they were; seek again")
+
+    def _replace(self, old: ProcessQueue[Delivery], offset: int) -> ProcessQueue[Delivery]:
+        """A cache that begins at `offset`, in place of `old`. It does not pull yet."""
+        waiting = set(_waiting(old))
+        begun = [message for message in old.unfinished() if message.offset < offset and message.offset not in waiting]
+        new = self.assignment.add(old.queue, offset, old.lease)
+        new.known_by, new.suspended, new.busy = old.known_by, old.suspended, old.busy
+        new.stale_to = max(old.stale_to, old.commit_offset)
+        new.inherit(begun)
+        for message in begun:
+            message.cache = new
+        if old.busy and not begun:
+            old.on_idle.append(partial(self.ready.advance, new))
+        self.assignment.forget(old)
+        return new
+
+    def _go_on(self, cache: ProcessQueue[Delivery]) -> None:
+        self._start_pulling(cache, next(each for each in self.subscriptions if each.topic == cache.queue.topic))
+        self.assignment.locks.renewal_wanted.set()  # a renewal or a release that is under way knows only the old cache
+        self.assignment.rebalance_soon()
+
+    # --- queues
+
+    def _of_our_topics(self, queues: Sequence[MessageQueue]) -> Sequence[MessageQueue]:
+        topics = {subscription.topic for subscription in self.subscriptions}
+        for queue in queues:
+            if not isinstance(queue, MessageQueue) or queue.topic not in topics:
+                raise ConfigError(f"{queue!r} is no queue of the topics of group {self.group!r}; take one from `queues` or `message.queue`")
+        return queues
+
+    def _chosen(self, queues: Sequence[MessageQueue]) -> Sequence[MessageQueue]:
+        if queues:
+            return [self._cache(queue).queue for queue in dict.fromkeys(queues)]
+        retries = RETRY_PREFIX + self.group
+        return sorted(queue for queue in self.assignment.caches if queue.topic != retries)
+
+    def _cache(self, queue: MessageQueue) -> ProcessQueue[Delivery]:
+        cache = self.assignment.caches.get(queue)
+        if cache is None or cache.dropped:
+            raise ConfigError(f"this member of group {self.group!r} does not have {queue} now; `queues` lists those that it has")
+        return cache
+
+    async def _end(self, queue: MessageQueue) -> int:
+        return await self._ask(queue, RequestCode.GET_MAX_OFFSET)
+
+    async def _ask(self, queue: MessageQueue, code: int) -> int:
+        return await self.assignment.start_offsets.ask(queue, code)
+
+
+def _waiting(cache: ProcessQueue[Delivery]) -> list[int]:
+    """The offsets of the cached messages that no handler has begun."""
+    return [message.offset for message in cache.pending] + [message.offset for message in cache.unfinished() if message.state == LINED_UP]
+
+
+async def _ask_all(queues: Iterable[MessageQueue], ask: Callable[[MessageQueue], Awaitable[int]]) -> dict[MessageQueue, int]:
+    found = dict.fromkeys(queues, 0)
+
+    async def one(queue: MessageQueue) -> None:
+        found[queue] = await ask(queue)
+
+    await ask_together(found, one)
+    return found

@@ -1,0 +1,238 @@
+"""`Rebalancer`: shares a topic's queues among the members of a group, and takes this member's share.
+
+A round asks the masters for the members and applies a strategy of `route.rebalance`. It releases the lost queues and starts the new ones:
+first the lock, then the start offset. Brokers are asked in parallel, so a silent broker does not delay the queues of the others.
+
+A round runs every 20 s. It runs at once when the members or a route change, or a broker returns. An unfinished round is repeated after 1 s.
+
+Source: `RebalanceImpl`, `RebalancePushImpl`; ref:client#5.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+
+import trio
+
+from trmq.client.core.instance import Instance
+from trmq.client.core.parallel import NO_ANSWER, ask_each, ask_together, log_level
+from trmq.client.core.routes import TopicRoute
+from trmq.client.values.delivery import Delivery
+from trmq.client.values.options import ConsumerOptions
+from trmq.client.values.process_queue import ProcessQueue, by_broker
+from trmq.errors import RouteNotFound, TrmqError
+from trmq.message import RETRY_PREFIX, MessageQueue
+
+from .assignment import Assignment, AssignmentListener
+from .group_members import group_members
+from .queue_locks import LockKeeper
+
+logger = logging.getLogger("trmq.client")
+
+REVIEW_PAUSE = 1.0
+"""The pause after a queue failed to go back. Each try starts a round, and without the pause each round would start a try."""
+NAMED_MAX = 20
+"""The most queues that a log line names."""
+REBALANCE = 20.0
+UNSETTLED = 1.0
+OPENING = 1.0
+"""Opening a consumer waits for the start offsets, but stops waiting when none arrives for this many seconds."""
+
+Strategy = Callable[[Sequence[MessageQueue], Sequence[str], str], Sequence[MessageQueue]]
+
+
+class Rebalancer:
+    """One per consumer."""
+
+    def __init__(
+        self, instance: Instance, options: ConsumerOptions, assignment: Assignment, strategy: Strategy, consumer: AssignmentListener
+    ) -> None:
+        self._instance = instance
+        self._options = options
+        self._assignment = assignment
+        self._strategy = strategy
+        self._consumer = consumer
+        self._subscriptions = {subscription.topic: subscription for subscription in consumer.subscriptions}
+        self._frozen = False
+        self._missing: set[str] = set()
+        """Topics without a route. The log names each once."""
+        self._logged: dict[str, tuple[MessageQueue, ...]] = {}
+        self.first_round = trio.Event()
+        self.shared: set[str] = set()
+        """The topics of which this member has had its whole share at some time."""
+
+    async def begin(self) -> None:
+        """Wait until the start offsets are known. A silent broker is not waited for."""
+        known = -1
+        while known < len(self._assignment.caches) and not self.first_round.is_set():
+            known = len(self._assignment.caches)
+            with trio.move_on_after(OPENING):
+                await self.first_round.wait()
+        self._assignment.start_offsets.opening = False
+
+    def freeze(self) -> None:
+        """The consumer is closing: take no new queues. Locks are renewed until the queues are handed over."""
+        self._frozen = True
+        self.first_round.set()
+
+    async def run(self, nursery: trio.Nursery) -> None:
+        """Rebalance until cancelled. Tasks in `nursery` release the orderly queues."""
+        if self._options.orderly:
+            nursery.start_soon(LockKeeper(self._assignment.locks, self._assignment).run)
+        pause, wanted = UNSETTLED, self._assignment.rebalance_wanted
+        while not self._frozen:
+            wanted.clear()
+            settled = True
+            for topic in self._subscriptions:
+                settled = await self._round(topic, nursery) and settled
+            self.first_round.set()
+            with trio.move_on_after(REBALANCE if settled else pause) as period:
+                await wanted.wait()
+            pause = UNSETTLED if settled or not period.cancelled_caught or wanted.is_set() else min(2 * pause, REBALANCE)
+
+    async def _round(self, topic: str, nursery: trio.Nursery) -> bool:
+        """Rebalance one topic. False: try again soon."""
+        route = await self._route(topic)
+        if route is None or (mine := await self._share(route)) is None:
+            return False
+        held = {queue for queue in self._assignment.caches if queue.topic == topic}
+        new = [queue for queue in mine if queue not in held]
+        if lost := [self._assignment.caches[queue] for queue in sorted(held - set(mine))]:
+            await self._assignment.release(lost, nursery)
+        if self._options.orderly:
+            self._unlock_unused(topic, mine, nursery)
+        settled = not new or await self._take(topic, new)
+        if settled and not self._frozen:
+            self.shared.add(topic)
+        if self._assignment.start_offsets.may_be_late(topic, len(route.brokers)):
+            nursery.start_soon(self._review, topic, nursery)
+        self._log_queues(topic, len(route.subscribe))
+        return settled and not (self._assignment.leaving.keys() & set(mine))
+
+    async def _route(self, topic: str) -> TopicRoute | None:
+        try:
+            route = await self._instance.route(topic)
+        except TrmqError as error:
+            self._no_route(topic, error)
+            return None
+        if not route.subscribe:
+            self._consumer.stall_warnings.unreadable(topic)
+        if topic in self._missing:
+            self._missing.discard(topic)
+            logger.info("topic %s exists now", topic)
+        return route
+
+    async def _share(self, route: TopicRoute) -> Sequence[MessageQueue] | None:
+        """This member's share of the queues, or None while the members are unknown."""
+        if self._options.broadcasting:
+            return route.subscribe
+        members = await group_members(self._instance, self._options.group, route, self._consumer.stall_warnings.conflict)
+        if members is None:
+            return None
+        me = self._instance.client_id
+        if me not in members and (refusal := self._instance.health.refusal(self._options.group)):
+            self._consumer.stall_warnings.left_out(refusal)
+        elif not members:
+            self._consumer.stall_warnings.unknown()
+        if not members:
+            return None
+        return self._strategy(sorted(route.subscribe), sorted(members), me) if me in members else ()
+
+    def _log_queues(self, topic: str, count: int) -> None:
+        """Log which queues this consumer has, when that has changed."""
+        mine = tuple(sorted(queue for queue in self._assignment.caches if queue.topic == topic))
+        if mine == self._logged.get(topic, ()) or topic.startswith(RETRY_PREFIX):
+            return
+        self._logged[topic] = mine
+        names = " ".join(f"{queue.broker_name}/{queue.queue_id}" for queue in mine[:NAMED_MAX]) + " ..." * (len(mine) > NAMED_MAX)
+        logger.info("group %s: %d of %d queues of %s are consumed here: %s", self._options.group, len(mine), count, topic, names or "none")
+
+    def _no_route(self, topic: str, error: TrmqError) -> None:
+        if topic.startswith(RETRY_PREFIX):
+            logger.debug("no queues of %s yet: %s", topic, error)
+        elif isinstance(error, RouteNotFound) and topic not in self._missing:
+            self._missing.add(topic)
+            logger.warning("topic %s does not exist (yet); the consumer of group %s waits for it", topic, self._options.group)
+        else:
+            logger.log(logging.DEBUG if topic in self._missing else log_level(error), "no queues of %s yet: %s", topic, error)
+
+    def _unlock_unused(self, topic: str, mine: Iterable[MessageQueue], nursery: trio.Nursery) -> None:
+        """Unlock the queues that went to another member before this one started them."""
+        used = {*mine, *self._assignment.caches, *self._assignment.leaving}
+        unused = [queue for queue in self._assignment.locks.asked if queue.topic == topic and queue not in used]
+        for some in by_broker(unused, self._instance.home).values():
+            nursery.start_soon(self._assignment.locks.give_back, some)
+
+    async def _take(self, topic: str, queues: Sequence[MessageQueue]) -> bool:
+        """Take the queues, and say whether all are ours now. A broker's queues start as soon as that broker has answered."""
+        free = by_broker((queue for queue in queues if queue not in self._assignment.leaving), self._instance.home)
+        there = [name for name in free if self._assignment.can_ask(topic, name)]
+        taken, failures = await ask_each(there, lambda name: self._take_of_one(topic, free[name]))
+        for name, error in failures.items():
+            logger.log(log_level(error), "queues of %s at broker %s not taken yet: %s", topic, name, error)
+        return sum(len(free[name]) for name in there if taken.get(name)) == len(queues)
+
+    async def _take_of_one(self, topic: str, queues: Sequence[MessageQueue]) -> bool:
+        """Take queues of one broker, and say whether all are ours now. Raises the first `ConnectionLost` or `RequestTimeout`."""
+        assignment, lease = self._assignment, self._assignment.locks.lease()
+        free = await assignment.locks.take(queues) if self._options.orderly else set(queues)
+        settled = len(free) == len(queues)
+
+        async def take(queue: MessageQueue) -> None:
+            nonlocal settled
+            if (start := await self._start_offset(queue)) is None:
+                settled = False
+            elif not self._frozen:
+                self._consumer.gained(assignment.add(queue, start, lease), self._subscriptions[topic])
+
+        await ask_together([queue for queue in queues if queue in free], take)
+        if not self._frozen:
+            await self._commit_new(queues)
+        return settled
+
+    async def _start_offset(self, queue: MessageQueue) -> int | None:
+        """The queue's start offset, or None if the broker refuses. A reset that arrives meanwhile wins."""
+        self._assignment.taking[queue] = None
+        try:
+            start = await self._assignment.start_offsets.find(queue)
+        except NO_ANSWER:
+            raise
+        except TrmqError as error:
+            logger.info("start offset of %s unknown: %s", queue, error)
+            return None
+        finally:
+            moved = self._assignment.taking.pop(queue)
+        return start if moved is None else moved
+
+    async def _commit_new(self, queues: Sequence[MessageQueue]) -> None:
+        """Commit the start offsets that this member chose itself."""
+        new, caches = self._assignment.start_offsets.new.intersection(queues), self._assignment.caches
+        self._assignment.start_offsets.new -= new
+        await self._assignment.commit([caches[queue] for queue in sorted(new & caches.keys())], confirmed=True)
+
+    async def _review(self, topic: str, nursery: trio.Nursery) -> None:
+        """Ask the brokers again since when the group consumes the topic. If the group is older than was known, its queues go back."""
+        assignment, starts = self._assignment, self._assignment.start_offsets
+        since_ms = await starts.refresh_since_ms(topic)
+        begun = starts.begun.get(topic, {})
+        for queue, (began, for_ms) in list(begun.items()):
+            if since_ms is None or since_ms >= for_ms or queue not in assignment.caches:
+                continue
+            with suppress(TrmqError):  # the next round tries again
+                offset = await starts.since(queue, since_ms)
+                if begun.get(queue) != (began, for_ms) or queue not in assignment.caches:
+                    continue
+                if offset < began:
+                    logger.warning("%s started at offset %d, but its group subscribed earlier: it goes back to %d", queue, began, offset)
+                    for cache in assignment.drop_moved({queue: offset}):
+                        nursery.start_soon(self._go_back, cache, offset, (began, for_ms))
+                begun[queue] = min(offset, began), since_ms
+
+    async def _go_back(self, cache: ProcessQueue[Delivery], offset: int, before: tuple[int, int]) -> None:
+        if not await self._assignment.resume_at(cache, offset):
+            await trio.sleep(REVIEW_PAUSE)
+            begun = self._assignment.start_offsets.begun[cache.queue.topic]
+            if cache.queue in begun:  # no reset has moved the queue meanwhile, so the next round tries again
+                begun[cache.queue] = before

@@ -1,0 +1,196 @@
+"""`Redelivery`: brings a nacked message back.
+
+The consumer sends the message back to its broker, which delivers it again after a delay and makes it a dead letter in the end. If the
+broker does not take it, the consumer publishes a copy to the retry topic. If that fails too, it hands the message out again after 5 s.
+
+An orderly queue pauses instead, and hands out the same message again.
+
+Source: `ConsumeMessageConcurrentlyService`, `ConsumeMessageOrderlyService`; ref:client#6.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import trio
+
+from trmq.client.fetch.group_policy import GroupPolicy
+from trmq.client.send.sender import Sender
+from trmq.client.values.delivery import Delivery
+from trmq.client.values.messages import Message, SendStatus
+from trmq.client.values.options import ConsumerOptions
+from trmq.client.values.retry import Unconfirmed, fit_properties, retry_level, retry_properties
+from trmq.errors import MessageIllegal, RouteNotFound, TrmqError
+from trmq.message import DEAD_LETTER_REASON, DELAY, DELAY_LEVELS_MS, DLQ_PREFIX, UNIQ_KEY
+from trmq.wire.codes import RequestCode
+from trmq.wire.retry_policy import BY_POLICY, FAILURE, level_for
+
+from .broker_tasks import BrokerTasks
+from .ready_queues import ReadyQueues
+
+logger = logging.getLogger("trmq.client")
+
+LOCAL_RETRY = 5.0
+ORDERLY_RETRY = 1.0
+ROUTE_S, ROUTE_AGAIN_S = 2.0, 0.1
+"""How long a dead letter with a reason waits for the route of the retry topic, and how often it asks. A leaving consumer waits longer."""
+
+
+class Redelivery:
+    """One per consumer. The pauses run in `timers`, which is cancelled when the consumer leaves."""
+
+    def __init__(self, sender: Sender, options: ConsumerOptions, ready: ReadyQueues, tasks: BrokerTasks, timers: trio.Nursery) -> None:
+        self._instance = sender.instance
+        self._sender = sender
+        self._options = options
+        self._ready = ready
+        self._tasks = tasks
+        self._timers = timers
+        self._unconfirmed = Unconfirmed()
+        self._policy = GroupPolicy(sender.instance, options.group)
+        self._route_deadline = math.inf
+
+    async def give_back(self, message: Delivery, delay_level: int) -> None:
+        """Carry out the nack of a concurrent consumer."""
+        if await self._copy(message, delay_level, self.send_back, self.republish):
+            message.cache.finish(message)
+            return
+        logger.warning("%r could not be given back; it is handed out again in %s s", message, LOCAL_RETRY)
+        self.offer_later(message, LOCAL_RETRY)
+
+    def retry_in_place(self, message: Delivery, delay_level: int) -> None:
+        """Orderly nack: the queue waits and the same message is tried again, until its limit makes it a dead letter."""
+        limit = self._options.max_reconsume_times
+        if delay_level < 0 or (limit is not None and message.reconsume_times >= limit):
+            self._tasks.start(message.queue.broker_name, self._dead_letter, message)
+        else:
+            self.offer_later(message, DELAY_LEVELS_MS[delay_level - 1] / 1000 if delay_level else ORDERLY_RETRY)
+
+    def offer_later(self, message: Delivery, delay: float) -> None:
+        """Hand the message out again after `delay` seconds. An orderly queue pauses until then."""
+        cache, message = message.cache, message.again()
+        message.reconsume_times += 1
+        if cache.orderly:
+            cache.paused = True
+            cache.put_back(message)
+        if not self._ready.stopped:
+            self._timers.start_soon(self._offer_after, message, delay)
+
+    async def _offer_after(self, message: Delivery, delay: float) -> None:
+        await trio.sleep(delay)
+        cache = message.cache
+        cache.paused = False
+        if not cache.orderly:
+            cache.put_back(message)
+        self._ready.offer(cache)
+
+    async def _dead_letter(self, message: Delivery) -> None:
+        """Publish the dead letter. If that fails (a body that cannot be unpacked), the broker copies the message as it is."""
+        if await self._copy(message, -1, self.republish, self.send_back):
+            message.cache.finish(message)
+            self._ready.advance(message.cache)
+        else:
+            self.offer_later(message, ORDERLY_RETRY)
+
+    async def refuse(self, message: Delivery) -> None:
+        """Make a dead letter with the reason. On Apache's broker, only a copy that the consumer publishes can carry it. So the broker's
+        own copy is made only if that one fails, or if the body cannot be sent again."""
+        reason, with_reason = message.failure, [self.republish] if _can_be_sent(message, self._instance.body_bytes_max) else []
+        if with_reason:
+            await self._wait_for_retry_route()
+        if not await self._copy(message, -1, *with_reason, self.send_back):
+            logger.warning("%r stays in its queue until a broker takes it as a dead letter: %s", message, reason)
+            self.offer_later(message, LOCAL_RETRY)
+            return
+        logger.warning("%r is a dead letter, in %s%s: %s", message, DLQ_PREFIX, self._options.group, reason)
+        message.cache.finish(message)
+        if message.cache.orderly:
+            self._ready.advance(message.cache)
+
+    async def _wait_for_retry_route(self) -> None:
+        """The first heartbeat of a group creates its retry topic, and the name server learns that later. A consumer waits only once."""
+        self._route_deadline = min(self._route_deadline, trio.current_time() + ROUTE_S)
+        with suppress(TrmqError), trio.move_on_at(self._route_deadline):
+            while True:
+                try:
+                    await self._instance.route(self._options.retry_topic)
+                    return
+                except RouteNotFound:
+                    await trio.sleep(ROUTE_AGAIN_S)
+
+    async def _copy(self, message: Delivery, delay_level: int, *ways: Callable[[Delivery, int], Awaitable[bool]]) -> bool:
+        """Try each way until one stores a safe copy. Returns False if all fail; further tries then pause for a while."""
+        if self._unconfirmed.take_turn(message.message_id, trio.current_time()):
+            for way in ways:
+                if await way(message, delay_level):
+                    self._unconfirmed.discard(message.message_id)
+                    return True
+            self._unconfirmed.add(message.message_id, trio.current_time())
+        return False
+
+    async def send_back(self, message: Delivery, delay_level: int) -> bool:
+        # a static topic's queue names no broker, and its message is published again: it may come from an older part
+        address = self._instance.master(message.queue.topic, message.queue.broker_name)
+        if address is None or self._instance.health.is_lost(address):
+            return False
+        fields = self._send_back_fields(message, delay_level)
+        if not delay_level and (level := await self._policy_level(message)):
+            fields |= {"delayLevel": str(level), BY_POLICY: "true"}
+        try:
+            await self._instance.ask(address, RequestCode.CONSUMER_SEND_MSG_BACK, fields, timeout=5.0)
+        except TrmqError as error:
+            logger.info("%r was not taken back by %s: %s", message, message.queue.broker_name, error)
+            return False
+        return True
+
+    async def _policy_level(self, message: Delivery) -> int:
+        """The delay level for the group's retry policy, or 0 if it has none."""
+        delay_ms = await self._policy.delay_ms(message.queue, message.reconsume_times)
+        return 0 if delay_ms is None else level_for(delay_ms)
+
+    def _send_back_fields(self, message: Delivery, delay_level: int) -> dict[str, str]:
+        fields = {
+            "offset": str(message.phy_offset),
+            "group": self._options.group,
+            "delayLevel": str(delay_level),
+            "originMsgId": message.message_id,
+            "originTopic": message.full_topic,
+            "unitMode": "false",
+            "bname": message.queue.broker_name,
+        }
+        if message.failure:
+            fields[FAILURE] = message.failure
+        if self._options.max_reconsume_times is not None:
+            fields["maxReconsumeTimes"] = str(self._options.max_reconsume_times)
+        return fields
+
+    async def republish(self, message: Delivery, delay_level: int) -> bool:
+        """A normal send to the retry topic; the broker turns too many tries into a dead letter."""
+        times = message.reconsume_times + 1
+        limit = self._options.max_reconsume_times if delay_level >= 0 else 0
+        properties = retry_properties(message, times, limit)
+        if message.failure and limit is not None and times > limit:
+            properties[DEAD_LETTER_REASON] = message.failure
+        if not self._options.orderly and delay_level >= 0:
+            properties[DELAY] = str(delay_level or await self._policy_level(message) or retry_level(message.reconsume_times))
+        key = properties.setdefault(UNIQ_KEY, self._instance.new_key())
+        encoded, dropped = fit_properties(properties)
+        if dropped:
+            logger.error("%r comes back without its properties %s: they are too long to be stored in a retry copy", message, dropped)
+        try:
+            copy = Message(self._options.retry_topic, message.body, key, encoded, flag=message.flag)
+            result = await self._sender.send(copy, reconsume=(times, limit))
+        except TrmqError as error:
+            logger.info("%r was not re-published: %s", message, error)
+            return False
+        return result.status not in (SendStatus.FLUSH_DISK_TIMEOUT, SendStatus.FLUSH_SLAVE_TIMEOUT)  # such a copy may still be lost
+
+
+def _can_be_sent(message: Delivery, size_max: int) -> bool:
+    try:
+        return 0 < len(message.body) <= size_max
+    except MessageIllegal:
+        return False

@@ -1,0 +1,173 @@
+"""`serve`: a handler function, called by a fixed number of workers; optionally one message per sharding key at a time."""
+
+from __future__ import annotations
+
+import inspect
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
+from functools import partial
+
+import trio
+
+from trmq.client.core.scopes import find_error
+from trmq.client.values.delivery import DECIDED, LINED_UP, OPEN, Delivery, is_failed_check, pytest_phase
+from trmq.errors import ConfigError
+
+from .consumer import Consumer
+
+Handler = Callable[[Delivery], Awaitable[object]]
+
+
+async def _run_here(work: Callable[..., Awaitable[None]], *args: object) -> None:
+    await work(*args)
+
+
+RUN_WORKER: ContextVar[Callable[..., Awaitable[None]]] = ContextVar("RUN_WORKER", default=_run_here)
+"""Called with `(work, consumer, handler, ...)`. `trmq.aio` runs `work` as an asyncio task. So a worker, and whatever wraps the user's
+handler, must not wait for Trio, except by `async for` and `ready.yield_sometimes`."""
+
+
+def check_serving(handler: Handler, concurrency: int, ordered_by: str | None) -> None:
+    """Raises `ConfigError` for invalid arguments, before anything is consumed."""
+    if concurrency < 1:
+        raise ConfigError(f"concurrency={concurrency}: must be at least 1")
+    if ordered_by not in (None, "sharding_key"):
+        raise ConfigError(f"ordered_by={ordered_by!r}: only 'sharding_key' is known")
+    refuse_generator(handler)
+    function = handler
+    while isinstance(function, partial):
+        function = function.func
+    if not callable(function) or _is_plain(inspect.unwrap(function)):
+        raise _not_async(handler)
+
+
+def refuse_generator(handler: object) -> None:
+    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+        raise has_yield(handler)
+
+
+def has_yield(handler: object) -> ConfigError:
+    return ConfigError(f"handler {getattr(handler, '__name__', handler)} is a generator, so a call does not run it: remove its 'yield'")
+
+
+class NotRun:
+    """The result of a face's wrapper whose handler has done nothing. `serve` ends with `error`."""
+
+    def __init__(self, error: ConfigError) -> None:
+        self.error = error
+
+
+def _is_plain(function: object) -> bool:
+    """Whether this is a plain `def` with no return type, or None. A lambda may return an awaitable, so it is checked when called."""
+    if not (inspect.isfunction(function) or inspect.ismethod(function)) or inspect.iscoroutinefunction(function):
+        return False
+    return function.__name__ != "<lambda>" and function.__annotations__.get("return") in (None, "None")
+
+
+def _not_async(handler: object) -> ConfigError:
+    name = getattr(handler, "__name__", repr(handler))
+    threads = "trio.to_thread.run_sync or asyncio.to_thread"
+    return ConfigError(f"handler {name} is not async: write 'async def', and run blocking calls in a thread, with {threads}")
+
+
+async def serve(consumer: Consumer, handler: Handler, concurrency: int, ordered_by: str | None) -> None:
+    """Run until cancelled, or until the consumer ends."""
+    waiting: dict[str, deque[Delivery]] = {}
+    run_worker = RUN_WORKER.get()
+    try:
+        async with trio.open_nursery() as nursery:
+            token = RUN_WORKER.set(_run_here)  # the handlers inherit this context, and may serve with another client
+            for _ in range(concurrency):
+                if ordered_by is None:
+                    nursery.start_soon(run_worker, _work, consumer, handler)
+                else:
+                    nursery.start_soon(run_worker, _work_by_key, consumer, handler, waiting)
+            RUN_WORKER.reset(token)
+    except BaseExceptionGroup as group:
+        if (error := find_error(group, ConfigError, KeyboardInterrupt, SystemExit)) is not None:
+            raise error from None
+        raise
+
+
+async def _handle(consumer: Consumer, handler: Handler, message: Delivery) -> None:
+    try:
+        await _call(handler, message)
+    except (KeyboardInterrupt, SystemExit):
+        consumer.stop()  # no other worker begins another message now
+        raise
+    except BaseException as error:
+        shared_by_tests = pytest_phase() not in (None, consumer.opened_in)
+        if consumer.raise_errors or not (shared_by_tests and is_failed_check(error)):
+            raise
+
+
+async def _call(handler: Handler, message: Delivery) -> None:
+    result: object = None
+    async with message:
+        answer = handler(message)
+        result = await answer if inspect.isawaitable(answer) else NotRun(_not_async(handler))
+        if type(result) is NotRun:
+            message.state = DECIDED  # neither acked nor nacked: the consumer ends, and the queue's next owner gets it
+    if type(result) is NotRun:
+        raise result.error
+
+
+async def _work(consumer: Consumer, handler: Handler) -> None:
+    async for message in consumer:
+        await _handle(consumer, handler, message)
+
+
+async def _work_by_key(consumer: Consumer, handler: Handler, waiting: dict[str, deque[Delivery]]) -> None:
+    """If another worker is handling a message's key, pass the message to that worker and continue with other keys.
+
+    The waiting messages are bounded, because the consumer stops pulling a queue that has too many unfinished messages.
+    """
+    async for message in consumer:
+        key = message.sharding_key
+        if key is None:
+            await _handle(consumer, handler, message)
+        elif key in waiting:
+            _drop_lost(waiting[key])
+            _line_up(waiting[key], message)
+        else:
+            line = waiting[key] = deque([message])
+            try:
+                while line and not consumer.ready.stopped:
+                    message = line.popleft()
+                    message.state = OPEN
+                    await _handle(consumer, handler, message)
+                    if (again := consumer.take_again(message)) is not None:
+                        line.appendleft(again)
+                    await consumer.ready.yield_sometimes()
+                    _drop_lost(line)
+                    if line and line[0].cache.suspended:
+                        _put_back_paused(consumer, line)
+                        _drop_lost(line)
+            finally:
+                del waiting[key]
+
+
+def _line_up(line: deque[Delivery], message: Delivery) -> None:
+    """Append the message. A message that was put back goes before the later messages of its queue."""
+    at, message.state = len(line), LINED_UP
+    while at and line[at - 1].cache is message.cache and line[at - 1].offset > message.offset:
+        at -= 1
+    line.insert(at, message)
+
+
+def _put_back_paused(consumer: Consumer, line: deque[Delivery]) -> None:
+    """Return the messages of paused queues to their caches, in order."""
+    waiting = list(line)
+    line.clear()
+    for message in reversed(waiting):
+        if message.cache.suspended:
+            consumer.put_back(message)
+        else:
+            line.appendleft(message)
+
+
+def _drop_lost(line: deque[Delivery]) -> None:
+    """Drop the messages of lost queues. Free each queue, because a busy orderly queue cannot be taken again."""
+    while line and line[0].cache.dropped:
+        line.popleft().cache.free()

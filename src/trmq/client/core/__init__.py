@@ -1,0 +1,1 @@
+"""The connections, routes and heartbeats that all parts of one client share."""

@@ -1,0 +1,228 @@
+"""`Instance`: the connections, routes and heartbeats that all producers, consumers and readers of one `connect` share.
+
+Its tasks run in the nursery of `connect`. A feature keeps its state here (`feature`) and answers requests that brokers send (`handle`).
+
+Source: `MQClientInstance`, `ClientRemotingProcessor`; ref:client#1, #2.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import TypeVar, cast
+
+import trio
+
+from trmq.client.values.messages import BODY_BYTES_MAX
+from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, RequestTimeout, TrmqError
+from trmq.host import Address, Buffer, Host
+from trmq.message import MessageQueue
+from trmq.remoting import Answer, Connection, Limits, RemotingClient
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command, encode_response
+from trmq.wire.frame import ANSWER_HEADER_BYTES_MAX, FRAME_BYTES_MAX
+from trmq.wire.unique_key import UniqueKeys
+
+from .broker_health import UNREACHABLE_HINT, BrokerHealth
+from .calls import API_TIMEOUT, SOON, call, offset_of
+from .heartbeats import Heartbeats, RegisteredConsumer, heartbeat_bodies
+from .name_servers import NameServers
+from .new_masters import NewMasters
+from .route_table import RouteTable
+from .routes import MASTER, TopicRoute
+from .window import Windows
+
+T = TypeVar("T")
+Handler = Callable[[Connection, Command], Answer]
+
+
+class Instance:
+    """One client id. Open it with `run` in a nursery before use; all methods are for tasks of that same Trio run."""
+
+    def __init__(
+        self,
+        host: Host,
+        name_servers: Sequence[Address],
+        nursery: trio.Nursery,
+        *,
+        default_topic_queues: int = 4,
+        body_bytes_max: int = BODY_BYTES_MAX,
+    ) -> None:
+        if not name_servers:
+            raise ConfigError("no name server address: give namesrv as 'host:port', several separated by ';'")
+        self.host = host
+        self.nursery = nursery
+        limits = Limits(frame_bytes_max=FRAME_BYTES_MAX + max(0, body_bytes_max - BODY_BYTES_MAX), header_bytes_max=ANSWER_HEADER_BYTES_MAX)
+        self.remoting = RemotingClient(
+            host, nursery, limits=limits, on_request=self._on_request, on_closed=self._on_closed, advice=self._advice
+        )
+        self._reached: set[Address] = set()
+        """The addresses to which a connection was open once."""
+        serial = host.random.getrandbits(40)
+        self.client_id = f"{host.local_ip()}@{host.process_id}#{serial}"
+        self.keys = UniqueKeys(host.local_ip(), host.process_id, serial & 0x7FFFFFFF, host.wall_ms())
+        self.default_topic_queues = default_topic_queues
+        self.namespace = ""
+        self.body_bytes_max = body_bytes_max
+        self.windows = Windows()
+        first = host.random.randrange(len(name_servers))
+        self.name_servers = NameServers(host, self.remoting, name_servers, first, lambda: bool(self.table.routes))
+        self.consumers: dict[str, RegisteredConsumer] = {}
+        self.producers: dict[str, int] = {}
+        table = RouteTable(
+            nursery, self.name_servers.route_data, default_topic_queues, self._route_changed, self._master_lost, self._has_topic
+        )
+        self.table: RouteTable = table
+        self._routes = table.routes
+        self.route, self.fresh_route, self.refresh, self.refresh_soon = table.route, table.fetch, table.refresh, table.refresh_soon
+        self.watch, self.unwatch, self.forget_route = table.watch, table.unwatch, table.forget
+        bodies = heartbeat_bodies(self.client_id, self.consumers, self.producers)
+        self.health = BrokerHealth(self.remoting, nursery, bodies, table.knows, self._brokers_changed)
+        self.heartbeats = Heartbeats(self.client_id, self.consumers, self.producers, self.remoting, self.health, table, nursery)
+        self._features: dict[object, object] = {}
+        self._new_masters = NewMasters(self.remoting, self.name_servers, table, self.health, nursery)
+        self._handlers: dict[int, Handler] = {RequestCode.TRMQ_NEW_MASTERS: self._new_masters.notified}
+
+    def new_key(self) -> str:
+        return self.keys.next(self.host.wall_ms())
+
+    # --- asking
+
+    async def ask(
+        self,
+        address: Address | str,
+        code: int,
+        fields: Mapping[str, str] | None = None,
+        body: Buffer = b"",
+        *,
+        timeout: float = API_TIMEOUT,
+    ) -> Command:
+        """The answer with code 0. Raises `RemoteRefused` for any other, `ConnectionLost`, `RequestTimeout`."""
+        return await call(self.remoting, address, code, fields, body, timeout)
+
+    async def ask_offset(self, address: Address | str, code: int, fields: Mapping[str, str], *, timeout: float = API_TIMEOUT) -> int:
+        """The offset an answer carries. Raises like `ask`, and `RemoteProtocolError` if it carries none."""
+        return offset_of(await self.ask(address, code, fields, timeout=timeout), code)
+
+    async def ask_group(
+        self, topic: str, broker_name: str, code: int, fields: Mapping[str, str], *, timeout: float = API_TIMEOUT
+    ) -> Command:
+        """Ask the master of a group, or a slave if the master does not answer. Raises like `ask`."""
+        problem: TrmqError | None = None
+        for choice in self.health.order(self._routes.get(topic), broker_name):
+            try:
+                await self.health.check_name(choice.address, broker_name)
+                return await self.ask(choice.address, code, fields, timeout=timeout)
+            except (ConnectionLost, RequestTimeout) as error:
+                self.health.lost(choice.address)
+                self.refresh_soon(topic)
+                problem = error
+        raise problem or ConnectionLost(f"no address of broker {broker_name!r} is known", definite=True)
+
+    async def ask_queue(self, queue: MessageQueue, code: int, fields: Mapping[str, str], *, timeout: float = API_TIMEOUT) -> Command:
+        """`ask_group` at the queue's group. If a static topic's queue has moved, its new leader is asked."""
+        home = self.home(queue)
+        try:
+            return await self.ask_group(queue.topic, home, code, fields, timeout=timeout)
+        except RemoteRefused as error:
+            if error.code != ResponseCode.NOT_LEADER_FOR_QUEUE or (await self.refresh(queue.topic)).home(queue) == home:
+                raise
+        return await self.ask_group(queue.topic, self.home(queue), code, fields, timeout=timeout)
+
+    async def ask_queue_offset(self, queue: MessageQueue, code: int, fields: Mapping[str, str], *, timeout: float = API_TIMEOUT) -> int:
+        """The offset that the answer of `ask_queue` carries. Raises like it, and `RemoteProtocolError` if there is none."""
+        return offset_of(await self.ask_queue(queue, code, fields, timeout=timeout), code)
+
+    # --- routes
+
+    def home(self, queue: MessageQueue) -> str:
+        """The broker group that serves the queue. Only in a static topic does it differ from the queue's broker name."""
+        route = self._routes.get(queue.topic)
+        return queue.broker_name if route is None else route.home(queue)
+
+    def _route_changed(self, old: TopicRoute | None, new: TopicRoute) -> None:
+        if old is not None and old.leaders != new.leaders:  # the new leader needs the locks, and the commits that the old one refused
+            for consumer in self.consumers.values():
+                consumer.brokers_changed()
+        if old is None or old.brokers != new.brokers:
+            self.heartbeats.send_soon()
+            self._new_masters.first_route.set()
+            if old is None or new.addresses() - old.addresses() or new.masters().items() - old.masters().items():
+                self.health.broker_appeared()
+
+    async def _has_topic(self, address: str, topic: str) -> bool:
+        if not self.health.is_stable(address):
+            return False
+        try:
+            await self.ask(address, RequestCode.GET_TOPIC_CONFIG, {"topic": topic, "lo": "true"}, timeout=SOON)
+        except TrmqError:
+            return False
+        return True
+
+    def known_route(self, topic: str) -> TopicRoute | None:
+        return self._routes.get(topic)
+
+    def _master_lost(self) -> bool:
+        if not self.health.down.addresses:
+            return False
+        masters = {members.get(MASTER) for route in self._routes.values() for members in route.brokers.values()}
+        return any(address is not None and self.health.is_lost(address) for address in masters)
+
+    def _brokers_changed(self) -> None:
+        if self._master_lost() or self.table.awaited():
+            self.table.masters_changed()
+        self.heartbeats.brokers_changed()
+        for consumer in self.consumers.values():
+            consumer.brokers_changed()
+
+    def master(self, topic: str, broker_name: str) -> str | None:
+        route = self._routes.get(topic)
+        address = None if route is None else route.address(broker_name)
+        return address if address is None or self.health.is_of(address, broker_name) else None
+
+    async def aclose(self) -> None:
+        """Close all connections. Unsent requests to silent brokers are dropped, or they could arrive after newer ones of other clients."""
+        for address in self.health.silent():
+            self.remoting.abandon(address)
+        await self.remoting.aclose()
+
+    # --- the instance's own tasks
+
+    async def run(self) -> None:
+        """Periodic work until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.table.run)
+            nursery.start_soon(self.heartbeats.run)
+            nursery.start_soon(self._new_masters.run)
+
+    def _advice(self, address: Address) -> str:
+        return "" if address in self._reached or address in self.name_servers else UNREACHABLE_HINT
+
+    def _on_closed(self, address: Address) -> None:
+        """A broker forgets our groups when the connection ends. So it counts as lost until it has answered a new heartbeat."""
+        self._reached.add(address)
+        if address not in self.name_servers:
+            ip, port = address
+            self.health.lost(f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}")
+        else:
+            self.name_servers.disconnected(address)
+
+    # --- features
+
+    def feature(self, kind: Callable[[Instance], T]) -> T:
+        """The state that a feature keeps in this client. The first call makes it, as `kind(self)`."""
+        if kind not in self._features:
+            self._features[kind] = kind(self)
+        return cast(T, self._features[kind])
+
+    def handle(self, code: int, handler: Handler) -> None:
+        """From now on, `handler` answers the requests with this code that brokers send to this client."""
+        assert code not in self._handlers, "a request code has one handler"
+        self._handlers[code] = handler
+
+    def _on_request(self, connection: Connection, command: Command) -> Answer:
+        if (handler := self._handlers.get(command.code)) is not None:
+            return handler(connection, command)
+        if command.is_oneway:
+            return None
+        remark = f"request code {command.code} is not supported by this client"
+        return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, remark=remark)

@@ -1,0 +1,1 @@
+"""What consumers and readers share: pulls, offsets and checks."""

@@ -1,0 +1,52 @@
+"""`GroupPolicy`: the retry policy of a consumer's group, as its brokers store it.
+
+Apache's broker stores the policy but does not apply it. So a consumer reads it, and asks for the matching delay.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from math import inf
+from typing import Any
+
+import trio
+
+from trmq.client.core.calls import SOON
+from trmq.client.core.instance import Instance
+from trmq.errors import TrmqError
+from trmq.message import MessageQueue
+from trmq.wire.bodies import decode_body
+from trmq.wire.bodies.group import SubscriptionGroupConfig
+from trmq.wire.codes import RequestCode
+from trmq.wire.retry_policy import policy_delay_ms
+
+FRESH_S = 30.0
+
+
+class GroupPolicy:
+    """It asks when a message has failed, at most once in `FRESH_S`. If the broker does not answer, the last known policy stays."""
+
+    def __init__(self, instance: Instance, group: str) -> None:
+        self._instance = instance
+        self._group = group
+        self._policy: dict[str, Any] = {}
+        self._asked_at = -inf
+        self._asking = trio.Lock()
+
+    async def delay_ms(self, queue: MessageQueue, reconsume_times: int) -> int | None:
+        """The delay for a failed message of `queue`. None if the group has no policy of its own."""
+        if self._is_old():
+            async with self._asking:
+                await self._refresh(queue)
+        return policy_delay_ms(self._policy, reconsume_times)
+
+    def _is_old(self) -> bool:
+        return trio.current_time() >= self._asked_at + FRESH_S
+
+    async def _refresh(self, queue: MessageQueue) -> None:
+        address = self._instance.master(queue.topic, self._instance.home(queue))
+        if self._is_old() and address is not None and not self._instance.health.is_lost(address):
+            with suppress(TrmqError):
+                answer = await self._instance.ask(address, RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, {"group": self._group}, timeout=SOON)
+                self._policy = decode_body(answer.body, SubscriptionGroupConfig).group_retry_policy
+            self._asked_at = trio.current_time()

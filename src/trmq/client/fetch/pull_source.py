@@ -1,0 +1,174 @@
+"""`PullSource`: chooses the master or slave from which one queue is pulled.
+
+Each pull answer suggests the next broker. For example, a master suggests a slave to a consumer that lags far behind. The client follows the
+suggestion if that broker answers. Otherwise it asks the master, then any slave. A slave that refuses is avoided for a while.
+
+Only the master may correct an offset. A slave never moves a reader back. It moves a reader forward only past messages that it returns or
+that the filter leaves out.
+
+Source: `PullAPIWrapper#pullKernelImpl`; ref:client#4.1. Upholds P-SLV-4.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import trio
+
+from trmq.client.core.broker_health import BrokerChoice
+from trmq.client.core.instance import Instance
+from trmq.client.core.routes import MASTER
+from trmq.client.values.messages import R, Received, decode_pulled
+from trmq.errors import ConnectionLost, CorruptRecord, RequestTimeout
+from trmq.message import MessageQueue
+from trmq.message_filter import TAG
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command
+from trmq.wire.headers.pull import LAST_READ, OFFSET_CHOSEN, OWN_PLACE, PULL_SUBSCRIPTION, PullMessageResponse
+from trmq.wire.names import TOOLS_GROUP
+from trmq.wire.trail import Trail
+
+READER_GROUP = TOOLS_GROUP
+"""Readers without a group pull under this name, which every broker knows. They cannot commit, because they would share its offsets."""
+ERROR_DELAY = 1.0
+REFUSED = 10.0
+"""Seconds for which a broker that refused is avoided, if another one can be asked."""
+SHORT = 0.1
+"""An empty answer that takes less than this many seconds was not held by the broker."""
+IDLE_FREE = 3
+"""This many fast empty answers in a row cause no pause."""
+IDLE_DELAY = 0.02
+BUSY = frozenset({ResponseCode.SYSTEM_BUSY, ResponseCode.SERVICE_NOT_AVAILABLE, ResponseCode.GO_AWAY})
+"""After these refusals by a master, a slave may still serve the pull. Any other refusal counts for the whole broker group."""
+
+
+class PullSource:
+    """The source of one queue for one consumer `group` (None: brokers need no heartbeat first). `trail` names the last messages read. It is
+    sent to each broker until that broker returns messages."""
+
+    def __init__(self, instance: Instance, queue: MessageQueue, group: str | None = None, trail: Trail | None = None) -> None:
+        self.instance = instance
+        self.queue = queue
+        self.wanted = MASTER
+        """The id of the broker that was suggested last."""
+        self._group = group
+        self.trail = trail or Trail()
+        self._refused: dict[str, float] = {}
+        self._idle = 0
+
+    def order(self) -> list[BrokerChoice]:
+        """All brokers of the group: first those that answer, then those that refused recently, then the lost ones."""
+        health = self.instance.health
+        found = health.order(self.instance.known_route(self.queue.topic), self.instance.home(self.queue), self.wanted)
+        if not self._refused:
+            return found
+        now = trio.current_time()
+        self._refused = {address: at for address, at in self._refused.items() if now - at < REFUSED}
+        return sorted(found, key=lambda choice: (health.is_lost(choice.address), choice.address in self._refused))
+
+    def choose(self) -> BrokerChoice | None:
+        """The broker to ask now. None if all brokers are lost or have just refused."""
+        for choice in self.order():
+            if self.instance.health.is_lost(choice.address):
+                continue
+            refused = self._refused.get(choice.address)
+            if refused is None or trio.current_time() - refused >= ERROR_DELAY:
+                return choice
+        return None
+
+    async def wait_for_broker(self) -> None:
+        """Wait a moment for a broker to return."""
+        self.instance.refresh_soon(self.queue.topic)
+        with trio.move_on_after(ERROR_DELAY):
+            await self.instance.health.wait_for_change()
+
+    async def ask(self, choice: BrokerChoice, fields: Mapping[str, str], timeout: float) -> Command | None:
+        """Send a pull. None: choose a broker again. Raises `ConnectionLost` or `RequestTimeout`, and marks the broker as lost."""
+        health = self.instance.health
+        deadline = trio.current_time() + timeout
+        try:
+            with health.holding(choice):
+                conn = await self.instance.remoting.connection(choice.address, timeout=timeout)
+                if self._group is not None and not health.knows(conn, self._group):
+                    await health.introduce(choice.address)
+                trail = self.trail
+                if shown := trail.fields(conn):
+                    fields = {**fields, **shown}
+                answer = await conn.request(RequestCode.PULL_MESSAGE, fields, timeout=max(0.0, deadline - trio.current_time()))
+                trail.shown_to = conn if answer.code == ResponseCode.SUCCESS else None
+                return answer
+        except (ConnectionLost, RequestTimeout):
+            health.lost(choice.address)
+            self.instance.refresh_soon(self.queue.topic)
+            raise
+        return None
+
+    def refused(self, choice: BrokerChoice, code: int) -> bool:
+        """Record a refusal, and return whether another broker may be asked."""
+        if choice.broker_id == MASTER and code not in BUSY:
+            return False
+        self._refused[choice.address] = trio.current_time()
+        return True
+
+    def mark_corrupt(self, choice: BrokerChoice) -> None:
+        """This broker returned a damaged record. Prefer another one, which may have a good copy."""
+        self._refused[choice.address] = trio.current_time()
+
+    def next_offset(self, choice: BrokerChoice, position: int, told: int, *, filtered: bool) -> int:
+        """The next position after an answer without messages. `told` is the offset that the broker suggested."""
+        return max(position, told) if choice.broker_id == MASTER or filtered else position
+
+    async def back_off(self, choice: BrokerChoice, started: float, *, moved: bool) -> bool:
+        """Pause if a broker repeatedly answers at once without progress, and return whether it paused. This prevents a tight loop. Such a
+        slave is also avoided for a while. `moved`: the answer changed the offset."""
+        if moved or trio.current_time() - started >= SHORT:
+            self._idle = 0
+            return False
+        self._idle += 1
+        if self._idle <= IDLE_FREE:
+            return False
+        if choice.broker_id != MASTER:
+            self._refused[choice.address] = trio.current_time()
+        await trio.sleep(min(ERROR_DELAY, IDLE_DELAY * self._idle))
+        return True
+
+
+def plain_pull(queue: MessageQueue, offset: int, count: int) -> dict[str, str]:
+    """The header of a pull without a group, a filter or a wait."""
+    return {
+        "consumerGroup": READER_GROUP,
+        "topic": queue.topic,
+        "queueId": str(queue.queue_id),
+        "bname": queue.broker_name,
+        "queueOffset": str(offset),
+        "maxMsgNums": str(count),
+        "sysFlag": str(PULL_SUBSCRIPTION),
+        "commitOffset": "0",
+        "suspendTimeoutMillis": "0",
+        "subscription": "*",
+        "subVersion": "0",
+        "expressionType": TAG,
+        LAST_READ: "",
+        OFFSET_CHOSEN: "true",
+        OWN_PLACE: "true",
+    }
+
+
+def decode_logical(
+    data: bytes, queue: MessageQueue, kind: type[R], first: int, end: int, delta: int | None
+) -> tuple[list[R], CorruptRecord | None]:
+    """`decode_pulled` for an answer that may have an `offsetDelta`. A static topic's records have physical offsets and queue ids."""
+    if delta is None:
+        return decode_pulled(data, queue, kind, first, end)
+    messages, problem = decode_pulled(data, queue, kind, first - delta, end - delta)
+    for message in messages:
+        message.queue, message.offset = queue, message.offset + delta
+    return messages, problem
+
+
+async def start_trail(instance: Instance, queue: MessageQueue, offset: int, trail: Trail) -> None:
+    """Add the message before `offset` to the trail. It identifies the log of an offset that no read led to. Raises `TrmqError`."""
+    fields = plain_pull(queue, offset - 1, 1)
+    answer = await instance.ask_queue(queue, RequestCode.PULL_MESSAGE, fields)
+    for message in decode_logical(answer.body, queue, Received, offset - 1, offset, answer.header(PullMessageResponse).offset_delta)[0]:
+        trail.add(message.offset, message.phy_offset, message.store_ms)

@@ -1,0 +1,22 @@
+"""Releases have documented these modules directly below `trmq.client`, so programs may import them from there."""
+
+from __future__ import annotations
+
+import sys
+from importlib import import_module
+
+FOLDERS = {
+    "admin": ("access", "admin_cluster", "admin_groups", "admin_topics", "dead_letters", "elections"),
+    "consume": ("consumer",),
+    "pop": ("lite_consumer", "simple_consumer"),
+    "read": ("reader",),
+    "send": ("outbox", "producer", "transaction"),
+    "values": ("delivery", "filters", "messages", "options"),
+}
+
+
+def register(package: str) -> None:
+    for folder, names in FOLDERS.items():
+        for name in names:
+            module = sys.modules[f"{package}.{name}"] = import_module(f"{package}.{folder}.{name}")
+            setattr(sys.modules[package], name, module)

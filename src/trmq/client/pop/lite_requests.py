@@ -1,0 +1,173 @@
+"""`LiteRequests`: the requests of a `LiteConsumer`, and its subscriptions.
+
+A broker keeps subscriptions only in memory, and only for some minutes. So they are all sent again before a pop on a new connection, and
+every `SYNC_S`. Each broker gets all of them: a lite topic moves to another broker when the number of queues changes.
+
+Source: ref:features#lite; `MQClientAPIImpl#processPopLiteResponse`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from contextlib import suppress
+from typing import Any
+
+import attrs
+import trio
+from msgspec.structs import replace
+
+from trmq.client.core.calls import API_TIMEOUT
+from trmq.client.core.instance import Instance
+from trmq.client.core.parallel import ask_each
+from trmq.client.values.delivery import OPEN, Delivery
+from trmq.client.values.messages import decode_intact, set_namespace
+from trmq.errors import CorruptRecord, RemoteProtocolError, TrmqError
+from trmq.message import LITE_OFFSET, LITE_TOPIC
+from trmq.record import decode_record
+from trmq.remoting import Connection
+from trmq.wire.bodies import encode_body
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command
+from trmq.wire.headers.pop import AckMessage, ChangeInvisibleTime, PopMessage, PopMessageResponse
+from trmq.wire.lite import LiteSubscription, LiteSubscriptions, NotifyUnsubscribeLite, OffsetOption, PopLiteMessage
+from trmq.wire.pop import ORDERLY, PLAIN, Handle
+
+from .pop_requests import PopRequests
+
+logger = logging.getLogger("trmq.client")
+
+SYNC_S = 30.0
+LISTS_MAX = 3
+"""Complete lists before one pop."""
+
+
+@attrs.define(eq=False)
+class Wanted:
+    """The subscriptions of one consumer."""
+
+    topic: str
+    names: dict[str, None] = attrs.Factory(dict)
+    untold: int = 0
+    """Counts takeovers, refusals and cancelled changes. They change `names`, and no request tells the brokers."""
+    listing: defaultdict[str, trio.Lock] = attrs.Factory(lambda: defaultdict(trio.Lock))
+    """For each broker group, held while a complete list is under way."""
+    sent: dict[str, tuple[Connection | None, float]] = attrs.Factory(dict)
+    """For each broker group, the connection and the time of the last complete list."""
+    ended: bool = False
+
+
+class Takeovers:
+    """Ends a subscription when a broker says that another client has taken it over. One per client."""
+
+    def __init__(self, instance: Instance) -> None:
+        self.by_group: dict[str, Wanted] = {}
+        instance.handle(RequestCode.NOTIFY_UNSUBSCRIBE_LITE, self._on_notice)
+
+    def _on_notice(self, connection: Connection, command: Command) -> None:
+        header = command.header(NotifyUnsubscribeLite)
+        if (wanted := self.by_group.get(header.consumer_group)) is not None:
+            wanted.names.pop(header.lite_topic, None)
+            wanted.untold += 1
+
+
+@attrs.frozen
+class LiteRequests(PopRequests):
+    wanted: Wanted
+
+    @property
+    def _client_id(self) -> str:
+        """Apache's broker allows one group for each id."""
+        return f"{self.instance.client_id}@{self.group}"
+
+    async def control(self, broker: str, action: Any, names: list[str], option: OffsetOption | None = None) -> None:
+        """Send a change. It must not overtake an older complete list, which would undo it."""
+        async with self.wanted.listing[broker]:
+            pass
+        await self._send(broker, action, names, option)
+
+    async def _send(self, broker: str, action: Any, names: list[str], option: OffsetOption | None = None) -> None:
+        entry = LiteSubscription(action, self._client_id, self.group, self.wanted.topic, names, option)
+        await self._ask(
+            self.wanted.topic, broker, RequestCode.LITE_SUBSCRIPTION_CTL, None, encode_body(LiteSubscriptions([entry])), API_TIMEOUT
+        )
+
+    async def synchronize(self, broker: str) -> None:
+        wanted, address = self.wanted, self.instance.master(self.wanted.topic, broker)
+        try:
+            connection = None if address is None else await self.instance.remoting.connection(address)
+        except TrmqError:
+            connection = None  # the request below fails too, and makes the client look for a new master
+        known, at = wanted.sent.get(broker, (None, 0.0))
+        if connection is not None and known is connection and trio.current_time() <= at + SYNC_S:
+            return
+        wanted.sent.pop(broker, None)
+        for _ in range(LISTS_MAX):
+            async with wanted.listing[broker]:
+                if wanted.ended:
+                    return
+                untold, at = wanted.untold, trio.current_time()
+                await self._send(broker, "COMPLETE_ADD", list(wanted.names))
+            if untold == wanted.untold:
+                wanted.sent[broker] = connection, at
+                return
+
+    async def pop(self, broker: str, asked: PopMessage) -> tuple[list[Delivery], bool]:
+        await self.synchronize(broker)
+        times = asked.invisible_time, asked.poll_time, self.instance.host.wall_ms()
+        fields = PopLiteMessage(self._client_id, self.group, asked.topic, asked.max_msg_nums, *times)
+        answer = await self._ask(asked.topic, broker, RequestCode.POP_LITE_MESSAGE, fields, b"", API_TIMEOUT + asked.poll_time / 1000)
+        if answer.code != ResponseCode.SUCCESS:
+            return [], False
+        head, found = answer.header(PopMessageResponse), self._sound(bytes(answer.body), broker)
+        messages = list(found.values())
+        set_namespace(messages, self.instance.namespace)
+        counts, starts = (head.order_count_info or "").split(";"), dict[str | None, int]()
+        try:
+            for number, message in found.items():
+                count = counts[number] if len(counts) > max(found) else "0"
+                message.offset, message.reconsume_times = int(message.properties[LITE_OFFSET]), int(count.rpartition(" ")[2] or 0)
+                start = starts.setdefault(message.lite_topic, message.offset)
+                message.handle = Handle(start, head.pop_time, head.invisible_time, ORDERLY, PLAIN, broker, 0, message.offset)
+                message.state, message.served_by = OPEN, self.instance.master(asked.topic, broker) or ""
+        except (KeyError, ValueError):
+            raise RemoteProtocolError(f"broker {broker} has answered a pop without valid offsets or counts of its lite topics") from None
+        return messages, len(messages) == asked.max_msg_nums
+
+    def _sound(self, data: bytes, broker: str) -> dict[int, Delivery]:
+        """The messages by their place in the answer. A damaged body stops only its lite topic: the others would come with it each time."""
+        messages, problem = decode_intact(data, broker, self.kind)
+        if problem is None:
+            return dict(enumerate(messages))
+        found, stopped, number, at = dict[int, Delivery](), set[str | None](), 0, 0
+        with suppress(CorruptRecord):
+            while at < len(data):
+                record = decode_record(data, at, check_crc=False)
+                name, (one, _) = record.properties.get(LITE_TOPIC), decode_intact(data[at : at + record.size], broker, self.kind)
+                if one and name not in stopped:
+                    found[number] = one[0]
+                else:
+                    stopped.add(name)
+                number, at = number + 1, at + record.size
+        if not found:
+            raise problem
+        logger.warning("group %s has popped a damaged record at broker %s: %s", self.group, broker, problem)
+        return found
+
+    async def ack(self, messages: list[Delivery], timeout: float) -> None:
+        """Lite topics have no batch of acks."""
+
+        async def ack_one(number: int) -> None:
+            message = messages[number]
+            fields = AckMessage(self.group, self.wanted.topic, 0, str(message.handle), message.offset, message.lite_topic)
+            await self._insist(message, RequestCode.ACK_MESSAGE, fields, b"", timeout)
+
+        _, failures = await ask_each(range(len(messages)), ack_one)
+        for error in failures.values():
+            raise error
+
+    async def change(self, message: Delivery, invisible_ms: int, timeout: float, *, counts: bool = True) -> None:
+        """The handle stays. `suspend` applies to all popped messages of the lite topic, so only the first of them may ask for it."""
+        fields = ChangeInvisibleTime(self.group, self.wanted.topic, 0, str(message.handle), message.offset, invisible_ms)
+        fields = replace(fields, suspend=not counts and message.offset == message.handle.start_offset, lite_topic=message.lite_topic)
+        await self._insist(message, RequestCode.CHANGE_MESSAGE_INVISIBLETIME, fields, b"", timeout)

@@ -1,0 +1,181 @@
+"""`PopBuffer`: pops messages while the application waits for some, and holds them until it takes them.
+
+A pop starts a message's invisible time, so nothing is popped in advance. A *source* is one topic at one broker group. The sources that
+had more messages at their last answer are asked in turn. All others have a long poll, because any of them may get the next message. Two may
+answer together, or one after the application has stopped waiting. Such messages go back to their broker unless they are taken soon.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections import deque
+from collections.abc import Callable
+
+import attrs
+import trio
+from msgspec.structs import replace
+
+from trmq.client.core.parallel import NO_ANSWER
+from trmq.client.fetch.stall_warnings import REMEDIES
+from trmq.client.values.delivery import Delivery
+from trmq.errors import RemoteRefused, TrmqError
+from trmq.message import RETRY_PREFIX
+from trmq.signals import Broadcast, Signal
+from trmq.wire.codes import ResponseCode
+from trmq.wire.headers.pop import PopMessage
+
+from .pop_decisions import PopDecisions
+from .pop_requests import AGAIN_S, PopRequests
+
+logger = logging.getLogger("trmq.client")
+
+POLL_MS = 10_000
+KEPT_SHARE, KEPT_S_MAX = 0.1, 1.0
+"""A message may wait here for this part of its invisible time, and for at most so many seconds for each message of a loop's batch.
+Another member may be idle."""
+WRONG = frozenset({ResponseCode.SUBSCRIPTION_PARSE_FAILED, ResponseCode.INVALID_PARAMETER, ResponseCode.REQUEST_CODE_NOT_SUPPORTED})
+"""The refusals that waiting cannot end. The application gets them."""
+
+
+@attrs.define(eq=False)
+class _Source:
+    asked: PopMessage
+    tags: frozenset[str]
+    broker: str
+    has_more: bool = False
+    busy: bool = False
+    problem: str = ""
+    lasting: bool = False
+    """`problem` is a refusal that only an operator can end."""
+
+
+class PopBuffer:
+    """`asked` has a pop and the wanted tags for each topic. `adopt` is called with each message that may reach the application."""
+
+    def __init__(
+        self,
+        requests: PopRequests,
+        decisions: PopDecisions,
+        asked: list[tuple[PopMessage, frozenset[str]]],
+        adopt: Callable[[Delivery], None],
+        batch: int,
+    ) -> None:
+        self.stopped = False
+        self._requests, self._decisions, self._asked, self._adopt = requests, decisions, asked, adopt
+        self._instance, self._kept_s_max = requests.instance, KEPT_S_MAX * batch
+        self._sources: dict[tuple[str, str], _Source] = {}
+        self._messages: deque[tuple[float, Delivery]] = deque()
+        """Each with the time at which it goes back."""
+        self._wanted: list[int] = []
+        """How many messages each waiting task wants."""
+        self._error: TrmqError | None = None
+        self._changed, self._filled = Broadcast(), Signal()
+
+    def routes_changed(self) -> None:
+        known, self._sources = self._sources, {}
+        for asked, tags in self._asked:
+            route = self._instance.known_route(asked.topic)
+            for broker in dict.fromkeys(map(route.home, route.subscribe)) if route else ():
+                self._sources[asked.topic, broker] = known.get((asked.topic, broker)) or _Source(asked, tags, broker)
+        self._changed.notify_all()
+
+    def refusals(self) -> list[str]:
+        """The lasting refusals of each source's last pop."""
+        return [self._sentence(source) for source in self._sources.values() if source.problem and source.lasting]
+
+    def _sentence(self, source: _Source) -> str:
+        return f"group {self._requests.group} cannot pop {source.asked.topic} at broker {source.broker} now: {source.problem}"
+
+    def stop(self) -> None:
+        self.stopped = True
+        self._give_back(math.inf)
+        self._changed.notify_all()
+
+    async def take(self, count: int, popped: int, *, once: bool = False) -> list[Delivery]:
+        """Wait for 1 to `count` messages, with pops of `popped`. Returns none after `stop`.
+
+        `once`: ask without a long poll, and return none if the answers have none."""
+        await trio.lowlevel.checkpoint()
+        self._wanted.append(popped)
+        asked: list[_Source] | None = None
+        try:
+            while not self._messages and not self.stopped:
+                if self._error is not None:
+                    error, self._error = self._error, None
+                    raise error
+                if asked is None or not once:
+                    asked = self._start_pops(0 if once else POLL_MS)
+                if once and not any(source.busy for source in asked):
+                    break
+                await self._changed.wait()
+        finally:
+            self._wanted.remove(popped)
+        taken = [self._messages.popleft()[1] for _ in range(min(count, len(self._messages)))]
+        if self._asked[0][0].order:  # the rest of a batch must not overtake a message that fails
+            self._give_back(math.inf)
+        return taken
+
+    def _start_pops(self, poll_ms: int) -> list[_Source]:
+        sources = list(self._sources.values())
+        chosen = [source for source in sources if not source.has_more and not source.busy]
+        if (full := [source for source in sources if source.has_more]) and not any(source.busy for source in full):
+            chosen.append(self._instance.host.random.choice(full))
+        for source in chosen:
+            source.busy = True
+            self._instance.nursery.start_soon(self._pop, source, poll_ms)  # it may outlive the consumer: a poll cannot be ended
+        return chosen
+
+    async def _pop(self, source: _Source, poll_ms: int) -> None:
+        count = min(source.asked.max_msg_nums, self._wanted[0] if source.asked.order else sum(self._wanted)) if self._wanted else 0
+        try:
+            if count and not self.stopped:
+                asked = replace(source.asked, max_msg_nums=count, poll_time=0 if source.has_more else poll_ms)
+                messages, source.has_more = await self._requests.pop(source.broker, asked)
+                source.problem = ""
+                if asked.order:  # after a lost answer, the same id gets the same batch
+                    source.asked = replace(source.asked, attempt_id=self._instance.new_key())
+                self._add(source, messages)
+        except TrmqError as error:
+            self._failed(source, error)
+            await trio.sleep(AGAIN_S)
+        finally:
+            source.busy = False
+            self._changed.notify_all()
+
+    def _add(self, source: _Source, messages: list[Delivery]) -> None:
+        until = trio.current_time() + min(self._kept_s_max, source.asked.invisible_time / 1000 * KEPT_SHARE)
+        for message in messages:
+            if self.stopped:
+                self._decisions.give_back(message)
+            elif source.tags and message.tag not in source.tags:  # the broker compares only hash codes
+                self._decisions.ack(message)
+            else:
+                self._adopt(message)
+                self._messages.append((until, message))
+        self._filled.set()
+
+    def _failed(self, source: _Source, error: TrmqError) -> None:
+        source.has_more = False
+        code, topic = error.code if isinstance(error, RemoteRefused) else None, source.asked.topic
+        new = code == ResponseCode.TOPIC_NOT_EXIST and topic in self._instance.table.borrowed  # the consumer has warned of that
+        quiet = new or topic == RETRY_PREFIX + self._requests.group
+        if code in WRONG and not quiet:
+            self._error, source.problem, source.lasting = error, str(error), True
+        elif not isinstance(error, NO_ANSWER) and source.problem != str(error):
+            source.problem, source.lasting = str(error), code in REMEDIES and not quiet
+            logger.log(logging.INFO if quiet else logging.WARNING, "%s", self._sentence(source))
+        self._changed.notify_all()
+
+    def _give_back(self, now: float) -> None:
+        while self._messages and self._messages[0][0] <= now:
+            self._decisions.give_back(self._messages.popleft()[1])
+
+    async def run(self) -> None:
+        """Never returns."""
+        while True:
+            if self._messages:
+                await trio.sleep_until(self._messages[0][0])
+            else:
+                await self._filled.wait()
+            self._give_back(trio.current_time())

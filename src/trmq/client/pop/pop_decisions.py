@@ -1,0 +1,93 @@
+"""`PopDecisions`: sends the acks and nacks that `Delivery` has only recorded.
+
+Each broker group has one task while decisions wait. The acks that gather during one request go out together in the next.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+import attrs
+
+from trmq.client.core.parallel import ask_together
+from trmq.client.fetch.group_policy import GroupPolicy
+from trmq.client.values.delivery import Delivery
+from trmq.errors import TrmqError
+from trmq.signals import Broadcast
+
+from .pop_requests import PopRequests
+
+logger = logging.getLogger("trmq.client")
+
+INVISIBLE_S_MAX = 3 * 86_400
+ACKS_MAX = 256
+"""Of one request."""
+Request = Callable[[], Awaitable[None]]
+
+
+@attrs.define
+class _Waiting:
+    acks: list[Delivery] = attrs.Factory(list)
+    others: list[Request] = attrs.Factory(list)
+
+
+class PopDecisions:
+    """A decision is tried for `timeout` seconds. If it fails, its message comes again after the invisible time."""
+
+    def __init__(self, requests: PopRequests, timeout: float) -> None:
+        self._requests, self._timeout = requests, timeout
+        self._waiting: dict[str, _Waiting] = {}
+        self._sent = Broadcast()
+        self._policy = GroupPolicy(requests.instance, requests.group)
+
+    def ack(self, message: Delivery) -> None:
+        self._of(message).acks.append(message)
+
+    def delay(self, message: Delivery, invisible_ms: int, *, by_policy: bool) -> None:
+        """`by_policy`: the group's retry policy, if it has one, replaces `invisible_ms`."""
+
+        async def change() -> None:
+            own_ms = await self._policy.delay_ms(message.queue, message.reconsume_times) if by_policy else None
+            await self._requests.change(message, invisible_ms if own_ms is None else min(own_ms, INVISIBLE_S_MAX * 1000), self._timeout)
+
+        self._of(message).others.append(change)
+
+    def give_back(self, message: Delivery) -> None:
+        """Make the message visible at once, without counting an attempt."""
+        self._of(message).others.append(partial(self._requests.change, message, 0, self._timeout, counts=False))
+
+    def dead_letter(self, message: Delivery) -> None:
+        self._of(message).others.append(partial(self._requests.dead_letter, message, self._timeout))
+
+    async def sent(self) -> None:
+        while self._waiting:
+            await self._sent.wait()
+
+    def _of(self, message: Delivery) -> _Waiting:
+        instance, broker = self._requests.instance, message.queue.broker_name
+        if instance.remoting.closed:
+            logger.warning("%r was decided after its client had closed: it comes again", message)
+            return _Waiting()
+        if broker not in self._waiting:
+            self._waiting[broker] = _Waiting()
+            instance.nursery.start_soon(self._send_all, broker)
+        return self._waiting[broker]
+
+    async def _send_all(self, broker: str) -> None:
+        try:
+            while (taken := self._waiting[broker]).acks or taken.others:
+                self._waiting[broker] = _Waiting()
+                parts = [taken.acks[first : first + ACKS_MAX] for first in range(0, len(taken.acks), ACKS_MAX)]
+                acks: list[Request] = [partial(self._requests.ack, part, self._timeout) for part in parts]
+                await ask_together(acks + taken.others, self._send)
+        finally:
+            del self._waiting[broker]
+            self._sent.notify_all()
+
+    async def _send(self, request: Request) -> None:
+        try:
+            await request()
+        except TrmqError as error:
+            logger.warning("an ack or nack of group %s had no effect, so messages may come again: %s", self._requests.group, error)

@@ -1,0 +1,158 @@
+"""`PopRequests`: the requests of a `SimpleConsumer`, each to the master of one broker group.
+
+Source: ref:features#3; `MQClientAPIImpl#processPopResponse`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+
+import attrs
+import trio
+
+from trmq.client.core.calls import API_TIMEOUT
+from trmq.client.core.instance import Instance
+from trmq.client.core.parallel import NO_ANSWER
+from trmq.client.values.delivery import OPEN, Delivery
+from trmq.client.values.messages import decode_intact, set_namespace
+from trmq.errors import CLIENT_CLOSED, ConnectionLost, RemoteProtocolError, RemoteRefused, TrmqError
+from trmq.message import POP_CK, MessageQueue
+from trmq.wire.bodies import encode_body
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command
+from trmq.wire.headers import Header
+from trmq.wire.headers.pop import ChangeInvisibleTime, ChangeInvisibleTimeResponse, PopMessage, PopMessageResponse
+from trmq.wire.headers.send import ConsumerSendMsgBack
+from trmq.wire.pop import PLAIN, BatchAck, BatchAckBody, Handle, flag_of, real_topic
+
+logger = logging.getLogger("trmq.client")
+
+AGAIN_S = 0.5
+"""The pause before a request is repeated."""
+NOT_NOW = frozenset({ResponseCode.SYSTEM_ERROR, ResponseCode.SYSTEM_BUSY, ResponseCode.SERVICE_NOT_AVAILABLE})
+"""The refusals of a broker that is no master at present, or whose replicas are late."""
+
+
+@attrs.frozen
+class PopRequests:
+    instance: Instance
+    group: str
+    kind: type[Delivery]
+
+    async def _ask(self, topic: str, broker: str, code: int, fields: Header | None, body: bytes, timeout: float) -> Command:
+        instance = self.instance
+        if instance.remoting.closed:
+            raise ConnectionLost(CLIENT_CLOSED, definite=True)
+        address = instance.master(topic, broker)
+        try:
+            if address is None:
+                raise ConnectionLost(f"broker {broker} has no master now", definite=True)
+            await instance.health.check_name(address, broker)
+            answer = await instance.remoting.request(address, code, fields, body, timeout=timeout)
+            if answer.code not in (ResponseCode.SUCCESS, ResponseCode.POLLING_TIMEOUT):
+                raise RemoteRefused(answer.code, answer.remark)
+        except TrmqError as error:
+            if not isinstance(error, RemoteRefused) or error.code != ResponseCode.NO_MESSAGE:
+                instance.refresh_soon(topic)
+            if address is not None and isinstance(error, NO_ANSWER):
+                instance.health.lost(address)
+            raise
+        return answer
+
+    async def _insist(self, message: Delivery, code: int, fields: Header | None, body: bytes, timeout: float) -> Command:
+        """Repeat a request about `message` for `timeout` seconds. A new master knows the handles too."""
+        topic, broker, deadline = message.queue.topic, message.queue.broker_name, trio.current_time() + timeout
+        while True:
+            try:
+                return await self._ask(topic, broker, code, fields, body, min(API_TIMEOUT, deadline - trio.current_time()))
+            except TrmqError as error:
+                passing = isinstance(error, NO_ANSWER) or (isinstance(error, RemoteRefused) and error.code in NOT_NOW)
+                if not passing or self.instance.remoting.closed or trio.current_time() + 2 * AGAIN_S > deadline:
+                    raise
+            await trio.sleep(AGAIN_S)
+
+    async def pop(self, broker: str, asked: PopMessage) -> tuple[list[Delivery], bool]:
+        """The messages, and whether the broker has more. A damaged record stays unacknowledged."""
+        answer = await self._ask(asked.topic, broker, RequestCode.POP_MESSAGE, asked, b"", API_TIMEOUT + asked.poll_time / 1000)
+        if answer.code != ResponseCode.SUCCESS:
+            return [], False
+        head, messages = answer.header(PopMessageResponse), self._decode(bytes(answer.body), broker, orderly=bool(asked.order))
+        set_namespace(messages, self.instance.namespace)
+        starts, counts = _entries(head.start_offset_info), _entries(head.order_count_info)
+        retried = any(flag != PLAIN for flag, _ in starts)
+        for message in messages:
+            flag, queue_id = flag_of(message.queue.topic), message.queue.queue_id
+            start = starts.get((flag, str(queue_id)), message.offset)
+            if message.queue.topic == asked.topic:  # also the group's own retry topic, to which brokers give a retry's flag
+                flag, start = PLAIN, message.offset if len(messages) == 1 and flag != PLAIN else start
+            message.handle = Handle(start, head.pop_time, head.invisible_time, head.revive_qid, flag, broker, queue_id, message.offset)
+            if retried and POP_CK in message.properties:  # Apache's broker has replaced the name of its retry topic
+                message.handle = Handle.parse(message.properties[POP_CK])
+            if retried:
+                message.queue = MessageQueue(asked.topic, broker, queue_id)
+            if counts:
+                message.reconsume_times = counts.get((flag, f"qo{queue_id}%{message.offset}"), message.reconsume_times)
+            message.state, message.served_by = OPEN, self.instance.master(asked.topic, broker) or ""
+        return messages, head.rest_num > 0
+
+    def _decode(self, data: bytes, broker: str, *, orderly: bool) -> list[Delivery]:
+        """Pass over damaged records, unless order matters. The others would come again with them, until all are dead letters."""
+        messages, problem = decode_intact(data, broker, self.kind)
+        if problem is not None and not orderly:
+            messages, at = [], 0
+            while size := int.from_bytes(data[at : at + 4]):
+                messages += decode_intact(data[at : at + size], broker, self.kind)[0]
+                at += size
+        if problem is not None:
+            if not messages:
+                raise problem
+            logger.warning("group %s has popped a damaged record at broker %s: %s", self.group, broker, problem)
+        return messages
+
+    async def ack(self, messages: list[Delivery], timeout: float) -> None:
+        """The messages are of one broker group."""
+        body = encode_body(BatchAckBody(messages[0].queue.broker_name, list(self._batches(messages))))
+        await self._insist(messages[0], RequestCode.BATCH_ACK_MESSAGE, None, body, timeout)
+
+    def _batches(self, messages: list[Delivery]) -> Iterable[BatchAck]:
+        bits: dict[tuple[str, Handle], int] = {}
+        for message in messages:
+            key = message.queue.topic, message.handle._replace(offset=0)
+            bits[key] = bits.get(key, 0) | 1 << (message.offset - message.handle.start_offset)
+        for (topic, one), number in bits.items():
+            packed = number.to_bytes((number.bit_length() + 7) // 8, "little")
+            yield BatchAck(
+                self.group, topic, packed, one.flag, one.start_offset, one.queue_id, one.revive_qid, one.pop_ms, one.invisible_ms
+            )
+
+    async def change(self, message: Delivery, invisible_ms: int, timeout: float, *, counts: bool = True) -> None:
+        """Set the invisible time, and give the message its new handle."""
+        old = message.handle
+        topic = real_topic(message.queue.topic, self.group, old.flag)
+        asked = ChangeInvisibleTime(self.group, topic, old.queue_id, str(old), old.offset, invisible_ms, None if counts else True)
+        asked.trmq_failure = failure_of(message)
+        new = (await self._insist(message, RequestCode.CHANGE_MESSAGE_INVISIBLETIME, asked, b"", timeout)).header(
+            ChangeInvisibleTimeResponse
+        )
+        message.handle = old._replace(
+            start_offset=old.offset, pop_ms=new.pop_time, invisible_ms=new.invisible_time, revive_qid=new.revive_qid
+        )
+
+    async def dead_letter(self, message: Delivery, timeout: float) -> None:
+        asked = ConsumerSendMsgBack(offset=message.phy_offset, group=self.group, delay_level=-1, origin_msg_id=message.message_id)
+        asked.origin_topic, asked.trmq_failure = message.full_topic, failure_of(message)
+        await self._insist(message, RequestCode.CONSUMER_SEND_MSG_BACK, asked, b"", timeout)
+        await self.ack([message], timeout)
+
+
+def failure_of(message: Delivery) -> str | None:
+    return getattr(message, "failure", "") or None
+
+
+def _entries(text: str | None) -> dict[tuple[str, str], int]:
+    """A list of a pop's answer, by flag and queue."""
+    try:
+        return {(flag, queue): int(value) for flag, queue, value in (entry.split(" ") for entry in (text or "").split(";") if entry)}
+    except ValueError:
+        raise RemoteProtocolError(f"the answer to a pop has the invalid list {str(text)[:80]!r}") from None

@@ -1,0 +1,256 @@
+"""`SimpleConsumer`: consumes by pop. The broker lends each message to one member of the group, for an *invisible time*.
+
+No member owns a queue. So a group may have more members than queues, and a slow member holds up only its own messages.
+
+It also pops the group's retry topic. That has the retries of a former `Consumer` of the group, and the dead letters that were resent.
+
+Source: ref:features#3; the `SimpleConsumer` of Apache's 5.x clients.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from contextlib import suppress
+from typing import Any, Self
+
+import attrs
+import trio
+
+from trmq.client.core.calls import API_TIMEOUT
+from trmq.client.core.first_routes import first_routes
+from trmq.client.core.instance import Instance
+from trmq.client.core.parallel import ask_each
+from trmq.client.fetch.offsets import BrokerOffsets
+from trmq.client.values.delivery import DECIDED, Delivery
+from trmq.client.values.filters import Subscription, subscribe
+from trmq.client.values.options import FromWhere
+from trmq.errors import ConfigError, ConnectionLost, TrmqError
+from trmq.message import DELAY_LEVELS_MS, FIRST_RETRY_LEVEL, RETRY_PREFIX, MessageQueue
+from trmq.wire.headers.pop import FROM_FIRST, FROM_LAST, PopMessage
+from trmq.wire.pop import MESSAGES_MAX
+
+from .pop_buffer import PopBuffer
+from .pop_decisions import INVISIBLE_S_MAX, PopDecisions
+from .pop_requests import PopRequests
+
+logger = logging.getLogger("trmq.client")
+
+ROUTE_AGAIN_S, ROUTE_AGAIN_S_MAX = 0.5, 30.0
+"""The first and the longest pause in the search for the retry topic."""
+ASK_ONCE_S = 1.0
+"""How long `receive(timeout=0)` waits for the brokers' answers."""
+
+
+def milliseconds(name: str, seconds: float, least: float) -> int:
+    if not least <= seconds <= INVISIBLE_S_MAX:
+        raise ConfigError(f"{name}={seconds}: give {least:g} to {INVISIBLE_S_MAX} seconds")
+    return round(seconds * 1000)
+
+
+def check_count(name: str, count: int) -> None:
+    if not 0 < count <= MESSAGES_MAX:
+        raise ConfigError(f"{name}={count}: a broker gives 1 to {MESSAGES_MAX} messages at a time")
+
+
+@attrs.frozen(kw_only=True)
+class PopOptions:
+    """See `Client.simple_consumer` for the meaning of each."""
+
+    group: str
+    subscriptions: tuple[Subscription, ...]
+    invisible_ms: int
+    orderly: bool
+    from_where: FromWhere
+    batch: int
+    raise_errors: bool
+    broadcasting: bool = False
+
+
+class SimpleConsumer:
+    """Opened by `Client.simple_consumer`. Iterate it like a `Consumer`, or call `receive` and `ack`.
+
+    `message.ack()`, `nack()` and `async with message` only record the decision, and it is sent in the background. `consumer.ack(message)`
+    waits for the broker. A message without a decision comes again after its invisible time.
+
+    >>> async def main():
+    ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+    ...         await producer.send("orders", b"o-17")
+    ...         async with mq.simple_consumer("orders", group="packing", from_where="first") as consumer:
+    ...             (message,) = await consumer.receive(8, timeout=10)
+    ...             await consumer.change_invisible_time(message, 300)
+    ...             await consumer.ack(message)
+    ...             consumer.stop()
+    ...             print(message.body, [message async for message in consumer])
+    >>> trio.run(main)
+    b'o-17' []
+    """
+
+    _reads_retries = True
+
+    def __init__(self, instance: Instance, options: PopOptions, kind: type[Delivery], requests: PopRequests | None = None) -> None:
+        self.instance, self.options, self.group, self.raise_errors = instance, options, options.group, options.raise_errors
+        self._closed = False
+        self._requests = requests or PopRequests(instance, options.group, kind)
+        self._decisions = PopDecisions(self._requests, max(API_TIMEOUT, options.invisible_ms / 1000))
+        self._retry_topic, self._subscriptions = RETRY_PREFIX + self.group, list(options.subscriptions)
+        if self._reads_retries and all(one.topic != self._retry_topic for one in options.subscriptions):
+            self._subscriptions.append(subscribe(self._retry_topic, "*", instance.host.wall_ms()))
+        self._buffer = PopBuffer(
+            self._requests, self._decisions, [(self._pop_of(one), one.tags) for one in self._subscriptions], self._adopt, options.batch
+        )
+
+    def _pop_of(self, one: Subscription) -> PopMessage:
+        options = self.options
+        init_mode = FROM_FIRST if options.from_where is FromWhere.FIRST else FROM_LAST
+        asked = PopMessage(self.group, one.topic, -1, MESSAGES_MAX, options.invisible_ms, 0, 0, init_mode, order=options.orderly)
+        asked.exp_type, asked.exp, asked.attempt_id = one.kind, one.expression, self.instance.new_key() if options.orderly else None
+        if one.topic == self._retry_topic:  # one at a time: Apache's answer does not tell this topic from its pop retry topic
+            asked.init_mode, asked.max_msg_nums = FROM_FIRST, 1
+        return asked
+
+    def _adopt(self, message: Delivery) -> None:
+        message.owner = self
+
+    # --- for the application
+
+    async def receive(self, max_messages: int = 1, *, timeout: float | None = None) -> list[Delivery]:
+        """Wait for 1 to `max_messages` (at most 32) messages. The list is empty after `timeout` seconds, and after `stop`.
+
+        `timeout=0` asks the brokers once for the messages that they have now, and waits at most a second for their answers.
+
+        Raises `RemoteRefused` if a broker cannot serve this consumer, and `ConnectionLost` if the consumer is closed.
+        """
+        check_count("max_messages", max_messages)
+        self.__aiter__()
+        with trio.move_on_after(math.inf if timeout is None else timeout or ASK_ONCE_S):
+            return await self._buffer.take(max_messages, max_messages, once=timeout == 0)
+        return []
+
+    async def ack(self, /, *messages: Delivery, timeout: float = 10.0) -> None:
+        """Acknowledge messages, and wait until their brokers have stored that.
+
+        Raises `RemoteRefused` (code 208) if a message was delivered again meanwhile. Apache's broker does not report that. After
+        `ConnectionLost` or `RequestTimeout` the call may be repeated.
+        """
+        by_broker: dict[str, list[Delivery]] = {}
+        for message in messages:
+            by_broker.setdefault(self._own(message).queue.broker_name, []).append(message)
+        for message in messages:
+            message.state = DECIDED
+        _, failures = await ask_each(by_broker, lambda broker: self._requests.ack(by_broker[broker], timeout))
+        for error in failures.values():
+            raise error
+
+    async def change_invisible_time(self, message: Delivery, /, seconds: float, *, timeout: float = 10.0) -> None:
+        """Keep the message invisible for `seconds` from now: to work longer on it, or to have it come again then. Raises like `ack`."""
+        await self._requests.change(self._own(message), milliseconds("seconds", seconds, 0), timeout)
+
+    def stop(self) -> None:
+        """Hand out no more messages. Each loop over this consumer ends."""
+        self._buffer.stop()
+
+    def __aiter__(self) -> Self:
+        if self._closed:
+            raise ConnectionLost("this consumer is closed: receive inside its `with` block, or open another", definite=True)
+        return self
+
+    async def __anext__(self) -> Delivery:
+        for message in await self._buffer.take(1, self.options.batch):
+            return message
+        raise StopAsyncIteration
+
+    def _own(self, message: Delivery) -> Delivery:
+        if not hasattr(message, "handle") or message.owner.group != self.group:  # type: ignore[attr-defined]  # only a pop gives a handle
+            raise ConfigError(f"{message!r} was not received by a simple consumer of group {self.group}")
+        return message
+
+    # --- for its messages
+
+    def acked(self, message: Delivery) -> None:
+        self._decisions.ack(message)
+
+    def nacked(self, message: Delivery, delay_level: int) -> None:
+        if delay_level < 0:
+            self._decisions.dead_letter(message)
+        else:
+            level = delay_level or (1 if self.options.orderly else FIRST_RETRY_LEVEL + message.reconsume_times)
+            self._decisions.delay(message, DELAY_LEVELS_MS[min(level, len(DELAY_LEVELS_MS)) - 1], by_policy=not delay_level)
+
+    def put_back(self, message: Delivery) -> None:
+        self._decisions.give_back(message)
+
+    def abandoned(self, message: Delivery) -> None:
+        """Its handler was cancelled. It comes again after its invisible time."""
+
+    def after_failure(self, message: Delivery) -> str:
+        return f"it comes back later, or after the group's last try (retryMaxTimes) it is a dead letter, in %DLQ%{self.group}"
+
+    # --- for the client
+
+    async def open(self, nursery: trio.Nursery) -> None:
+        instance, topics = self.instance, [one.topic for one in self.options.subscriptions]
+        await first_routes(instance, topics, self.group)
+        if self.group in instance.consumers:
+            raise ConfigError(f"this client has a consumer of group {self.group!r} already: let several tasks share it")
+        instance.consumers[self.group] = self
+        for one in self._subscriptions:
+            instance.watch(one.topic, self._buffer.routes_changed)
+            if one.topic in instance.table.borrowed:
+                logger.warning("topic %s does not exist (yet); the consumer of group %s waits for it", one.topic, self.group)
+        self._buffer.routes_changed()
+        nursery.start_soon(self._buffer.run)
+        await instance.heartbeats.send()
+        if self._reads_retries:
+            nursery.start_soon(self._find_retries)
+
+    async def _find_retries(self) -> None:
+        """The first heartbeat of a group creates its retry topic, and the name server learns that later."""
+        instance, pause = self.instance, ROUTE_AGAIN_S
+        await self._mark_retry_topic()
+        while not self._closed:
+            with suppress(TrmqError):
+                await instance.route(self._retry_topic)
+                return
+            await trio.sleep(pause)
+            pause = min(2 * pause, ROUTE_AGAIN_S_MAX)
+
+    async def _mark_retry_topic(self) -> None:
+        """Give the group an offset in its retry topic. A resend of dead letters looks for one, at any broker."""
+        route = self.instance.known_route(self.options.subscriptions[0].topic)
+        for name, master in route.masters().items() if route else ():
+            with suppress(TrmqError):
+                await BrokerOffsets(self.instance, self.group).store_first(master, MessageQueue(self._retry_topic, name, 0))
+                return
+
+    def problems(self) -> list[str]:
+        """For `Client.health`."""
+        if self._buffer.stopped:
+            return [f"the consumer of group {self.group} is stopping"]
+        if self.instance.consumers.get(self.group) is not self:
+            return [f"the consumer of group {self.group} waits for its cluster"]
+        return self._buffer.refusals()
+
+    async def finish(self) -> None:
+        """Stop, leave the group, and send the decisions."""
+        self.stop()
+        self._closed = True
+        if self.instance.consumers.get(self.group) is self:
+            del self.instance.consumers[self.group]
+            for one in self._subscriptions:
+                self.instance.unwatch(one.topic, self._buffer.routes_changed)
+            await self._decisions.sent()
+            if not self.instance.remoting.closed:
+                await self.instance.heartbeats.unregister(consumer=self.group)
+
+    def heartbeat(self) -> dict[str, Any]:
+        """ConsumerData of a heartbeat."""
+        subscriptions = [one.to_wire() for one in self._subscriptions]
+        about = {"consumeFromWhere": self.options.from_where.value, "consumeType": "CONSUME_POP", "messageModel": "CLUSTERING"}
+        return about | {"groupName": self.group, "subscriptionDataSet": subscriptions, "unitMode": False}
+
+    def rebalance_soon(self) -> None:
+        """The members of its group share all queues."""
+
+    def brokers_changed(self) -> None:
+        """Each request looks for its master."""

@@ -1,0 +1,176 @@
+"""`producer.request()`: sends a message and waits for a consumer's reply.
+
+A request is an ordinary message with three more properties. The reply is not pulled: a broker pushes it (326) on the connection that
+carried this client's heartbeat. So the brokers get a heartbeat before the first request.
+
+Source: `DefaultMQProducerImpl#request`, `ClientRemotingProcessor#receiveReplyMessage`; ref:client#10.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from math import ceil, inf
+from typing import Unpack
+from weakref import WeakKeyDictionary
+
+import attrs
+import trio
+
+from trmq.client.core.heartbeats import HEARTBEAT_WAIT
+from trmq.client.core.instance import Instance
+from trmq.client.core.parallel import ask_each
+from trmq.client.core.routes import TopicRoute
+from trmq.client.send.sender import Selector, Sender
+from trmq.client.values.messages import Body, Message, MessageOptions, Received, make_message
+from trmq.errors import ConfigError, MessageIllegal, RequestTimeout, SendFailed
+from trmq.message import MessageQueue, decode_properties, encode_host, encode_properties
+from trmq.remoting import Connection
+from trmq.remoting.pending import catch_up
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command, encode_response
+from trmq.wire.headers.send import PushReplyMessage
+from trmq.wire.reply import ARRIVE_TIME, CORRELATION_ID, REPLY_TO_CLIENT, TTL
+
+logger = logging.getLogger("trmq.client")
+
+NOT_SENT = "the cluster did not answer in time, so the request was not sent"
+MAYBE_SENT = "no broker has confirmed the request, but it may be stored"
+STORED = "the request is stored; check that a consumer reads the topic and replies"
+
+
+async def request(
+    sender: Sender,
+    topic: str,
+    body: Body,
+    *,
+    timeout: float = 3.0,
+    queue: MessageQueue | None = None,
+    selector: Selector | None = None,
+    **options: Unpack[MessageOptions],
+) -> Received:
+    """Send a message and return the first reply. `timeout` is for the whole call, in seconds.
+
+    Raises `RequestTimeout`, or the errors of `send`.
+    """
+    message = _make_request(sender.instance, topic, body, timeout, options)
+    with sender.in_use(message.unique_key), sender.instance.feature(Requests).expect(message.unique_key) as pending:
+        with trio.move_on_after(timeout) as limit:
+            await _send(sender, message, queue, selector, pending)
+            await pending.replied.wait()
+        if pending.reply is None:
+            await catch_up(pending.replied, limit.deadline)
+    if pending.reply is None:
+        if pending.progress == MAYBE_SENT:
+            _check_masters(sender.instance, topic)
+        text = f"no reply to request {message.unique_key} on topic {topic!r} within {timeout:g} s: {pending.progress}"
+        raise RequestTimeout(text, definite=pending.progress == NOT_SENT)
+    return pending.reply
+
+
+def _make_request(instance: Instance, topic: str, body: Body, timeout: float, options: MessageOptions) -> Message:
+    """The message's unique key is also its correlation id."""
+    if not 0 < timeout < inf:
+        raise ConfigError(f"timeout={timeout}: a request needs a finite time limit above 0 seconds, because its reply can be lost")
+    key = instance.new_key()
+    added = {CORRELATION_ID: key, REPLY_TO_CLIENT: instance.client_id, TTL: str(ceil(timeout * 1000))}
+    options["properties"] = {**(options.get("properties") or {}), **added}
+    return make_message(topic, body, key, instance.body_bytes_max, **options)
+
+
+async def _send(sender: Sender, message: Message, queue: MessageQueue | None, selector: Selector | None, pending: PendingRequest) -> None:
+    """Raises only if the request is certainly not stored. Otherwise a reply may still come."""
+    route = sender.instance.known_route(message.topic)
+    if route is None or not route.publish:
+        route = await sender.routes.search(message.topic, sender.timeout)
+    fixed_queue = queue is not None or selector is not None or message.sharding_key is not None
+    await sender.instance.feature(Requests).announce(sender, route, fixed_queue=fixed_queue)
+    pending.progress = MAYBE_SENT
+    try:
+        await sender.send(message, queue=queue, selector=selector)
+        pending.progress = STORED
+    except SendFailed as error:
+        if not error.unknown:
+            raise
+        pending.progress = f"{MAYBE_SENT} ({error})"
+
+
+def _check_masters(instance: Instance, topic: str) -> None:
+    """The request timed out before its send could, so the sender has not noticed a silent master. Later requests would go there too."""
+    if (route := instance.known_route(topic)) is not None:
+        for address in _masters(route):
+            instance.health.suspect(address)
+
+
+def _masters(route: TopicRoute) -> list[str]:
+    return [address for name in route.brokers if (address := route.address(name)) is not None]
+
+
+@attrs.define
+class PendingRequest:
+    progress: str = NOT_SENT
+    reply: Received | None = None
+    replied: trio.Event = attrs.Factory(trio.Event)
+
+
+class Requests:
+    """The requests of one client that wait for a reply."""
+
+    def __init__(self, instance: Instance) -> None:
+        self.pending: dict[str, PendingRequest] = {}
+        self._instance = instance
+        self._announced: WeakKeyDictionary[Sender, set[str]] = WeakKeyDictionary()
+        """The masters that got a heartbeat since the producer was opened. An earlier producer has unregistered its group."""
+        self._announcing = trio.Lock()
+        instance.handle(RequestCode.PUSH_REPLY_MESSAGE_TO_CLIENT, self._on_reply)
+
+    @contextmanager
+    def expect(self, correlation_id: str) -> Iterator[PendingRequest]:
+        self.pending[correlation_id] = PendingRequest()
+        try:
+            yield self.pending[correlation_id]
+        finally:
+            del self.pending[correlation_id]
+
+    async def announce(self, sender: Sender, route: TopicRoute, *, fixed_queue: bool) -> None:
+        """Send a heartbeat if a master of the route may not know this client. Requests that begin together share the first one."""
+        health, announced = self._instance.health, self._announced.setdefault(sender, set())
+        masters = _masters(route)
+        if not announced.issuperset(masters):
+            async with self._announcing:
+                if not announced.issuperset(masters):
+                    await self._instance.heartbeats.send()
+                    announced.update(masters)
+        lost = [address for address in masters if health.is_lost(address)]
+        if lost and (fixed_queue or lost == masters):  # the send may reach a restarted master before `BrokerHealth` does
+            await ask_each(lost if lost == masters else filter(health.may_be_back, lost), health.introduce, patience=HEARTBEAT_WAIT)
+
+    def _on_reply(self, connection: Connection, command: Command) -> bytes:
+        """A late or repeated reply is confirmed and dropped, as in Java's client."""
+        header = command.header(PushReplyMessage)
+        properties = decode_properties(header.properties or "")
+        pending = self.pending.get(properties.get(CORRELATION_ID, ""))
+        if pending is None or pending.reply is not None:
+            logger.info("a reply to request %s is dropped: the request has ended", properties.get(CORRELATION_ID))
+        else:
+            properties[ARRIVE_TIME] = str(self._instance.host.wall_ms())
+            pending.reply = _received(header, bytes(command.body), encode_properties(properties))
+            pending.replied.set()
+        return encode_response(command, ResponseCode.SUCCESS)
+
+
+def _received(header: PushReplyMessage, body: bytes, properties: bytes) -> Received:
+    """A pushed reply has no position in a log: its broker name is empty and its offsets are 0."""
+    place = MessageQueue(header.topic, "", header.queue_id), 0, 0
+    born, stored = (header.born_timestamp, _host(header.born_host)), (header.store_timestamp, _host(header.store_host))
+    return Received(*place, body, properties, header.flag, header.sys_flag, *born, *stored, header.reconsume_times or 0, len(body))
+
+
+def _host(text: str) -> bytes:
+    """Encode `ip:port`, or the `name/ip:port` of older Apache brokers. Anything else becomes 0.0.0.0:0."""
+    ip, _, port = text.rpartition("/")[2].rpartition(":")
+    try:
+        return encode_host((ip.strip("[]"), int(port)))
+    except (MessageIllegal, ValueError, OverflowError):
+        return bytes(8)

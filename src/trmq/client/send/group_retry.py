@@ -1,0 +1,84 @@
+"""`GroupSender`: a `Sender` whose send stays at one broker group while its outcome there is unknown.
+
+Only that group can tell whether it has the message, and only with a window (duplicateWindowKeys). So the send is repeated at the same
+queue until the group's master answers. It waits while the group has no master, and while the old master refuses. These tries do not count
+for `retries`, and their time does not count for `timeout`.
+
+A send that certainly stored nothing goes to other groups as usual. It stays at the last one when its tries are used up. Only such a send
+follows a static topic's queue to its new leader.
+
+Source: ref:design#D6. Upholds P-ONCE-3.
+"""
+
+from __future__ import annotations
+
+import attrs
+import trio
+
+from trmq.client.core.window import Window
+from trmq.client.values.messages import SendStatus
+from trmq.client.values.retry import Verdict, judge_send
+from trmq.errors import ConfigError, RemoteRefused
+from trmq.message import MessageQueue
+from trmq.wire.codes import ResponseCode
+
+from .failover import SendTries
+from .sender import Send, Sender
+
+PAUSE_FIRST_S, PAUSE_MAX_S = 0.05, 1.0
+"""The pause between two tries doubles each time. A new or returning master ends it."""
+
+
+@attrs.define(eq=False, slots=False)
+class GroupSender(Sender):
+    """A send stays for at most `stay_s`. Then it fails, or with `then_elsewhere` it uses its remaining tries at other groups."""
+
+    stay_s: float = 0.0
+    then_elsewhere: bool = False
+
+    def __attrs_post_init__(self) -> None:
+        super().__attrs_post_init__()
+        if not self.stay_s > 0:
+            raise ConfigError(f"retry_in_group={self.stay_s}: give the seconds for which a send stays at its broker group, more than 0")
+
+    async def _try(self, send: Send, window: Window, target: MessageQueue, address: str, left: float) -> None:
+        unknown_before, send.tries.unknown = send.tries.unknown, False
+        await super()._try(send, window, target, address, left)
+        unknown_here, send.tries.unknown = send.tries.unknown, send.tries.unknown or unknown_before
+        if self._is_decided(send) or (send.tries.left and not unknown_here and send.stored is None):
+            return
+        began = trio.current_time()
+        await self._stay(send, target, began + self.stay_s)
+        send.deadline = trio.current_time() + left
+        if self._is_decided(send) or not self.then_elsewhere:
+            send.tries.left = 0
+
+    def _is_decided(self, send: Send) -> bool:
+        if send.stored is not None and (send.stored.status is SendStatus.SEND_OK or not self.retry_not_ok):
+            return True
+        code = send.problem.code if isinstance(send.problem, RemoteRefused) else None
+        return code is not None and code != ResponseCode.NOT_LEADER_FOR_QUEUE and judge_send(code) is Verdict.REFUSED
+
+    async def _stay(self, send: Send, queue: MessageQueue, until: float) -> None:
+        """Repeat the send at `queue`. Each try is a send to a fixed queue, and its outcome becomes that of `send`."""
+        pause = PAUSE_FIRST_S
+        while (now := trio.current_time()) < until and not self._is_decided(send):
+            home = self.instance.home(queue)
+            if not send.tries.unknown and send.stored is None:
+                queue = MessageQueue(queue.topic, home, queue.queue_id)
+            if (address := self._master(queue)) is not None and home == queue.broker_name:
+                once = attrs.evolve(send, queue=queue, fixed_queue=True, tries=SendTries(0), deadline=min(until, now + self.timeout))
+                once.tries.unknown = send.tries.unknown
+                if (slot := await self._find_slot(once, now)) is not None:
+                    await super()._try(once, *slot, min(until - now, self.timeout))
+                send.problem, send.stored, send.tries.unknown = once.problem, once.stored, once.tries.unknown
+            if self._master(queue) in (None, address) and not self._is_decided(send):
+                self.instance.refresh_soon(queue.topic)
+                with trio.move_on_at(min(until, trio.current_time() + pause)):
+                    await self.instance.health.wait_for_change()
+                pause = min(2 * pause, PAUSE_MAX_S)
+
+    def _master(self, queue: MessageQueue) -> str | None:
+        """The address of the group's master, unless it is lost."""
+        address = self.instance.master(queue.topic, queue.broker_name)
+        return None if address is None or self.instance.health.is_lost(address) else address

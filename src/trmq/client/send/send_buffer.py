@@ -1,0 +1,290 @@
+"""`SendBuffer`: decides which buffered messages go into one request, and when. It has no clock and no I/O; `Outbox` drives it.
+
+Messages wait in *lanes*: one for each queue, and one for the messages of a topic that may go to any queue. A request takes the first
+messages of one lane.
+
+**Order.** A sharding key is in one request at a time, and so is a queue that the application named. When a topic's queues change, the
+waiting messages are sorted into lanes again. So a key moves to its new queue only after its earlier request has ended.
+
+**Without a route** the queue of a key is unknown. Then one message goes ahead alone, and its send looks for the route.
+
+**Limits.** A message counts from its admission until its request ends. Messages that do not fit wait outside, in order.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from enum import Enum
+from math import inf
+from typing import Generic, TypeVar
+
+import attrs
+
+from trmq.client.values.messages import Message
+from trmq.client.values.retry import shard
+from trmq.errors import ConfigError
+from trmq.message import PRIORITY, TRAN_MSG, WAIT, MessageQueue, java_hash
+from trmq.wire.batch import FIXED_SIZE
+
+BATCH_BYTES, BATCH_BYTES_MAX, BATCH_MESSAGES_MAX = 256 << 10, 1 << 20, 1000
+BUFFER_MESSAGES, BUFFER_BYTES = 10_000, 32 << 20
+DETOUR = re.compile(f"\x02(TIMER_\\w+|{TRAN_MSG}|{PRIORITY})\x01")
+"""Finds the properties that brokers refuse or ignore in a batch."""
+NO_WAIT = f"\x02{WAIT}\x01false\x02"
+
+
+class Unnamed(Enum):
+    """The lanes that belong to no queue."""
+
+    ANY_QUEUE = "any queue"
+    NO_ROUTE = "no route"
+
+
+@attrs.frozen
+class BufferLimits:
+    """The arguments of `Client.producer` with these names. Raises `ConfigError` for a value that cannot work."""
+
+    linger: float | None = None
+    max_batch_size: int = BATCH_BYTES
+    buffer_messages: int = BUFFER_MESSAGES
+    buffer_bytes: int = BUFFER_BYTES
+    compress_over: int | None = None
+
+    def __attrs_post_init__(self) -> None:
+        if self.linger is not None and not 0 <= self.linger < inf:
+            raise ConfigError(f"linger={self.linger}: give the seconds that a message waits for others, such as 0.005")
+        if not 0 < self.max_batch_size <= BATCH_BYTES_MAX:
+            raise ConfigError(f"max_batch_size={self.max_batch_size}: give 1 to {BATCH_BYTES_MAX} bytes")
+        if self.buffer_messages < 1 or self.buffer_bytes < 1:
+            raise ConfigError(f"buffer_messages={self.buffer_messages}, buffer_bytes={self.buffer_bytes}: both must be at least 1")
+
+    def can_batch(self, message: Message) -> bool:
+        """A batch is not compressed, and holds no delayed message and none for a retry or dead-letter topic."""
+        if message.delayed or message.lite or message.topic[0] == "%" or DETOUR.search(message.properties):
+            return False
+        return len(message.body) <= (self.max_batch_size if self.compress_over is None else self.compress_over)
+
+
+class Entry:
+    """A message in the buffer. `queue`: the application has named it. `alone`: it needs a request of its own."""
+
+    __slots__ = ("alone", "lane", "message", "number", "order", "queue", "since", "size")
+
+    def __init__(self, message: Message, queue: MessageQueue | None, *, alone: bool) -> None:
+        self.message = message
+        self.queue = queue
+        self.alone = alone
+        self.size = FIXED_SIZE + len(message.body) + len(message.properties)
+        self.order = queue if message.sharding_key is None else message.sharding_key
+        """Entries of a topic with the same value keep their order, unless it is None."""
+        self.number = 0
+        self.since = 0.0
+        self.lane: _Lane | None = None
+        """Where it waits. None while it is outside or in a request."""
+
+
+E = TypeVar("E", bound=Entry)
+Place = MessageQueue | Unnamed
+
+
+@attrs.define(eq=False)
+class _Lane:
+    place: Place
+    entries: OrderedDict[Entry, None] = attrs.Factory(OrderedDict)
+    size: int = 0
+    requests: int = 0
+    hurry_to: int = 0
+    """Entries up to this number do not linger."""
+
+
+@attrs.define(eq=False)
+class _Topic:
+    queues: Sequence[MessageQueue]
+    lanes: dict[Place, _Lane] = attrs.Factory(dict)
+    in_flight: set[object] = attrs.Factory(set)
+    """The `order` of each entry that is in a request."""
+
+
+@attrs.frozen
+class Request(Generic[E]):
+    """Messages that are sent together. `newest` is the number of the buffer's last message at that time."""
+
+    entries: list[E]
+    place: Place
+    newest: int
+
+
+class SendBuffer(Generic[E]):
+    """`queues(topic)` returns the writable queues that are known now. `admitted(entry)` is called for an entry that waited outside."""
+
+    def __init__(self, limits: BufferLimits, queues: Callable[[str], Sequence[MessageQueue]], admitted: Callable[[E], None]) -> None:
+        self.limits = limits
+        self.inside: OrderedDict[E, None] = OrderedDict()
+        self.outside: OrderedDict[E, None] = OrderedDict()
+        self.size = 0
+        self.newest = 0
+        self.next_at = inf
+        """When a lane has lingered long enough, as of the last `take`."""
+        self._linger = limits.linger or 0.0
+        self._queues = queues
+        self._admitted = admitted
+        self._topics: dict[str, _Topic] = {}
+        self._hurry_to = 0
+
+    def add(self, entry: E, now: float, *, hurry: bool = False) -> bool:
+        """Admit the entry, or let it wait outside. Returns whether `take` has to look again. With `hurry` it does not linger."""
+        self.newest = entry.number = self.newest + 1
+        entry.since = now
+        if self.outside or not self._fits(entry):
+            self.outside[entry] = None
+            return len(self.outside) == 1
+        lane = self._admit(entry)
+        if hurry:
+            lane.hurry_to = entry.number
+        return hurry or entry.alone or len(lane.entries) == 1 or self._is_full(lane) or len(self.inside) == self.limits.buffer_messages
+
+    def hurry(self) -> int:
+        """No message that is here now lingers any more. Returns the number of the last one."""
+        self._hurry_to = self.newest
+        return self.newest
+
+    def holds(self, number: int) -> bool:
+        """Whether a message up to this number is unfinished."""
+        oldest = next(iter(self.inside or self.outside), None)
+        return oldest is not None and oldest.number <= number
+
+    def withdraw(self, entry: E) -> bool:
+        """Remove an entry that is in no request yet, and say whether that was so."""
+        if entry in self.outside:
+            del self.outside[entry]
+        elif entry.lane is not None:
+            _leave_lane(entry, entry.lane)
+            self._release(entry)
+        else:
+            return False
+        self._admit_waiting()
+        return True
+
+    def take(self, now: float) -> Iterator[Request[E]]:
+        """The requests that may start now. Call `ended` for each."""
+        self.next_at = inf
+        for name, topic in list(self._topics.items()):
+            if (queues := self._queues(name)) is not topic.queues and queues != topic.queues:
+                self._sort_again(topic, queues)
+            for lane in list(topic.lanes.values()):
+                while lane.entries and self._is_due(lane, now) and (entries := self._cut(topic, lane)):
+                    lane.requests += 1
+                    yield Request(entries, lane.place, self.newest)
+                if not lane.entries and not lane.requests:
+                    del topic.lanes[lane.place]
+            if not topic.lanes:
+                del self._topics[name]
+
+    def ended(self, request: Request[E], *, again_alone: bool = False) -> None:
+        """The request is over. With `again_alone` its messages stay, and each gets a request of its own."""
+        topic = self._topics[request.entries[0].message.topic]
+        topic.lanes[request.place].requests -= 1
+        topic.in_flight.difference_update([entry.order for entry in request.entries])
+        if again_alone:
+            for entry in request.entries:
+                entry.alone = True
+            self._sort_again(topic, topic.queues, request.entries)
+            return
+        for entry in request.entries:
+            self._release(entry)
+        self._admit_waiting()
+
+    def stranded(self, request: Request[E]) -> list[E]:
+        """After a failed request: the entries that have waited for it to find their route, if it found none."""
+        name = request.entries[0].message.topic
+        if request.place is not Unnamed.NO_ROUTE or self._queues(name):
+            return []
+        lane = self._topics[name].lanes[request.place]
+        return [entry for entry in self.inside if entry.lane is lane and entry.number <= request.newest]
+
+    def _fits(self, entry: E) -> bool:
+        """An empty buffer takes a message of any size."""
+        return not self.inside or (len(self.inside) < self.limits.buffer_messages and self.size + entry.size <= self.limits.buffer_bytes)
+
+    def _admit(self, entry: E) -> _Lane:
+        self.inside[entry] = None
+        self.size += entry.size
+        name = entry.message.topic
+        if (topic := self._topics.get(name)) is None:
+            topic = self._topics[name] = _Topic(self._queues(name))
+        return _join_lane(topic, entry)
+
+    def _admit_waiting(self) -> None:
+        while self.outside and self._fits(entry := next(iter(self.outside))):
+            del self.outside[entry]
+            self._admit(entry)
+            self._admitted(entry)
+
+    def _release(self, entry: E) -> None:
+        del self.inside[entry]
+        self.size -= entry.size
+
+    def _sort_again(self, topic: _Topic, queues: Sequence[MessageQueue], returned: Iterable[E] = ()) -> None:
+        waiting: list[Entry] = [*returned]
+        for lane in topic.lanes.values():
+            waiting += lane.entries
+            self._hurry_to = max(self._hurry_to, lane.hurry_to)
+            lane.entries, lane.size = OrderedDict(), 0
+        topic.queues = queues
+        for entry in sorted(waiting, key=lambda entry: entry.number):
+            _join_lane(topic, entry)
+
+    def _is_full(self, lane: _Lane) -> bool:
+        return lane.size >= self.limits.max_batch_size or len(lane.entries) >= BATCH_MESSAGES_MAX
+
+    def _is_due(self, lane: _Lane, now: float) -> bool:
+        first = next(iter(lane.entries))
+        if first.number <= max(self._hurry_to, lane.hurry_to) or lane.place is Unnamed.NO_ROUTE or self._is_full(lane):
+            return True
+        if self.outside or len(self.inside) >= self.limits.buffer_messages or now >= first.since + self._linger:
+            return True
+        self.next_at = min(self.next_at, first.since + self._linger)
+        return False
+
+    def _cut(self, topic: _Topic, lane: _Lane) -> list[E]:
+        """Take the lane's next request out of it. [] if it has to wait for an earlier one."""
+        first, unrouted = next(iter(lane.entries)), lane.place is Unnamed.NO_ROUTE
+        if lane.requests and (unrouted or not (first.alone or lane.place is Unnamed.ANY_QUEUE)):
+            return []  # otherwise keys in flight would cut the lane into ever smaller batches
+        waits, room = NO_WAIT not in first.message.properties, self.limits.max_batch_size
+        found: list[E] = []
+        for entry in lane.entries:
+            room -= entry.size
+            if entry.order in topic.in_flight or (found and (entry.alone or room < 0 or waits == (NO_WAIT in entry.message.properties))):
+                break
+            found.append(entry)  # type: ignore[arg-type]  # lanes hold only entries of this buffer
+            if entry.alone or unrouted or len(found) == BATCH_MESSAGES_MAX:
+                break
+        for entry in found:
+            _leave_lane(entry, lane)
+            if entry.order is not None:
+                topic.in_flight.add(entry.order)
+        return found
+
+
+def _join_lane(topic: _Topic, entry: Entry) -> _Lane:
+    place: Place | None = entry.queue
+    if place is None:
+        key, lite = entry.message.sharding_key, entry.message.lite
+        place = Unnamed.ANY_QUEUE if key is None else shard(topic.queues, java_hash(key), lite=lite) if topic.queues else Unnamed.NO_ROUTE
+    if (lane := topic.lanes.get(place)) is None:
+        lane = topic.lanes[place] = _Lane(place)
+    lane.entries[entry] = None
+    lane.size += entry.size
+    entry.lane = lane
+    if entry.alone:
+        lane.hurry_to = max(lane.hurry_to, entry.number)
+    return lane
+
+
+def _leave_lane(entry: Entry, lane: _Lane) -> None:
+    del lane.entries[entry]
+    lane.size -= entry.size
+    entry.lane = None

@@ -1,0 +1,368 @@
+"""`Sender`: carries out one send. It chooses the queue, retries, and reports the outcome.
+
+Retries follow `DefaultMQProducerImpl#sendDefaultImpl`: at most 1 + `retries` tries within one `timeout`, on another broker if possible. A
+send to a fixed queue has one try, because another queue would break its order. A retry after an unknown outcome can store the message
+twice, with the same UNIQ_KEY.
+
+All sends of a producer avoid a lost master (`BrokerHealth`) until it answers, and a master that timed out for ten seconds. Java does this
+only with `sendLatencyFaultEnable`. Connecting never uses up the time of later tries. If no master is left, a send that certainly stored
+nothing waits for one until its `timeout`. So a short restart fails no send, even in a program that is just starting. A send also
+waits while its last master is handing over.
+
+`Window` limits the sends in flight to each broker. The other sends wait in line, and that wait does not count for their `timeout`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from math import inf
+
+import attrs
+import trio
+
+from trmq.client.core.instance import Instance
+from trmq.client.core.new_masters import HANDS_OVER
+from trmq.client.core.parallel import NO_ANSWER
+from trmq.client.core.routes import TopicRoute
+from trmq.client.core.window import Window
+from trmq.client.values.messages import Message, SendResult, SendStatus
+from trmq.client.values.options import check_group_name
+from trmq.client.values.packing import COMPRESS_OVER, compress
+from trmq.client.values.retry import Verdict, is_definite, shard
+from trmq.errors import ConfigError, ConnectionLost, RemoteProtocolError, RemoteRefused, SendFailed, TrmqError
+from trmq.host import Buffer
+from trmq.message import AUTO_CREATE_TOPIC, MessageQueue, java_hash
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command
+from trmq.wire.hand_over import master_is_changing
+from trmq.wire.headers.send import SendMessageResponse
+
+from .failover import RETRIES, QueueChooser, SendTries
+from .publish_routes import PublishRoutes
+
+Selector = Callable[[Sequence[MessageQueue], Message], MessageQueue]
+Reconsumed = tuple[int, int | None]
+"""For a retry copy: the number of redeliveries, and their limit (None: the group's setting)."""
+_Slot = tuple[Window, MessageQueue, str]
+"""The window that a send has entered, its queue, and the address of the master."""
+STATUSES = {int(status): status for status in SendStatus}
+SEND_TIMEOUT = 3.0
+CLOSED = "this producer is closed: send inside its `async with`"
+ONEWAY_S = 1.0
+"""Seconds that a one-way message waits for a blocked connection. Then it goes to another broker; it is not sent twice."""
+OFF_LOOP = 64 << 10
+"""Longer bodies are compressed in a thread, because they would block the loop for a millisecond or more."""
+
+
+@attrs.define
+class Send:
+    """One send, over all its tries."""
+
+    message: Message
+    code: int
+    queue: MessageQueue | None
+    selector: Selector | None
+    fixed_queue: bool
+    reconsume: Reconsumed | None
+    tries: SendTries
+    deadline: float = inf
+    packed: tuple[Buffer, int] | None = None
+    """The body as it is sent, and its sysFlag. A send compresses it only when its turn has come."""
+    waited: bool = False
+    """The send has waited for a window before."""
+    problem: TrmqError | None = None
+    stored: SendResult | None = None
+
+
+@attrs.define(eq=False, slots=False)
+class Sender:
+    """Sends prepared messages with the producer's rules. Shared by `Producer` and by consumers that re-publish a message.
+
+    This class is long because its methods are the steps of one send, in their order.
+    """
+
+    instance: Instance
+    group: str
+    retries: int = RETRIES
+    timeout: float = SEND_TIMEOUT
+    compress_over: int | None = COMPRESS_OVER
+    create_topics: bool = True
+    avoid_slow: bool = False
+    retry_not_ok: bool = False
+
+    def __attrs_post_init__(self) -> None:
+        check_group_name(self.group)
+        if self.retries < 0 or self.timeout <= 0:
+            raise ConfigError(f"retries={self.retries}, timeout={self.timeout}: retries must be at least 0 and timeout more than 0 seconds")
+        self.routes = PublishRoutes(self.instance, create_topics=self.create_topics)
+        self.chooser = QueueChooser(self.instance.host.random.getrandbits(16))
+        self.on_stored: Callable[[Send, str, Command, float], None] | None = None
+        """Gets the send, the broker's address, its answer, and the time at which the try began."""
+        self.topic_groups: list[str] = []
+        """The further groups that `Checkers` has registered for this producer."""
+        self._active = 0
+        self._closed = False
+        self._idle = trio.Event()
+
+    def fields(
+        self, message: Message, queue: MessageQueue, sys_flag: int, *, batch: bool = False, reconsume: Reconsumed | None = None
+    ) -> dict[str, str]:
+        """The short-named header of code 310 (and 320)."""
+        found = {
+            "a": self.group,
+            "b": message.topic,
+            "c": AUTO_CREATE_TOPIC,
+            "d": str(self.instance.default_topic_queues),
+            "e": str(queue.queue_id),
+            "f": str(sys_flag),
+            "g": str(self.instance.host.wall_ms()),
+            "h": str(message.flag),
+            "i": message.properties,
+            "j": "0",
+            "k": "false",
+            "m": "true" if batch else "false",
+            "n": queue.broker_name,
+        }
+        if reconsume is not None:
+            found["j"] = str(reconsume[0])
+            if reconsume[1] is not None:
+                found["l"] = str(reconsume[1])
+        return found
+
+    async def send(
+        self,
+        message: Message,
+        *,
+        timeout: float | None = None,
+        queue: MessageQueue | None = None,
+        selector: Selector | None = None,
+        code: int = RequestCode.SEND_MESSAGE_V2,
+        reconsume: Reconsumed | None = None,
+        tries: SendTries | None = None,
+    ) -> SendResult:
+        key = message.unique_key
+        if self._closed:
+            raise SendFailed(CLOSED, key, unknown=False)
+        fixed = queue is not None or selector is not None or message.sharding_key is not None
+        tries = tries or SendTries(self.retries, fixed_queue=fixed, retry_not_ok=self.retry_not_ok)
+        self._active += 1
+        try:
+            return await self._send(Send(message, code, queue, selector, fixed, reconsume, tries), timeout)
+        except trio.Cancelled as cancelled:
+            note_unknown(cancelled, message)
+            raise
+        finally:
+            self._active -= 1
+            if self._closed and not self._active:
+                self._idle.set()
+
+    @contextmanager
+    def in_use(self, unique_key: str) -> Iterator[None]:
+        """Around a call that does more than one send: `drain` waits for the block. `send` does the same inline, for speed."""
+        if self._closed:
+            raise SendFailed(CLOSED, unique_key, unknown=False)
+        self._active += 1
+        try:
+            yield
+        finally:
+            self._active -= 1
+            if self._closed and not self._active:
+                self._idle.set()
+
+    async def drain(self) -> None:
+        """Take no more sends, and wait for those that have begun."""
+        self._closed = True
+        if self._active:
+            await self._idle.wait()
+
+    async def _send(self, send: Send, timeout: float | None) -> SendResult:
+        now = trio.current_time()
+        send.deadline = now + (self.timeout if timeout is None else timeout)
+        while now < send.deadline:
+            if (slot := await self._find_slot(send, now)) is not None:
+                await self._try(send, *slot, send.deadline - now)
+            if not send.tries.left:
+                break
+            now = trio.current_time()
+        if send.stored is None:
+            text = f"send to topic {send.message.topic!r} failed: {send.problem or 'no answer in time'}"
+            raise SendFailed(text, send.message.unique_key, unknown=send.tries.unknown) from send.problem
+        return send.stored
+
+    async def _find_slot(self, send: Send, now: float) -> _Slot | None:
+        """Choose the queue and enter its broker's window. None: this try cannot be made."""
+        message, left = send.message, send.deadline - now
+        try:
+            target, address = await self.choose(message, send.queue, send.selector, send.tries.avoid, left)
+        except RemoteRefused as error:
+            raise SendFailed(f"no route for topic {message.topic!r}: {error}", message.unique_key, unknown=send.tries.unknown) from error
+        except NO_ANSWER as error:
+            await self._unanswered(send, None, error)
+            return None
+        window = self.instance.windows[target.broker_name]
+        if window.enter_now(len(message.body)):
+            return window, target, address
+        slot = await self._wait_for_window(send, target, address)
+        send.waited = True
+        if slot is None:
+            send.deadline = trio.current_time() + left  # the time in line does not count
+        return slot
+
+    async def _wait_for_window(self, send: Send, target: MessageQueue, address: str) -> _Slot | None:
+        """Wait in line: at the broker of a fixed queue, otherwise at all good brokers.
+
+        None: the broker has gone bad meanwhile. After its second wait, a send tries a bad broker all the same.
+        """
+        windows, route, size = self.instance.windows, self.instance.known_route(target.topic), len(send.message.body)
+        if send.fixed_queue or route is None:
+            return await windows.enter((target.broker_name,), size), target, address
+        bad = self._bad_brokers(route).union(send.tries.avoid)
+        names = dict.fromkeys(queue.broker_name for queue in route.targets)
+        window = await windows.enter(
+            tuple(name for name in names if name in route.brokers and name not in bad) or (target.broker_name,), size
+        )
+        route = self.instance.known_route(target.topic) or route
+        found, queue = route.address(window.name), self.chooser.choose_at(window.name, route.targets)
+        if found is None or queue is None or (not send.waited and window.name in self._bad_brokers(route)):
+            window.leave(size)
+            return None
+        return window, queue, found
+
+    async def _try(self, send: Send, window: Window, target: MessageQueue, address: str, left: float) -> None:
+        """Send the message once, and leave the window."""
+        message, began, batch = send.message, trio.current_time(), send.code == RequestCode.SEND_BATCH_MESSAGE
+        size, dial_s = len(message.body), send.tries.connect_s(left)
+        send.deadline = began + left  # the search for the route and the time in line do not count
+        try:
+            try:
+                plain = batch or self.compress_over is None or size <= self.compress_over
+                body, sys_flag = send.packed = (message.body, 0) if plain else send.packed or await self._compress(message.body)
+                fields = self.fields(message, target, sys_flag, batch=batch, reconsume=send.reconsume)
+                connection = await self.instance.remoting.connection(address, timeout=dial_s)
+                left = send.deadline - trio.current_time()  # below 0 only if the loop was busy, which is not the broker's fault
+                answer = await connection.request(send.code, fields, body, timeout=left if left > 0 else dial_s)
+            finally:
+                window.leave(size)
+        except NO_ANSWER as error:
+            self._note_failure(target.broker_name, address, error)
+            await self._unanswered(send, target, error)
+        else:
+            await self._answered(send, target, address, answer, began)
+
+    async def _answered(self, send: Send, target: MessageQueue, address: str, answer: Command, began: float) -> None:
+        verdict = send.tries.answered(target.broker_name, answer.code, answer.remark)
+        if verdict is Verdict.STORED:
+            if self.avoid_slow:
+                now_ms = trio.current_time() * 1000
+                self.chooser.report_latency(target.broker_name, now_ms - began * 1000, now_ms)
+            route = self.instance.table.routes.get(target.topic)
+            named = route.publish[0] if route is not None and route.leaders else target  # the answer has the queue id
+            send.stored = _result(answer, named, send.message.unique_key)
+            if self.on_stored is not None:
+                self.on_stored(send, address, answer, began)
+            if target.topic in self.instance.table.borrowed:  # the broker has just created the topic
+                await self.routes.create_elsewhere(target)
+            return
+        send.problem = RemoteRefused(answer.code, answer.remark, definite=is_definite(answer.code, answer.remark))
+        if verdict is Verdict.TRY_ANOTHER:
+            if master_is_changing(answer.code, answer.remark) and (conn := self.instance.remoting.connected(address)) is not None:
+                conn.state[HANDS_OVER] = True
+            if await self.routes.was_replaced(answer.code, target, address) or await self._waited_for_successor(send, answer):
+                send.tries.master_changed()
+        elif answer.code == ResponseCode.NOT_LEADER_FOR_QUEUE:
+            await self.routes.follow_leader(target)
+            send.tries.queue_moved()
+        elif send.queue is None and answer.code == ResponseCode.INVALID_PARAMETER and await self.routes.queue_is_gone(target, self.timeout):
+            send.tries.queue_removed()
+
+    async def _waited_for_successor(self, send: Send, answer: Command) -> bool:
+        """A hand-over lasts longer than all tries of a send. So a send that can go nowhere else waits for its end."""
+        if not master_is_changing(answer.code, answer.remark):
+            return False
+        if send.tries.left and self.routes.has_other_group(send.message.topic, send.tries.avoid):
+            return False
+        return await self.routes.wait_for_successor(send.deadline)
+
+    async def _unanswered(self, send: Send, target: MessageQueue | None, error: TrmqError) -> None:
+        send.problem = error
+        send.tries.unanswered(None if target is None else target.broker_name, definite=error.definite)
+        self.instance.refresh_soon(send.message.topic)
+        wanted = (send.queue or target) if send.fixed_queue else None
+        if await self.routes.master_is_back(send.message.topic, wanted, send.deadline, definite=error.definite):
+            send.tries.master_changed()
+
+    def _note_failure(self, broker_name: str, address: str, error: TrmqError) -> None:
+        """Sends avoid a lost master until it returns, and a master that timed out for a while."""
+        if isinstance(error, ConnectionLost):
+            self.instance.health.lost(address)
+        else:
+            self.instance.health.suspect(address)
+            self.chooser.report_timeout(broker_name, trio.current_time() * 1000)
+
+    def _bad_brokers(self, route: TopicRoute) -> set[str]:
+        return self.routes.lost(route) | self.chooser.slow(trio.current_time() * 1000)
+
+    async def _compress(self, body: bytes) -> tuple[Buffer, int]:
+        if len(body) <= OFF_LOOP:
+            return compress(body, self.compress_over)
+        return await self.instance.host.calculate(lambda: compress(body, self.compress_over))
+
+    async def choose(
+        self, message: Message, queue: MessageQueue | None, selector: Selector | None, avoid: tuple[str, ...], timeout: float
+    ) -> tuple[MessageQueue, str]:
+        """The queue for this try and its broker's address. Raises `ConnectionLost` (definite) when there is none now."""
+        route = self.instance.table.routes.get(message.topic)
+        if route is None or not route.publish:
+            route = await self.routes.search(message.topic, timeout)
+        if queue is None:
+            if not route.publish:
+                self.instance.refresh_soon(message.topic)
+                raise ConnectionLost(f"topic {message.topic!r} has no writable queue with a master", definite=True)
+            if selector is not None:
+                queue = selector(route.publish, message)
+            elif message.sharding_key is not None:
+                queue = shard(route.publish, java_hash(message.sharding_key), lite=message.lite)
+            else:
+                normal = not avoid and not self.instance.health.down.addresses and not self.instance.windows.waiting
+                if normal and self.chooser.faults is None:
+                    queue = self.chooser.turns.choose(route.targets)
+                else:
+                    queue = self.chooser.choose(route.targets, avoid, self.routes.lost_or_full(route), trio.current_time() * 1000)
+                assert queue is not None
+        if route.leaders:
+            queue = route.located(queue)
+        address = route.address(queue.broker_name)
+        if address is None:
+            self.instance.refresh_soon(message.topic)
+            raise ConnectionLost(f"broker {queue.broker_name!r} has no master now", definite=True)
+        return queue, address
+
+    async def send_oneway(self, message: Message, queue: MessageQueue | None, selector: Selector | None) -> None:
+        if self._closed:
+            raise SendFailed(CLOSED, message.unique_key, unknown=False)
+        body, sys_flag = await self._compress(message.body)
+        chosen = queue is not None or selector is not None or message.sharding_key is not None
+        avoid: tuple[str, ...] = ()
+        while True:
+            target, address = await self.choose(message, queue, selector, avoid, self.timeout)
+            fields = self.fields(message, target, sys_flag)
+            with trio.move_on_after(inf if chosen or target.broker_name in avoid else ONEWAY_S):
+                await self.instance.remoting.oneway(address, RequestCode.SEND_MESSAGE_V2, fields, body)
+                return
+            self.instance.health.suspect(address)
+            avoid = (*avoid, target.broker_name)
+
+
+def note_unknown(cancelled: BaseException, message: Message) -> None:
+    cancelled.add_note(f"the outcome of a send to {message.topic!r} is unknown; its unique key is {message.unique_key}")
+
+
+def _result(answer: Command, queue: MessageQueue, key: str) -> SendResult:
+    try:
+        header = answer.header(SendMessageResponse)
+    except RemoteProtocolError as error:
+        raise SendFailed(f"the broker's answer to a send cannot be understood: {error}", key, unknown=True) from error
+    if header.queue_id != queue.queue_id:
+        queue = MessageQueue(queue.topic, queue.broker_name, header.queue_id)
+    return SendResult(STATUSES[answer.code], key, header.msg_id, queue, header.queue_offset, header.recall_handle)

@@ -1,0 +1,1 @@
+"""Messages, options and rules that the parts of the client share."""

@@ -1,0 +1,1 @@
+"""Configuration, results and rules that the parts of the store share."""

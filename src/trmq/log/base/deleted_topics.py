@@ -1,0 +1,30 @@
+"""Where the log ended when a topic was deleted: `trmq/deleted-topics.json`. The broker writes it (`broker/tables/deletion.py`).
+
+    {"deletedTopics": {"orders": 1234567, "@billing": 1234999}}
+
+Records of `orders` below that offset belong to the deleted topic, so no queue is built from them. `@billing` is a consumer group whose
+offsets were deleted.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from trmq.errors import StoreMismatch
+from trmq.host import Disk
+from trmq.log.base.config_file import load_json_text
+
+PATH = "trmq/deleted-topics.json"
+
+
+class DeletedTopicsFile(msgspec.Struct, rename="camel"):
+    deleted_topics: dict[str, int] = msgspec.field(default_factory=dict)
+
+
+def read_deleted_topics(disk: Disk) -> dict[str, int]:
+    """topic -> log offset, the oldest deletion first. Raises `StoreMismatch` for a file that cannot be read."""
+    text = load_json_text(disk, PATH)
+    try:
+        return {} if text is None else msgspec.json.decode(text, type=DeletedTopicsFile).deleted_topics
+    except msgspec.DecodeError as error:
+        raise StoreMismatch(f"{PATH} in the store cannot be read: {error}; move it away; recently deleted topics may then return") from None

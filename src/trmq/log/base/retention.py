@@ -1,0 +1,107 @@
+"""Decides which old segments to delete. No I/O.
+
+A segment expires when the first message of the next segment is older than `reserve_ms`. Apache uses the file's modification time, so
+copying a store resets its age (ref:store#S23). The last segment is never deleted. Disk usage has three levels. Above `disk_max_ratio`,
+expired segments are deleted at any hour. Above `disk_force_ratio`, the oldest are deleted even if they have not expired (`clean_forcibly`).
+Above `disk_warn_ratio`, puts are refused as well. Halfway from there to a full disk, a slave stops copying.
+
+Source: `CleanCommitLogService`; ref:store#8. Upholds P-CLEAN-1, P-CLEAN-2.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Sequence
+
+import attrs
+
+from trmq.log.base.config import StoreConfig
+
+SEGMENTS_MIN = 4
+"""Retention needs a file system with room for this many segments."""
+
+
+class Pressure(enum.Enum):
+    NONE = 0
+    EXPIRED = 1
+    """Delete the expired segments now."""
+    FORCE = 2
+    """Delete the oldest segments, expired or not."""
+
+
+@attrs.frozen
+class DiskVerdict:
+    level: Pressure
+    refuse: str | None
+    """Why puts must be refused, None if they need not."""
+
+
+def pressure(config: StoreConfig, usage: float, total: int = 1 << 62) -> DiskVerdict:
+    """Decide how to react to a disk of `total` bytes with this `usage` (0 to 1)."""
+    refuse = None
+    if usage > config.disk_warn_ratio:
+        limit = f"{config.disk_warn_ratio:.0%} (diskSpaceWarningLevelRatio)"
+        remedy = too_small(total, config.segment_size) or "free some space"
+        refuse = f"the disk is {usage:.0%} full, puts are refused above {limit}; {remedy}"
+    if usage > min(config.disk_force_ratio, config.disk_warn_ratio):
+        return DiskVerdict(Pressure.FORCE if config.clean_forcibly else Pressure.EXPIRED, refuse)
+    if usage > config.disk_max_ratio:
+        return DiskVerdict(Pressure.EXPIRED, refuse)
+    return DiskVerdict(Pressure.NONE, refuse)
+
+
+def copying_stops(config: StoreConfig, usage: float) -> str | None:
+    """Why a slave must begin no further segment, None if it may.
+
+    The limit lies above the one for puts, so with equal disks the master stops first. The rest of the disk is for votes, tables and queues.
+    """
+    limit = (1 + config.disk_warn_ratio) / 2
+    if usage <= limit:
+        return None
+    return (
+        f"this slave has stopped copying, because its disk is more than {limit:.0%} full and it deletes only what its master has deleted: "
+        "free some space, or lower fileReservedTime on the master"
+    )
+
+
+def ages(stored_ms: Sequence[int | None], now_ms: int) -> list[int | None]:
+    """How old (ms) each segment's first record is at `now_ms`, oldest first; None where it is unknown.
+
+    Store times may be wrong. A time before the previous one is raised to it. A time in the future is replaced by the next valid time, or by
+    `now_ms`.
+    """
+    times: list[int | None] = []
+    latest = 0
+    for stored in stored_ms:
+        if stored is not None and stored <= now_ms:
+            stored = latest = max(stored, latest)
+        times.append(stored)
+    following = now_ms
+    for number in reversed(range(len(times))):
+        stored = times[number]
+        if stored is not None:
+            times[number] = following = stored if stored <= now_ms else following
+    return [None if stored is None else now_ms - stored for stored in times]
+
+
+def too_small(total: int, segment_size: int) -> str:
+    """Advice for a file system of `total` bytes that is too small for retention, else ""."""
+    if total >= SEGMENTS_MIN * segment_size:
+        return ""
+    fitting = 1 << max(20, (total // (2 * SEGMENTS_MIN)).bit_length() - 1)
+    return (
+        f"its {total >> 20} MiB are too few for retention, which deletes segments of {segment_size >> 20} MiB: give the store a larger "
+        f"disk, or begin an empty one with mappedFileSizeCommitLog={fitting}"
+    )
+
+
+def deletable(config: StoreConfig, ages_ms: Sequence[int | None], level: Pressure) -> int:
+    """How many of the oldest segments to delete. `ages_ms` has the ages of all but the last segment, oldest first, None if unknown."""
+    if level is Pressure.FORCE:
+        return min(len(ages_ms), config.delete_batch_max)
+    count = 0
+    for age in ages_ms[: config.delete_batch_max]:
+        if age is None or age < config.reserve_ms:
+            break
+        count += 1
+    return count

@@ -1,0 +1,1 @@
+"""`trmq store check`: verifies a store, and writes nothing."""

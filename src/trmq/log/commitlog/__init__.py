@@ -1,0 +1,1 @@
+"""The commit log: segments, checksums, and the scan."""

@@ -1,0 +1,458 @@
+"""The commit log: records gathered in memory, written with one call per touched segment, read back as views.
+
+**Gather, then commit.** `place(size)` returns the physical offset of the next record, in the next segment if necessary. The caller encodes
+the record, adds the pieces to `parts` and moves `next_phy` to its end. `commit` joins and writes the pieces. Until then `rollback` can drop
+them. A failed write may leave whole records after `max_phy`. They are overwritten with zeros, at once or before the next write, so that
+recovery never finds a refused record.
+
+**Writes use `write_at`, never a mapping**, because a full disk must raise an exception. Reads return views.
+
+**Rolling.** The next segment is created under its final name, sparse and with its full size. So a small store takes little space, and a
+full disk shows at a write. `new_names` is true until the folder is synced. A flush syncs the folder before any record in a new segment
+counts as durable.
+
+All offsets are physical, in bytes; ends are exclusive. Source: `CommitLog#asyncPutMessage`, `DefaultAppendMessageCallback#doAppend`;
+ref:store#1.1. Upholds P-LOG-1, P-LOG-2, P-LOG-5, P-LOG-6.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import NamedTuple, NoReturn
+
+from trmq.errors import DiskFailed, DiskFull, MessageIllegal, Unreadable
+from trmq.host import Disk, File, Held, Write
+from trmq.log.base.retention import too_small
+from trmq.log.commitlog.blocks import Blocks
+from trmq.log.commitlog.checksums import ChecksumFile, KeptChecksums, encode_group
+from trmq.log.commitlog.segment import OpenSegments, Segment, blank, zero_again, zero_out
+from trmq.record import BLANK_SIZE_MIN
+
+ZEROED_AT_ONCE = 4 << 20
+HELD_BYTES_MAX = 512 << 10
+"""This many bytes may be gathered during a held write. Further appends must wait."""
+
+
+class Chunk(NamedTuple):
+    """Consecutive bytes to write to one segment, from `start` on."""
+
+    segment: Segment
+    start: int
+    parts: list[bytes | bytearray | memoryview]
+    checks: list[int]
+
+
+class CommitLog:
+    """The segments of one log and the group of records that is being written.
+
+    This class is long because a group and its checksums are written, held or taken back together, and every send runs this path.
+    """
+
+    def __init__(self, disk: Disk, folder: str, segment_size: int, segments: list[Segment]) -> None:
+        self.disk = disk
+        self.folder = folder
+        self.segment_size = segment_size
+        self.segments = segments
+        self.blocks = Blocks(self.read, segment_size)
+        self.min_phy = segments[0].base if segments else 0
+        self.max_phy = self.min_phy
+        self.new_names = False
+        self.open = OpenSegments(disk, segments)
+        self.write_limit = 1 << 62
+        """The checkpoint promises recovery that no byte is written at or above this offset. `MarkKeeper` keeps it ahead of `max_phy`."""
+        self.checksums: ChecksumFile | None = None
+        self.held: Held | None = None
+        """The write of a group that the operating system is delaying."""
+        self.failed = False
+        """A write failed. Only the next start can find out what the files contain."""
+        self._held_end = 0
+        self._growing: tuple[ChecksumFile | None, int] = None, 0
+        self._partial_end: int | None = None
+        self._checks_before: tuple[int, int] | None = None
+        self._checks_begun = False
+        self._stale_checks: list[File] = []
+        self._chunks: list[Chunk] = []
+        self.parts: list[bytes | bytearray | memoryview] = []
+        self.checks: list[int] = []
+        self._segment: Segment | None = None  # the segment of `next_phy`
+        self._start = self.next_phy = self.max_phy
+        self.room = 0  # the largest end of a record in this segment that leaves room for the blank
+
+    def start_at(self, max_phy: int, checksum_position: int | None = None) -> None:
+        """The log ends at `max_phy` (recovery decided)."""
+        self.max_phy = max_phy
+        self._rewind()
+        if self._segment is not None:
+            self.checksums = ChecksumFile(self.disk, self._segment.base, checksum_position)
+
+    # --- writing
+
+    def place(self, size: int) -> int:
+        """The physical offset for a record of `size` bytes. It is taken only when the caller moves `next_phy`, so a failed encoding leaves
+        no gap. Raises `MessageIllegal` if no segment can hold it, `DiskFull`, or `Held` during an earlier write."""
+        phy = self.next_phy
+        return phy if phy + size <= self.room else self._roll(size)
+
+    def place_raw(self, data: memoryview) -> None:
+        """Gather whole records and blanks of another log, from `next_phy` on. Raises `DiskFull` if a segment cannot be created. The bytes
+        before that segment stay gathered."""
+        if self.next_phy + len(data) <= self.room:
+            self.parts.append(data)
+            self.next_phy += len(data)
+            return
+        at = 0
+        while at < len(data):
+            segment = self.segment_at(self.next_phy) or self._new_segment(self.next_phy)
+            if segment is not self._segment:
+                if self._segment is not None:
+                    self._close_chunk(self._segment)
+                self._enter(segment, self.next_phy)
+            size = min(len(data) - at, segment.end - self.next_phy)
+            self.parts.append(data[at : at + size])
+            self.next_phy += size
+            at += size
+
+    def begin_at(self, base: int) -> None:
+        """Let an empty log begin at `base`, and remove its unused segment. `write_limit` moves along without a checkpoint: until one says
+        that the log begins here, the next start removes these segments whole."""
+        assert self.min_phy == self.max_phy
+        assert base % self.segment_size == 0
+        while self.segments:
+            segment = self.segments.pop()
+            segment.close()
+            self.disk.remove(segment.path)
+            self.new_names = True
+        self.write_limit += base - self.max_phy
+        self.min_phy = self.max_phy = base
+        self._rewind()
+
+    def write_checksums(self, phy: int, checks: list[int]) -> None:
+        """Write the checksums of consecutive records of one segment from `phy` on, after `place_raw` and `commit` wrote the records.
+        Recovery checks a record without a checksum by its own fields. A delayed write does not block this call, but the next call raises
+        `Held` until it ends. Also raises `DiskFull`, `DiskFailed`."""
+        if self.checksums is not None:
+            self.checksums.settle()
+        segment = self.segment_at(phy)
+        if segment is not None:  # else retention has removed the records meanwhile
+            self._checksums_of(segment, 0 if phy == segment.base else None).write(phy, checks)
+
+    def must_fit(self, size: int) -> None:
+        """Raises `MessageIllegal` if no segment can hold a record or batch of `size` bytes."""
+        if size + BLANK_SIZE_MIN > self.segment_size:
+            raise MessageIllegal(f"a record or batch of {size} bytes does not fit a segment of {self.segment_size}; send less at once")
+
+    def _roll(self, size: int) -> int:
+        self.must_fit(size)
+        if self.held is not None:
+            raise self.held  # even if the write has ended: `commit` must read its result first
+        segment = self._segment
+        base = self.next_phy if segment is None else segment.end
+        following = self.segment_at(base) or self._new_segment(base)
+        if segment is not None:
+            if remaining := segment.end - self.next_phy:
+                self.parts.append(blank(remaining))
+            self._close_chunk(segment)
+        self._enter(following, base)
+        return base
+
+    def _enter(self, segment: Segment, at: int) -> None:
+        self._segment = segment
+        self._start = self.next_phy = at
+        self.room = segment.end - BLANK_SIZE_MIN
+        self.parts = []
+        self.checks = []
+
+    def _close_chunk(self, segment: Segment) -> None:
+        if self.parts:
+            self._chunks.append(Chunk(segment, self._start, self.parts, self.checks))
+
+    def _new_segment(self, base: int) -> Segment:
+        """Make the next segment. Raises `DiskFull`."""
+        segment = Segment(self.disk, self.folder, base, self.segment_size)
+        segment.on_open = self.open.add
+        segment.make()
+        self.new_names = True
+        self.segments.append(segment)
+        if len(self.segments) == 1:
+            self.min_phy = base
+        return segment
+
+    def commit(self) -> int:
+        """Write the gathered records and return the new `max_phy`. Raises `DiskFull` (nothing was added), `DiskFailed` or `Held`. After
+        `Held`, wait and call again to get the result of the same group. The next group can be gathered meanwhile."""
+        if self.held is not None:
+            return self._settle()
+        end, segment = self.next_phy, self._segment
+        if end == self.max_phy:
+            return end
+        assert segment is not None
+        try:
+            if self._partial_end is not None:
+                self._zero_partial_write(self._partial_end)
+            if self._checks_begun:
+                self._forget_checks()
+            if end > self.write_limit:
+                raise DiskFull("the disk is too far behind the writes, or has no room for the checkpoint; send again later")
+            if self._chunks:
+                self._close_chunk(segment)
+                self._write_in_turn()
+            else:
+                self._write(segment)
+        except DiskFull as error:
+            self._refuse(error)
+        except Held as held:
+            self._hold(held, segment)
+            raise
+        except DiskFailed:
+            self.failed = True
+            raise
+        self._end_at(end)
+        self._chunks.clear()
+        self.parts = []
+        self.checks = []
+        self._start = end
+        return end
+
+    def _write(self, segment: Segment) -> None:
+        """Write a group that lies in one segment. A record's checksum is written before the record."""
+        start, checks, checksums = self._start, self.checks, self.checksums
+        writes: list[Write] = []
+        if checks:
+            self._begin_checks()
+            if checksums is None or checksums.base != segment.base:
+                checksums = self._checksums_of(segment, 0 if start == segment.base else None)
+            group = encode_group(start, checks)
+            writes.append((checksums.file, checksums.position, group))
+            self._growing = checksums, len(group)
+        data = b"".join(self.parts) if len(self.parts) > 1 else self.parts[0]
+        writes.append((segment.file, start - segment.base, data))
+        self._partial_end = start + len(data)  # from now on the file may hold a part of the data
+        segment.dirty = True
+        self.disk.write(writes)
+        self.blocks.last_write = start, data
+
+    def _write_in_turn(self) -> None:
+        """Write a group that reaches into the next segment. This may block on the disk, as creating a segment does."""
+        self._begin_checks()
+        for chunk in self._chunks:
+            if chunk.checks:
+                self._checksums_of(chunk.segment, 0 if chunk.start == chunk.segment.base else None).append(chunk.start, chunk.checks)
+        for chunk in self._chunks:
+            data = b"".join(chunk.parts)
+            self._partial_end = chunk.start + len(data)
+            chunk.segment.dirty = True
+            chunk.segment.file.write_at(chunk.start - chunk.segment.base, data)
+
+    def _end_at(self, end: int) -> None:
+        """Everything below `end` is written."""
+        checksums, grown = self._growing
+        if checksums is not None:
+            checksums.position += grown
+        self._growing = None, 0
+        self._partial_end = None
+        self._checks_begun = False
+        self.max_phy = end
+
+    def _refuse(self, error: DiskFull) -> NoReturn:
+        """Drop all gathered records, undo their writes and raise the error."""
+        self._growing = None, 0
+        self.rollback()
+        with suppress(DiskFull):  # tried again before the next write, whose records they would contradict
+            self._forget_checks()
+        self._try_zero_partial_write()
+        hint = too_small(self.disk.space(self.folder)[0], self.segment_size)
+        if not hint:
+            raise error
+        raise DiskFull(f"{error}; {hint}") from error
+
+    def _hold(self, held: Held, segment: Segment) -> None:
+        """The operating system delays this group's write. Begin to gather the next group."""
+        self.held = held
+        self._held_end, self._held_segment = self.next_phy, segment
+        self.parts = []
+        self.checks = []
+        self._start = self.next_phy
+        self.room = min(self.room, self.next_phy + HELD_BYTES_MAX)
+
+    def _settle(self) -> int:
+        """Finish the held group. Raises `Held` while its write is running."""
+        assert self.held is not None
+        if not self.held.done:
+            raise self.held
+        error, self.held = self.held.error, None
+        self._held_segment.dirty = True  # a sync may have run meanwhile
+        if isinstance(error, DiskFull):
+            self._refuse(error)
+        if error is not None:
+            self.failed = True
+            raise error
+        self._end_at(self._held_end)
+        if self._segment is not None and self.room >= 0:
+            self.room = self._segment.end - BLANK_SIZE_MIN
+        return self.max_phy
+
+    def _begin_checks(self) -> None:
+        self._checks_before = None if self.checksums is None else (self.checksums.base, self.checksums.position)
+        self._checks_begun = True
+
+    def _checksums_of(self, segment: Segment, position: int | None) -> ChecksumFile:
+        checksums = self.checksums
+        if checksums is None or checksums.base != segment.base:
+            if checksums is not None:
+                self._leave(checksums)
+            checksums = self.checksums = ChecksumFile(self.disk, segment.base, position)
+            checksums.cut(checksums.position)
+        return checksums
+
+    def _forget_checks(self) -> None:
+        """Remove the checksums of a failed commit. Any that remain are overwritten when the next segment begins."""
+        if self._checks_begun and (checksums := self.checksums) is not None:
+            base, position = self._checks_before or (checksums.base, 0)
+            if checksums.base != base:
+                checksums.cut(0)
+                self._leave(checksums)
+                self.checksums = checksums = ChecksumFile(self.disk, base, position)
+            checksums.cut(position)
+        self._checks_begun = False
+
+    def _leave(self, checksums: ChecksumFile) -> None:
+        if checksums.stale or checksums.lent:
+            self._stale_checks.append(checksums.file)
+        else:
+            checksums.close()
+
+    def take_stale_checks(self) -> tuple[list[File], list[File]]:
+        """The truncated checksum files, which need a sync before new records count as durable. The files of the second list are no longer
+        in use: close them after the sync."""
+        left, self._stale_checks = self._stale_checks, []
+        checksums = self.checksums
+        if checksums is None or not checksums.stale:
+            return [], left
+        checksums.stale, checksums.lent = False, True
+        return [checksums.file], left
+
+    def rollback(self) -> None:
+        """Drop the records gathered since the last commit, except a held group. A segment created for them stays, empty."""
+        self._rewind()
+
+    def _rewind(self) -> None:
+        end = self.max_phy if self.held is None else self._held_end
+        segment = self.segment_at(end)
+        self._chunks.clear()
+        if segment is not None:
+            self._enter(segment, end)
+        else:  # exactly at the end of the last segment, or no segment at all: the next record makes one
+            self._segment = self.segment_at(end - 1) if end > self.min_phy else None
+            self._start = self.next_phy = end
+            self.room = -1
+            self.parts = []
+            self.checks = []
+
+    def _try_zero_partial_write(self) -> None:
+        try:
+            if self._partial_end is not None:
+                self._zero_partial_write(self._partial_end)
+        except DiskFull:
+            pass  # tried again before the next write; only a crash in between could show refused records
+
+    def _zero_partial_write(self, end: int) -> None:
+        """Zero the bytes that a failed write left in [max_phy, end)."""
+        at = self.max_phy
+        while at < end:
+            segment = self.segment_at(at)
+            if segment is None:
+                break
+            stop = min(end, segment.end)
+            try:
+                zero_out(segment.file, at - segment.base, stop - segment.base)
+            except Unreadable:
+                zero_again(segment.file, at - segment.base, stop - segment.base)
+            segment.dirty = True
+            at = stop
+        self._partial_end = None
+
+    # --- reading
+
+    def segment_at(self, phy: int) -> Segment | None:
+        if not self.segments:
+            return None
+        if (last := self.segments[-1]).base <= phy < last.end:
+            return last
+        index = (phy - self.segments[0].base) // self.segment_size
+        return self.segments[index] if 0 <= index < len(self.segments) else None
+
+    def read(self, phy: int, size: int) -> memoryview | None:
+        """The `size` bytes from `phy`, or None unless all of them are in one segment and between `min_phy` and `max_phy`."""
+        if phy < self.min_phy or phy + size > self.max_phy or size <= 0:
+            return None
+        segment = self.segment_at(phy)
+        if segment is None or phy + size > segment.end:
+            return None
+        view = segment.file.read_at(phy - segment.base, size)
+        if len(view) != size:
+            raise DiskFailed(f"{segment.path}: {len(view)} of {size} bytes at {phy - segment.base}; the file was cut while in use")
+        return view
+
+    # --- upkeep
+
+    @property
+    def unsynced(self) -> bool:
+        """Whether anything was written since the last sync began. Undoing a refused put counts as a write."""
+        stale = bool(self._stale_checks) or (self.checksums is not None and self.checksums.stale)
+        return stale or any(segment.dirty for segment in self.segments)
+
+    def take_dirty(self) -> list[Segment]:
+        """The segments with unsynced writes, in order. They count as synced from now on, because a failed sync is fatal."""
+        dirty = [segment for segment in self.segments if segment.dirty]
+        for segment in dirty:
+            segment.dirty = False
+        return dirty
+
+    def shrink(self, at: int) -> bool:
+        """Remove one segment or zero some megabytes of the tail after `at`. Returns whether more is left. `truncate` must follow."""
+        if self._partial_end is not None:
+            self._zero_partial_write(self._partial_end)
+        last = self.segments[-1]
+        if len(self.segments) > 1 and last.base >= at:
+            self._remove(self.segments.pop())
+            self.max_phy = min(self.max_phy, last.base)
+            self.new_names = True
+            return True
+        end, self.max_phy = self.max_phy, max(at, self.max_phy - ZEROED_AT_ONCE)
+        self._zero_partial_write(end)
+        return self.max_phy > at
+
+    def truncate(self, at: int, kept: KeptChecksums) -> None:
+        """End the log and its checksums at `at`. The caller syncs the files and both folders."""
+        assert self.min_phy <= at <= self.max_phy
+        while self.shrink(at):
+            pass
+        self.blocks.clear()
+        self.segments[-1].begun_ms = None
+        if self.checksums is not None:
+            self._leave(self.checksums)
+        self.checksums, self._checks_begun = None, False
+        self.start_at(at, kept.position if self.segment_at(at) else None)
+        if self.segment_at(at):
+            self._checksums_of(self.segments[-1], kept.position).keep(kept)
+
+    def _remove(self, segment: Segment) -> None:
+        segment.close()
+        self.disk.remove(segment.path)
+        self.disk.remove(ChecksumFile(self.disk, segment.base, 0).path)
+
+    def drop_first(self) -> Segment:
+        """Remove the oldest segment. The last segment is never removed."""
+        assert len(self.segments) > 1
+        segment = self.segments.pop(0)
+        self.min_phy = self.segments[0].base
+        self._remove(segment)
+        return segment
+
+    def close(self) -> None:
+        for segment in self.segments:
+            segment.close()
+        for file in self._stale_checks:
+            file.close()
+        if self.checksums is not None:
+            self.checksums.close()

@@ -1,0 +1,291 @@
+"""Parses the log from disk, strictly. It decides which records recovery accepts.
+
+A record is good if its magic is known, its lengths add up to its total size, it lies within one segment, its physical offset is its
+position (ref:store#S6: a stale record of a truncated log is not), its body matches its CRC, and the rest matches its checksum in the
+checksum file if there is one (ref:store#S20). The first bad record ends the scan; `Scan` then says where, and why.
+
+Source: `CommitLog#checkMessageAndReturnSize`; ref:store#1.
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from collections.abc import Generator, Iterator, Sequence
+from typing import NamedTuple, cast
+
+from trmq import kernel
+from trmq.log.base.dispatch import walker
+from trmq.log.commitlog.checksums import GroupCursor, read_groups
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.commitlog.segment import BLANK, Segment
+from trmq.message import BORN_HOST_V6, HOSTS_V6, STORE_HOST_V6
+from trmq.record import BLANK_SIZE_MIN, CRC_MASK, FIXED_SIZE, HEAD_V4, HEADS, MAGIC_BLANK, MAGIC_V1, MAGIC_V2
+
+HEAD_SIZE = HEAD_V4.size
+INDEXED_HEAD = struct.Struct(">IIIi4xqqi16xq20xi")
+"""The fields of `HEAD_V4` that the indexes need."""
+assert INDEXED_HEAD.size == HEAD_SIZE
+WINDOW = 4 << 20
+RUN_RECORDS = 500
+_FIRST_BYTES = 8 << 20
+"""Larger than any record."""
+_SEARCHED_BYTES = 16 << 20
+SECTOR = 512
+LOST_SECTOR = bytes(SECTOR - 1)
+"""The zeros that a lost sector leaves in properties. One byte is left out, because it may be the last byte of their length."""
+
+
+class Scanned(NamedTuple):
+    """The fields of a good record that the indexes need. `head_check` is its checksum without the body."""
+
+    phy: int
+    size: int
+    topic: str
+    queue_id: int
+    queue_offset: int
+    sys_flag: int
+    store_ms: int
+    properties: bytes
+    head_check: int
+
+
+class ScannedRun(NamedTuple):
+    """Good, ordinary records from log offset `phy` on, as the kernel gathers them for the indexes."""
+
+    phy: int
+    records: int
+    units: list[tuple[bytes, int, int, int, int, bytes]]
+    """Topic, queue id, first queue offset, start and end in the log, units."""
+    keys: bytes
+
+
+def parse_record(view: memoryview, at: int, room: int, phy: int, *, check_body: bool = True) -> Scanned | str:
+    """Parse the record at `view[at:]`, or return why there is none. It must have physical offset `phy` and fit the `room` bytes left in its
+    segment. A record that is longer than the view counts as bad."""
+    there = len(view) - at
+    if there < FIXED_SIZE:
+        return "fewer bytes than any record has"
+    size, magic, crc, queue_id, queue_offset, own, sys_flag, store_ms, body_size = _unpack(view, at)
+    body_at = at + HEAD_SIZE
+    topic_at = body_at + body_size
+    if magic == MAGIC_V1 and own == phy and not sys_flag & HOSTS_V6 and size <= there and size + BLANK_SIZE_MIN <= room and body_size >= 0:
+        tail = bytes(view[topic_at : at + size])  # topic length 1, topic, properties length 2, properties
+        cut = tail[0] + 1 if tail else 0
+        adds_up = len(tail) >= cut + 2 and tail[cut] << 8 | tail[cut + 1] == len(tail) - cut - 2
+        if adds_up and (not check_body or _crc32(view[body_at:topic_at]) & CRC_MASK == crc):
+            topic = tail[1:cut].decode("utf-8", "replace")
+            if "\ufffd" not in topic:
+                check = _crc32(tail, _crc32(view[at:body_at]))
+                return Scanned(phy, size, topic, queue_id, queue_offset, sys_flag, store_ms, tail[cut + 2 :], check)
+    return _parse_any(view, at, room, phy, check_body=check_body)
+
+
+def _parse_any(view: memoryview, at: int, room: int, phy: int, *, check_body: bool) -> Scanned | str:
+    """The general path of `parse_record`: any record layout, and all error texts."""
+    head, fields = HEAD_V4, HEAD_V4.unpack_from(view, at)
+    size, magic = fields[0], fields[1]
+    if magic not in (MAGIC_V1, MAGIC_V2):
+        return f"magic {magic:#010x} is not that of a message"
+    if size < FIXED_SIZE or size + BLANK_SIZE_MIN > room:
+        return f"total size {size} is impossible, {room} bytes are left in the segment"
+    if at + size > len(view):
+        return "total size is larger than the available bytes"
+    if fields[7] & (BORN_HOST_V6 | STORE_HOST_V6):
+        head = HEADS[bool(fields[7] & BORN_HOST_V6), bool(fields[7] & STORE_HOST_V6)]
+        if size < head.size + 3:
+            return "total size is less than the header"
+        fields = head.unpack_from(view, at)
+    _, _, crc, queue_id, _, queue_offset, own, sys_flag, _, _, store_ms, _, _, _, body_size = fields
+    wide = 2 if magic == MAGIC_V2 else 1
+    body_at = at + head.size
+    topic_at = body_at + body_size + wide
+    end = at + size
+    if body_size < 0 or topic_at + 2 > end:
+        return f"body length {body_size} does not fit total size {size}"
+    topic_size = int.from_bytes(view[topic_at - wide : topic_at], "big")
+    properties_at = topic_at + topic_size + 2
+    if properties_at > end or properties_at + int.from_bytes(view[properties_at - 2 : properties_at], "big") != end:
+        return f"the parts do not add up to total size {size}"
+    if own != phy:
+        return f"it says it belongs at {own}: left over from before a truncation"
+    if check_body and zlib.crc32(view[body_at : body_at + body_size]) & CRC_MASK != crc:
+        return "the body does not match its CRC"
+    try:
+        topic = str(view[topic_at : topic_at + topic_size], "utf-8")
+    except UnicodeDecodeError:
+        return "the topic is not UTF-8"
+    check = zlib.crc32(view[body_at + body_size : end], zlib.crc32(view[at:body_at]))
+    return Scanned(phy, size, topic, queue_id, queue_offset, sys_flag, store_ms, bytes(view[properties_at:end]), check)
+
+
+_crc32 = zlib.crc32
+_unpack = INDEXED_HEAD.unpack_from
+
+
+class Scan:
+    """Iterates over the good records from `start`, a record boundary. Afterwards `end` is the log's end (exclusive), and `reason` says why
+    (None: only zeros follow). The last checksum file is valid below `group_position`. The group there starts at `group_start`, and
+    `group_kept` has its valid checksums."""
+
+    def __init__(
+        self, log: CommitLog, start: int, *, checksum_position: int | None = None, proven: int | None = None, check_body: bool = True
+    ) -> None:
+        """`checksum_position` is in the file of `start`'s segment; None ignores all checksums. Records from `proven` on may be torn."""
+        self.start = start
+        self.end = start
+        self.reason: str | None = None
+        self.records = 0
+        self.last_store_ms = 0
+        self._log = log
+        self._check_body = check_body
+        self._position = checksum_position
+        self._groups = GroupCursor()
+        self._borders: Sequence[int] | None = None
+        self._suspicious_from = proven if proven is not None else 1 << 63
+        self.group_position = 0
+        self.group_start = 0
+        self.group_kept: list[int] = []
+
+    def __iter__(self) -> Iterator[Scanned]:
+        return cast("Iterator[Scanned]", self.in_runs(None))
+
+    def in_runs(self, borders: Sequence[int] | None) -> Iterator[Scanned | ScannedRun]:
+        """Like iterating, but the kernel gathers the records that it knows. No run reaches across one of these log offsets."""
+        self._borders = borders if kernel.compiled else None
+        log = self._log
+        at = self.start
+        while True:
+            segment = log.segment_at(at)
+            if segment is None:
+                self.end = at
+                return
+            self._load_checksums(segment)
+            following = yield from self._segment(segment, at)
+            if following is None:
+                return
+            at = following
+
+    def _load_checksums(self, segment: Segment) -> None:
+        self._groups = GroupCursor()
+        self.group_kept = []
+        self.group_position = self._position or 0
+        if self._position is None:
+            return
+        self._groups = GroupCursor(read_groups(self._log.disk, segment.base, self._position))
+        self._position = 0  # the next segment's file from its beginning
+
+    def _looks_torn(self, record: Scanned, base: int) -> bool:
+        """Whether a record without a checksum looks as if a power cut zeroed its end or whole sectors of its text. Other zeros come from
+        the producer. `base` is its segment's start."""
+        if record.phy < self._suspicious_from:
+            return False
+        text = record.properties
+        last = len(text) - (record.phy - base + record.size) % SECTOR
+        return "\0" in record.topic or text.endswith(b"\0") or any(text.endswith(LOST_SECTOR, 0, at) for at in range(last, 0, -SECTOR))
+
+    def _segment(self, segment: Segment, at: int) -> Generator[Scanned | ScannedRun, None, int | None]:
+        """The records of one segment from `at`; returns the next segment's base, or None if the log ends here."""
+        view, low = memoryview(b""), at
+        copied, data = view, b""
+        checks: Sequence[int] = ()
+        taken = 0
+        while True:
+            self.end = at
+            room = segment.end - at
+            if room == 0:
+                return segment.end
+            if len(view) - (at - low) < FIXED_SIZE:
+                view, low = segment.file.read_at(at - segment.base, min(WINDOW, room)), at
+            if len(view) - (at - low) < BLANK.size:
+                self.reason = "fewer than 8 bytes are left and no blank closes the segment"
+                return None
+            size, magic = BLANK.unpack_from(view, at - low)
+            if magic == MAGIC_BLANK and size == room:
+                return segment.end
+            if magic == 0 and size == 0:
+                return None
+            if at - low + size > len(view) and size <= room:
+                view, low = segment.file.read_at(at - segment.base, min(max(WINDOW, size), room)), at
+            if taken == len(checks) and (group := self._groups.at(at)) is not None:
+                self.group_position, _, checks = group
+                self.group_start, taken = at, 0
+                self.group_kept = []
+            if self._borders is not None:
+                if copied is not view:
+                    copied, data = view, bytes(view)
+                if (run := self._run(data, low, segment, checks[taken : taken + RUN_RECORDS])) is not None:
+                    at, taken = self.end, min(len(checks), taken + run.records)
+                    yield run
+                    continue
+            found = parse_record(view, at - low, room, at, check_body=self._check_body)
+            if not isinstance(found, str) and taken < len(checks) and checks[taken] != found.head_check:
+                found = "header, topic or properties do not match their checksum"
+            elif not isinstance(found, str) and taken >= len(checks) and self._looks_torn(found, segment.base):
+                found = "topic or properties hold zeros where a sector ends, and there is no checksum to confirm them"
+            if isinstance(found, str):
+                self.reason = found
+                return None
+            if taken < len(checks):
+                self.group_kept.append(checks[taken])
+                taken += 1
+            at += found.size
+            self.records += 1
+            self.last_store_ms = found.store_ms
+            self.end = at
+            yield found
+
+    def _run(self, data: bytes, low: int, segment: Segment, checks: Sequence[int]) -> ScannedRun | None:
+        """Take the next records if they match `checks`. Without any, take those before the next group. `data` begins at `low`."""
+        at, stop = self.end, segment.end if checks else self._groups.next_start
+        stop = min([stop, *(border for border in self._borders or () if border > at)])
+        checked_from = segment.end if self._check_body else 0
+        found = walker().gather(data, low, segment.end - BLANK_SIZE_MIN, checked_from, at, stop, len(checks) or RUN_RECORDS)
+        if found is None or (checks and found[2] != list(checks[: len(found[2])])):
+            return None
+        self.end, self.last_store_ms, own_checks, units, keys = found
+        self.records += len(own_checks)
+        if checks:
+            self.group_kept += own_checks
+        return ScannedRun(at, len(own_checks), units, keys)
+
+
+def look_torn(phy: int, records: memoryview) -> bool:
+    """Whether one of these whole records and blanks, which begin at `phy`, has zeros in its properties as a lost sector leaves them."""
+    many_zeros = LOST_SECTOR in bytes(records)
+    at = 0
+    while at < len(records):
+        size, _ = BLANK.unpack_from(records, at)
+        if (many_zeros and size > SECTOR) or not records[at + size - 1]:
+            found = parse_record(records, at, size + BLANK_SIZE_MIN, phy + at, check_body=False)
+            if not isinstance(found, str) and (LOST_SECTOR in found.properties or found.properties.endswith(b"\0")):
+                return True
+        at += size
+    return False
+
+
+def good_after(log: CommitLog, end: int, durable_ms: int) -> int | None:
+    """The offset of a good record after `end` that was stored by `durable_ms`, or None. Such a record proves damage at `end`."""
+    segment = log.segment_at(end)
+    for later in log.segments:
+        if later.base > end:
+            first = parse_record(later.file.read_at(0, min(later.size, _FIRST_BYTES)), 0, later.size, later.base)
+            if not isinstance(first, str) and first.store_ms <= durable_ms:
+                return later.base
+    if segment is None or not any(segment.file.read_at(end - segment.base, 4)):
+        return None
+    return _good_within(segment, end, durable_ms)
+
+
+def _good_within(segment: Segment, end: int, durable_ms: int) -> int | None:
+    data = segment.file.read_at(end - segment.base, min(segment.end - end, 2 * _SEARCHED_BYTES))
+    raw = bytes(data[:_SEARCHED_BYTES])
+    for magic in (b"\xda\xa3\x20\xa7", b"\xda\xa3\x20\xab"):
+        at = raw.find(magic, 5)
+        while at >= 0:
+            phy = end + at - 4
+            found = parse_record(data, at - 4, segment.end - phy, phy)
+            if not isinstance(found, str) and found.store_ms <= durable_ms:
+                return phy
+            at = raw.find(magic, at + 1)
+    return None

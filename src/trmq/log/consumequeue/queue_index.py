@@ -1,0 +1,493 @@
+"""The consume queue of one (topic, queue id): where in the log the message with a given queue offset is.
+
+Unit (20 bytes, big-endian): commitLogOffset 8 | size 4 | tagsCode 8. Unit *i* of the queue is at byte `i * 20`; a file holds
+`units_per_file` of them, always has its full size (sparse), and is named by its first byte, 20 digits.
+
+Rules
+- An append changes memory only. `write_back` writes the tail and returns the files to sync. All units below the last proven point are
+  durable. Recovery drops the later units and appends them again, so a torn unit is never kept.
+- The unit number always equals the queue offset. Apache appends after a gap and so shifts the queue (ref:store#S7). Here a gap is an error,
+  and the queue must be rebuilt from the log.
+- Stale units never come back: a file is truncated at the queue's end before the first new unit is written there.
+- The log may still hold old records of a topic that was deleted and created again. A record that is older than the unit with its queue
+  offset belongs to the deleted topic and is skipped. A new record with queue offset 0 restarts the queue.
+
+Source: ref:store#2; `ConsumeQueue`. Upholds P-CQ-1, P-CQ-2, P-CQ-3, P-CQ-7.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import pairwise
+
+from trmq.errors import StoreMismatch, Unreadable
+from trmq.host import Buffer, Disk, File
+from trmq.log.base.dispatch import INNER_TAGS
+from trmq.log.base.index_files import CHUNK_UNITS, UNIT, UNIT_SIZE, CorruptIndex, FileCache, UnitCounter, first_true, valid_prefix
+from trmq.log.consumequeue.queue_ends import REMEDY
+
+UNITS_PER_FILE = 300_000
+DUMMY = UNIT.pack(0, 0x7FFFFFFF, 0)
+"""Fills the first file of a queue that does not start at 0, up to its first unit. Never a message."""
+_SCAN_FILES = 16  # one write-back never spans this many files, so earlier files have no hole (Apache: 3)
+_pack = UNIT.pack
+
+
+class LostUnit(Unreadable):
+    """A unit in the middle of a queue reads as zeros. Without this error it would look like an expired message."""
+
+    def __init__(self, folder: str, offset: int) -> None:
+        super().__init__(f"queue {folder}: its file holds zeros in place of unit {offset}; {REMEDY}")
+
+
+class QueueIndex:
+    """One queue. `min_offset` is the first unit that may be asked for, `max_offset` the next one to be appended.
+
+    Both decrease only in `truncate` and when the topic is created again. `end_phy` is the exclusive log end of the last indexed record. No
+    unit points below `corrected_phy`. Call `recover` first to read the files.
+
+    This class is long because every operation depends on the border between the units in files and the units in memory.
+    """
+
+    def __init__(
+        self,
+        disk: Disk,
+        folder: str,
+        units_per_file: int = UNITS_PER_FILE,
+        *,
+        files: FileCache | None = None,
+        on_dirty: Callable[[QueueIndex], None] | None = None,
+    ) -> None:
+        self.folder = folder
+        self.min_offset = self.max_offset = 0
+        self.end_phy = self.corrected_phy = 0
+        self.new_folders: set[str] = set()
+        """Folders in which a name was created or removed. The caller takes them and syncs them after the files."""
+        self._disk = disk
+        self._files = FileCache(disk) if files is None else files
+        self._on_dirty = on_dirty
+        self._per_file = units_per_file
+        self._file_size = units_per_file * UNIT_SIZE
+        self._starts: list[int] = []  # first units of the files that exist, ascending
+        self._base = 0  # units below are in files
+        self._tried_end = 0  # a failed write-back may have put units [_base, _tried_end) into files, too
+        self._tail = bytearray()  # units [_base, max_offset)
+        self._before_tail = -1, 0  # `max_offset` and `end_phy` when the tail began: a truncation of the tail needs no file
+        self._fill_from: int | None = None  # dummies go into [_fill_from, _base)
+        self._fill_alone = False  # dummies are written although no unit follows yet
+        self._rest_unknown = False  # the file may hold stale units from _base on
+        self._cut_due = False  # truncate the file even if no unit follows
+        self._unlisted = False  # there may be other files than those in _starts
+        self._unsynced: dict[str, File] = {}
+
+    # --- append
+
+    def append(self, queue_offset: int, phy: int, size: int, tags: int) -> bool:
+        """Add the unit of a record (`phy`, `size` in log bytes). Returns True if the queue now has the unit, and False if the record
+        belongs to a deleted topic of the same name. An inner batch repeats its unit. Raises `CorruptIndex` for a gap or a contradiction."""
+        if queue_offset != self.max_offset or (phy < self.end_phy and (tags != INNER_TAGS or phy + size != self.end_phy)):
+            built = self._built(queue_offset, phy)
+            if built is not None:
+                return built
+            self._restart(queue_offset)
+        if not self._tail:
+            self._before_tail = queue_offset, self.end_phy
+            self._touched()
+        self._tail += _pack(phy, size, tags)
+        self.max_offset = queue_offset + 1
+        self.end_phy = phy + size
+        return True
+
+    def extend(self, queue_offset: int, phy: int, end: int, units: bytes) -> None:
+        """Add the units of consecutive messages whose records lie in [phy, end) of the log, by the rules of `append`."""
+        if queue_offset != self.max_offset or phy < self.end_phy:
+            for number, (at, size, tags) in enumerate(UNIT.iter_unpack(units)):
+                self.append(queue_offset + number, at, size, tags)
+            return
+        if not self._tail:
+            self._before_tail = queue_offset, self.end_phy
+            self._touched()
+        self._tail += units
+        self.max_offset = queue_offset + len(units) // UNIT_SIZE
+        self.end_phy = end
+
+    def _built(self, queue_offset: int, phy: int) -> bool | None:
+        """The result of `append` for a record that is not the next one. None if the queue restarts with it."""
+        behind = phy >= self.end_phy  # after all indexed records
+        if behind and queue_offset == 0:
+            return None  # deleted and created again
+        if queue_offset >= self.max_offset:
+            if not behind:
+                return False  # the deleted topic's queue was longer than this one
+            if self.min_offset == self.max_offset:
+                return None  # nothing below is retained: a queue may start in the middle
+            raise CorruptIndex(
+                f"queue {self.folder}: unit {queue_offset} (log offset {phy}) would leave a gap after unit {self.max_offset - 1}; {REMEDY}"
+            )
+        if queue_offset < self.min_offset and not behind:
+            return True
+        there = self._phy(queue_offset) if queue_offset >= self.min_offset else -1
+        if there >= phy:
+            return there == phy
+        raise CorruptIndex(
+            f"queue {self.folder}: unit {queue_offset} points to log offset {there}, but the record with that queue offset is at {phy}; "
+            f"{REMEDY}"
+        )
+
+    def _restart(self, queue_offset: int) -> None:
+        """Forget every unit and go on at `queue_offset`, with dummy units before it in its file as Apache writes them."""
+        start = queue_offset // self._per_file * self._per_file
+        fill_from = self._base if self._fill_from is None else self._fill_from
+        if queue_offset == 0 or start not in self._starts or not start <= fill_from <= queue_offset:
+            self._remove_files(0)
+            fill_from = start
+            self._rest_unknown = False
+        self._tail.clear()
+        self._fill_from = fill_from if fill_from < queue_offset else None
+        self._base = self.min_offset = self.max_offset = queue_offset
+
+    # --- read
+
+    def units(self, offset: int, count: int) -> Buffer:
+        """The raw units [offset, offset + count), as far as they exist in [min_offset, max_offset). Use at once: the bytes may be
+        a view of the file."""
+        end = min(offset + count, self.max_offset)
+        if offset < self.min_offset or offset >= end:
+            return b""
+        base = self._base
+        if offset >= base:
+            return bytes(self._tail[(offset - base) * UNIT_SIZE : (end - base) * UNIT_SIZE])
+        per_file = self._per_file
+        parts: list[Buffer] = []
+        while offset < min(end, base):
+            start = offset // per_file * per_file
+            stop = min(end, base, start + per_file)
+            part = self._file(start).read_at((offset - start) * UNIT_SIZE, (stop - offset) * UNIT_SIZE)
+            if stop == end and not parts:
+                return part
+            parts.append(part)
+            offset = stop
+        if end > base:
+            parts.append(self._tail[: (end - base) * UNIT_SIZE])
+        return b"".join(parts)
+
+    def unit(self, offset: int) -> tuple[int, int, int] | None:
+        """(phy_offset, size, tags_code) of one unit, or None outside [min_offset, max_offset). Raises `Unreadable`."""
+        raw = self.units(offset, 1)
+        if raw[8:12] == bytes(4):
+            raise LostUnit(self.folder, offset)
+        return UNIT.unpack(raw) if len(raw) == UNIT_SIZE else None
+
+    def _phy(self, offset: int) -> int:
+        return int.from_bytes(bytes(self.units(offset, 1))[:8], "big")
+
+    def after_end(self, count: int, skip: int = 0) -> bytes:
+        """The file's bytes for `count` units, from `skip` units after the queue's end."""
+        at = self.max_offset % self._per_file
+        start = self.max_offset - at
+        return bytes(self._file(start).read_at((at + skip) * UNIT_SIZE, count * UNIT_SIZE)) if start in self._starts else b""
+
+    # --- write back
+
+    @property
+    def dirty(self) -> bool:
+        """Whether `write_back` has something to write or to have synced."""
+        return bool(self._tail) or self.files_due
+
+    @property
+    def files_due(self) -> bool:
+        """Whether the files need a change or a sync, apart from new units."""
+        return bool(self._unsynced or self.new_folders or self._cut_due or self._fill_from is not None)
+
+    @property
+    def dummies_due(self) -> int:
+        return 0 if self._fill_from is None else self._base - self._fill_from
+
+    @property
+    def units_due(self) -> int:
+        return len(self._tail) // UNIT_SIZE
+
+    def write_back(self, below: int | None = None, units_max: int = 1 << 62) -> list[File]:
+        """Write at most `units_max` units of the tail to files, but only units below log offset `below`.
+
+        Returns the files to be synced (then the folders in `new_folders`), each once.
+
+        Raises `DiskFull` or `DiskFailed`; nothing is forgotten then, and a later call writes everything again."""
+        end = self._base + min(self.units_due, units_max)
+        if below is not None and self.end_phy > below:
+            end = first_true(self._base, end, lambda i: self._phy(i) >= below)  # search only the units in memory
+        self._write_until(end)
+        files = list(self._unsynced.values())
+        self._unsynced.clear()
+        return files
+
+    def _write_until(self, end: int) -> None:
+        at, self._tried_end = self._base, max(self._tried_end, end)
+        if self._fill_from is not None and (at < end or self._fill_alone):
+            file = self._open_to_write(self._fill_from)
+            file.write_at(self._fill_from % self._per_file * UNIT_SIZE, DUMMY * (at - self._fill_from))
+            self._fill_from, self._fill_alone = None, False
+        if self._cut_due and self._rest_unknown and at // self._per_file * self._per_file in self._starts:
+            self._open_to_write(at)
+        while at < end:
+            file = self._open_to_write(at)
+            start = at // self._per_file * self._per_file
+            stop = min(end, start + self._per_file)
+            file.write_at((at - start) * UNIT_SIZE, self._tail[(at - self._base) * UNIT_SIZE : (stop - self._base) * UNIT_SIZE])
+            at = stop
+        del self._tail[: (end - self._base) * UNIT_SIZE]
+        self._base, self._cut_due = end, False
+
+    def _open_to_write(self, at: int) -> File:
+        """The file of unit `at`. It is created if missing, cleared from `at` on, and noted as unsynced."""
+        start = at // self._per_file * self._per_file
+        if start not in self._starts:
+            if self._unlisted:  # an existing file was not durable at the power cut
+                self._disk.remove(f"{self.folder}/{start * UNIT_SIZE:020d}")
+            self._starts.append(start)
+            self._starts.sort()
+            self._note_names(with_parents=len(self._starts) == 1)
+        elif self._rest_unknown:
+            self._cut_file(at)
+        if self._rest_unknown:  # first write since the start: a killed broker may not have synced the file's name
+            self._note_names(with_parents=True)
+        self._rest_unknown = False
+        file = self._file(start)
+        self._unsynced[file.path] = file
+        self._files.pin((file.path,))
+        return file
+
+    def _cut_file(self, at: int) -> None:
+        """Make everything from unit `at` to the end of its file zero: two length changes, no data written."""
+        file = self._file(at // self._per_file * self._per_file)
+        file.truncate(at % self._per_file * UNIT_SIZE)
+        file.truncate(self._file_size)
+        self._unsynced[file.path] = file
+        self._files.pin((file.path,))
+
+    # --- the two ends
+
+    def truncate(self, phy: int, *, followed: bool = False) -> None:
+        """Drop the units from log offset `phy` on. The next `write_back` truncates the file, so that no handle stays open per queue.
+        `followed` means that the caller appends at once. The file then stays unchanged until those units are written."""
+        if self.end_phy <= phy:
+            return
+        end = self.find(phy)
+        if end == self._base and self._only_in_tail(phy):
+            self.end_phy = self._before_tail[1]
+        else:
+            self.end_phy = last[0] + last[1] if (last := self.unit(end - 1)) else phy
+        self.max_offset = end
+        del self._tail[max(0, end - self._base) * UNIT_SIZE :]
+        if end < max(self._base, self._tried_end):
+            self._base = self._tried_end = min(end, self._base)
+            self._remove_files(self._base // self._per_file * self._per_file + 1)
+            self._rest_unknown = True
+        if not followed:
+            self._plan_cut()
+
+    def _plan_cut(self) -> None:
+        for start in sorted(set(self._list_files()) - set(self._starts), reverse=True) if self._unlisted else ():
+            self._remove_file(start)  # `resume` did not look at it, and it may hold dropped units
+        self._cut_due = self._rest_unknown
+        self._fill_alone = self._fill_from is not None and not self._tail  # an emptied queue keeps its numbering
+        self._touched()
+
+    def correct_min(self, min_phy: int) -> None:
+        """Raise `min_offset` to the first unit at or after log offset `min_phy`, and remove the files below it. An emptied queue keeps its
+        numbering and its last file."""
+        if min_phy > self.corrected_phy:
+            self.min_offset = first_true(self.min_offset, self.max_offset, lambda i: not expired(self, i, min_phy))
+            self.corrected_phy = min_phy
+            while len(self._starts) > 1 and self._starts[1] <= self.min_offset:
+                self._remove_file(self._starts[0])
+        if self.new_folders:
+            self._touched()
+
+    def find(self, phy: int) -> int:
+        """The first unit that points at or after log offset `phy`, or `max_offset` if there is none."""
+        return first_true(self._base if self._only_in_tail(phy) else self.min_offset, self.max_offset, lambda i: self._phy(i) >= phy)
+
+    def _only_in_tail(self, phy: int) -> bool:
+        """True if the files have units, and all of them are known to end at or below log offset `phy`."""
+        return bool(self._tail) and self.min_offset < self._base == self._before_tail[0] and self._before_tail[1] <= phy
+
+    def holds_below(self, offset: int, phy: int) -> bool:
+        """Whether all units below `offset` are there, and point below log offset `phy`. Reads one of them."""
+        return offset <= self.min_offset or (offset <= self.max_offset and self._phy(offset - 1) < phy)
+
+    def remove_all(self) -> None:
+        """Remove every file and the folder; the queue is empty and starts at 0 again."""
+        self._remove_files(0)
+        rest = self._disk.names(self.folder) if self._disk.is_folder(self.folder) else []  # files of an unreadable queue
+        for path in (*(f"{self.folder}/{name}" for name in rest), self.folder):
+            self._files.drop(path)
+            with suppress(OSError):  # the folder holds other files
+                self._disk.remove(path)
+        self.forget()
+        self.new_folders = {self.folder.rpartition("/")[0]}
+
+    def forget(self) -> None:
+        """The files are gone: the queue is empty and starts at 0 again."""
+        for known in (self._starts, self._unsynced, self.new_folders, self._tail):
+            known.clear()
+        self._fill_from = None
+        self._base = self.min_offset = self.max_offset = self.end_phy = 0
+
+    def begin_at(self, queue_offset: int) -> None:
+        """Let an empty queue continue at `queue_offset`, as if all its messages had expired. The next `write_back` writes this."""
+        self._remove_files(0)
+        self._base = self.min_offset = self.max_offset = queue_offset
+        self._fill_from = queue_offset // self._per_file * self._per_file
+        self._fill_alone = True
+        self._touched()
+
+    # --- recovery
+
+    def recover(self, *, clean: bool = False, min_phy: int = 0, below: int | None = None, counter: UnitCounter | None = None) -> None:
+        """Find the queue's ends in its files. After an unclean stop, scan the last files for holes. Leave out the unproven units, from log
+        offset `below` on: the caller appends them again at once. Files that point only below log offset `min_phy` may be missing. Raises
+        `CorruptIndex` if another file in the middle is missing, and `StoreMismatch` for files of another size. `counter` holds the progress
+        of an earlier attempt that had to wait for the disk."""
+        self._starts = self._list_files()
+        if not self._starts:
+            return
+        self._drop_expired(min_phy)
+        self._drop_after_gap(clean)
+        first = self._starts[0]
+        few = self._read_few(first) if len(self._starts) == 1 else None
+        if few is None:
+            self._base = end = self._find_end(clean, counter or UnitCounter(self._disk))
+        else:  # search in memory: a start may have to do this for 100,000 queues
+            end = first + len(few) // UNIT_SIZE
+            self._base, self._tail = first, few
+        self.max_offset = end
+        self.min_offset = first
+        self.min_offset = first_true(first, min(end, first + self._per_file), lambda i: self.units(i, 1) != DUMMY)
+        self._rest_unknown = True
+        self._remove_files(end // self._per_file * self._per_file + 1)
+        last = self.unit(end - 1)
+        self.end_phy = last[0] + last[1] if last else 0
+        self.correct_min(min_phy)
+        if below is not None:
+            self.truncate(below, followed=True)
+        if few is not None:  # they are in the file
+            self._base, self._tail = self.max_offset, bytearray()
+
+    def resume(self, end: int, min_phy: int, below: int) -> bool:
+        """A fast `recover` with one read, for a short queue that should have `end` units between log offsets `min_phy` and `below`. Returns
+        False and changes nothing if the first file does not confirm that."""
+        if not 0 < end <= min(self._per_file, CHUNK_UNITS):
+            return False
+        data = self._disk.head(f"{self.folder}/{0:020d}", (end + 1) * UNIT_SIZE)
+        data, following = data[: end * UNIT_SIZE], data[end * UNIT_SIZE :]
+        if valid_prefix(data) != end or data.startswith(DUMMY):
+            return False
+        if valid_prefix(following) and int.from_bytes(following[:8], "big") < below:
+            return False
+        phy, size, _ = UNIT.unpack_from(data, len(data) - UNIT_SIZE)
+        if phy + size > below or int.from_bytes(data[:8], "big") < min_phy:
+            return False
+        self._starts = [0]
+        self._base = self.max_offset = end
+        self.end_phy = phy + size
+        self._rest_unknown = self._unlisted = True
+        return True
+
+    def _read_few(self, start: int) -> bytearray | None:
+        """The units of a file that has few of them, None if it has more."""
+        data = bytes(self._file(start).read_at(0, min(self._per_file, CHUNK_UNITS) * UNIT_SIZE))
+        count = valid_prefix(data)
+        return bytearray(data[: count * UNIT_SIZE]) if count < min(self._per_file, CHUNK_UNITS) else None
+
+    def _find_end(self, clean: bool, counter: UnitCounter) -> int:
+        k = len(self._starts) - 1
+        while k > 0 and not counter.count(self._file(self._starts[k]), 1):
+            k -= 1  # a file made ahead, or made and never written
+        if not clean:
+            k = max(0, min(k, len(self._starts) - _SCAN_FILES))
+        end = self._starts[k]
+        for start in self._starts[k:]:
+            end = start + counter.count(self._file(start), self._per_file)
+            if end < start + self._per_file:
+                break
+        return end
+
+    def _list_files(self) -> list[int]:
+        names = [name for name in self._disk.names(self.folder) if len(name) == 20 and name.isdecimal()]
+        starts: list[int] = []
+        for name in names:
+            position, path = int(name), f"{self.folder}/{name}"
+            size = self._disk.size_of(path)
+            # a crash may leave a shorter file, half truncated or half created: the scan ends in it
+            if position % self._file_size or size > self._file_size:
+                raise StoreMismatch(
+                    f"{path} has {size} bytes where queue files of {self._file_size} are configured; "
+                    f"set mappedFileSizeConsumeQueue to the size this store was written with"
+                )
+            starts.append(position // UNIT_SIZE)
+        return starts
+
+    def _drop_expired(self, min_phy: int) -> None:
+        """Remove expired files before a gap. They appear when retention removed several files and a power cut brought some back."""
+        for before, after in reversed(list(pairwise(self._starts))):
+            if after != before + self._per_file:
+                last = bytes(self._file(before).read_at(self._file_size - UNIT_SIZE, UNIT_SIZE))
+                if len(last) == UNIT_SIZE and last[8:12] != bytes(4) and int.from_bytes(last[:8], "big") < min_phy:
+                    for start in [start for start in self._starts if start <= before]:
+                        self._remove_file(start)
+                    return
+
+    def _drop_after_gap(self, clean: bool) -> None:
+        """Remove the files after a gap. The missing file's name was not durable at the power cut, so later files are unproven too."""
+        for before, after in pairwise(self._starts):
+            if after != before + self._per_file:
+                if clean:
+                    raise CorruptIndex(f"{self.folder}: the file before {after * UNIT_SIZE:020d} is missing; {REMEDY}")
+                self._remove_files(after)
+                return
+
+    # --- files
+
+    def _file(self, start: int) -> File:
+        return self._files.get(f"{self.folder}/{start * UNIT_SIZE:020d}", self._file_size)
+
+    def _remove_files(self, from_unit: int) -> None:
+        """Remove the files that start at or after a unit. The newest goes first, so a crash leaves a shorter queue without a gap."""
+        for start in reversed(self._starts):
+            if start >= from_unit:
+                self._remove_file(start)
+
+    def _remove_file(self, start: int) -> None:
+        path = f"{self.folder}/{start * UNIT_SIZE:020d}"
+        self._unsynced.pop(path, None)
+        self._files.drop(path)
+        self._disk.remove(path)
+        self._starts = [s for s in self._starts if s != start]
+        self._note_names()
+
+    def _note_names(self, *, with_parents: bool = False) -> None:
+        self.new_folders.add(self.folder)
+        if with_parents:
+            topic_folder = self.folder.rpartition("/")[0]
+            self.new_folders.update((topic_folder, topic_folder.rpartition("/")[0]))
+
+    def _touched(self) -> None:
+        if self._on_dirty is not None:
+            self._on_dirty(self)
+
+
+def expired(queue: QueueIndex, offset: int, min_phy: int) -> bool:
+    """Whether a unit points below `min_phy`. For one that is lost, or may be in part as it follows such a one, a later one answers."""
+    step = 1
+    while offset < queue.max_offset:
+        first = max(offset - 1, queue.min_offset)
+        raw = bytes(queue.units(first, offset + 1 - first))
+        if valid_prefix(raw) > offset - first:
+            return int.from_bytes(raw[-UNIT_SIZE:][:8], "big") < min_phy
+        offset, step = offset + step, 2 * step
+    return queue.end_phy <= min_phy
+
+
+__all__ = ["DUMMY", "UNIT", "UNITS_PER_FILE", "UNIT_SIZE", "LostUnit", "QueueIndex", "valid_prefix"]

@@ -1,0 +1,116 @@
+"""Pulls from a queue that has inner batches (`trmq.inner_batch`).
+
+A batch of n messages has n equal units with the tags code `INNER_TAGS`. So a unit's number is still its queue offset, and truncation,
+retention and the search by time need no code for batches.
+
+A client that can unpack gets the whole record, if it asks for the batch's first offset and has no filter. Any other reader gets an ordinary
+record for each message. So filters, pop and a pull from the middle of a batch see single messages.
+"""
+
+from __future__ import annotations
+
+from trmq.errors import CorruptRecord, Unreadable
+from trmq.host import NotInMemory
+from trmq.inner_batch import InnerBatch, inner_count
+from trmq.log.base.dispatch import INNER_TAGS
+from trmq.log.base.index_files import UNIT, UNIT_SIZE
+from trmq.log.base.results import Pull, PullStatus
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.consumequeue.queue_index import LostUnit, QueueIndex
+from trmq.message import INNER_BATCH, TAGS, decode_properties, tags_code
+from trmq.message_filter import FILTER_COST_MAX, Filter
+from trmq.record import HEAD_V4, decode_record, properties_of
+
+MESSAGE_COST = 16
+KEPT_MAX = 4
+"""A large batch takes many pulls. The last ones stay decoded, so that each pull does not check all their bytes again."""
+DECODED_A_STEP, BYTES_A_MESSAGE = 2 << 20, 256
+"""A step that makes many pulls ends after this much `Unpacker.decoded`. Finding a message in a batch costs as much as that many bytes."""
+
+
+class Unpacker:
+    """One for each store."""
+
+    def __init__(self, log: CommitLog) -> None:
+        self._log = log
+        self.decoded = 0
+        """The work for all batches so far, in bytes."""
+        self._kept: dict[bytes, InnerBatch] = {}  # by the record's head: after a truncation, another record has its log offset
+
+    def pull(
+        self, index: QueueIndex, units: bytes, first: int, max_messages: int, max_bytes: int, wanted: Filter | None, unpacks: bool
+    ) -> Pull:
+        """Collect the messages of `units`, which begin at queue offset `first`, by the rules of `StoreReader.pull`."""
+        found: list[memoryview] = []
+        offset, end = first, first + len(units) // UNIT_SIZE
+        count, total, cost, last_phy = 0, 0, 0, -1
+        while offset < end and count < max_messages and cost < FILTER_COST_MAX:
+            phy, size, code = UNIT.unpack_from(units, (offset - first) * UNIT_SIZE)
+            try:
+                record, messages = self._read(index, offset, phy, size, code, wanted, whole=unpacks and wanted is None)
+            except (NotInMemory, Unreadable):
+                if offset == first:
+                    raise
+                break
+            if record is None:
+                if found and wanted is None:
+                    break  # without a filter, the messages of an answer have consecutive offsets
+                cost += 1
+            else:
+                if found and (count + messages > max_messages or total + len(record) > max_bytes):
+                    break
+                if wanted is not None:
+                    cost += (MESSAGE_COST + wanted.cost) * (1 + (len(record) >> 10))
+                if wanted is None or selects(wanted, record, None if code == INNER_TAGS else code):
+                    found.append(record)
+                    count, total = count + messages, total + len(record)
+            offset, last_phy = offset + messages, phy
+        status = PullStatus.FOUND if found else PullStatus.NO_MATCHED_MESSAGE
+        if not found and last_phy < self._log.min_phy:
+            status = PullStatus.MESSAGE_WAS_REMOVING
+        return Pull(status, offset, index.min_offset, index.max_offset, found, total, count, last_phy, cost / FILTER_COST_MAX)
+
+    def _read(
+        self, index: QueueIndex, offset: int, phy: int, size: int, code: int, wanted: Filter | None, *, whole: bool
+    ) -> tuple[memoryview | None, int]:
+        """The record for a unit, or None if it has none for this pull. Also the number of queue offsets that it covers."""
+        if not size:
+            raise LostUnit(index.folder, offset)
+        if phy < self._log.min_phy:
+            return None, 1
+        if code != INNER_TAGS:
+            unwanted = wanted is not None and wanted.codes is not None and code not in wanted.codes
+            return None if unwanted else self._bytes(phy, size), 1
+        head = bytes(self._bytes(phy, HEAD_V4.size))
+        if whole and HEAD_V4.unpack_from(head)[5] == offset:
+            record = self._bytes(phy, size)
+            count = inner_count(INNER_BATCH, offset, properties_of([record])[0])
+            if count and index.unit(offset + count - 1) == (phy, size, code):  # a damaged number must not skip other records
+                return record, count
+        batch = self._kept.get(head) or self._decode(head, phy, size)
+        if batch is None or not 0 <= (number := offset - batch.stored.queue_offset) < batch.count:
+            raise Unreadable(f"queue {index.folder}: the batch with message {offset} (log offset {phy}) is damaged; run `trmq store check`")
+        return memoryview(batch.record(number)) if number < len(batch) else None, 1
+
+    def _bytes(self, phy: int, size: int) -> memoryview:
+        log = self._log
+        return log.read(phy, size) or log.blocks.records([phy], [size], size, log.max_phy)[0]  # that one raises
+
+    def _decode(self, head: bytes, phy: int, size: int) -> InnerBatch | None:
+        try:
+            batch = self._kept[head] = InnerBatch(decode_record(self._bytes(phy, size)))
+        except CorruptRecord:  # its messages would get a new CRC, which hides the damage
+            return None
+        self.decoded += size + BYTES_A_MESSAGE * batch.count
+        if len(self._kept) > KEPT_MAX:
+            del self._kept[next(iter(self._kept))]
+        return batch
+
+
+def selects(wanted: Filter, record: memoryview, code: int | None = None) -> bool:
+    """Both stages of a filter for one record. `code` is its tags code, if a queue unit has it."""
+    if code is None and wanted.codes is not None:
+        code = tags_code(decode_properties(properties_of([record])[0]).get(TAGS))
+    if wanted.codes is not None and code not in wanted.codes:
+        return False
+    return wanted.accepts is None or all(wanted.accepts([record]))

@@ -1,0 +1,1 @@
+"""Flushes, checkpoints, truncation and retention: what reaches the disk, and in which order."""

@@ -1,0 +1,257 @@
+"""Applies retention: each round removes old segments, then their index entries. `retention` and `clock` decide which segments.
+
+**A message ages only while the broker runs**, because only the wall clock could measure the other time. `trmq/clock.json` lists the recent
+settings of the clock. Each entry has the present time under that setting, and the seconds since the setting ended.
+
+    {"settings": [[1800000000000, 120.5], [1800288000000, 0.0]]}
+
+So a log holds at most the messages of `fileReservedTime` of running time, however often and long its broker was stopped.
+
+Source: `CleanCommitLogService`, `CleanConsumeQueueService`; ref:store#8. Upholds P-CLEAN-1 to P-CLEAN-4.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from datetime import datetime
+from functools import partial
+from math import inf
+
+import msgspec
+import trio
+
+from trmq.errors import ConfigError, DiskFull, StoreMismatch
+from trmq.host import Host
+from trmq.log.base.clock import SlowestClock
+from trmq.log.base.cold_reads import loaded
+from trmq.log.base.config_file import load_json_text, persist
+from trmq.log.base.index_files import UNUSABLE
+from trmq.log.base.retention import DiskVerdict, Pressure, deletable, pressure
+from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
+from trmq.log.commitlog.segment import segment_name
+from trmq.log.durability.durability import Durability
+
+SEGMENTS_PER_SLICE = 32
+QUEUES_PER_SLICE = 32
+PATH = "trmq/clock.json"
+NOTE_S = 600.0
+"""How often the settings of the clock are written: a crash makes messages younger by this at most."""
+UNINDEXED_BYTES_MAX = 1 << 30
+"""Puts are refused when the indexes of this much log are in memory only. The indexes may be on another, full disk."""
+_settings = msgspec.json.Decoder(dict[str, list[tuple[int, float]]])
+
+
+class Cleaner:
+    """The retention of one open store."""
+
+    def __init__(self, host: Host, durability: Durability) -> None:
+        self.needs: list[Callable[[], int]] = []
+        """Each returns the lowest log offset that is still needed, by a slave or by delayed messages."""
+        self.kept_from: Callable[[int], Awaitable[int]] | None = None
+        """Gets the log offset below which a round wants to remove segments. Returns the lowest one that must stay even on a full disk."""
+        self.may_remove: Callable[[int], Awaitable[bool]] | None = None
+        """Gets the end of the oldest segment before its removal. Returns False if it must stay even on a full disk."""
+        self.may_force: Callable[[], Awaitable[bool]] | None = None
+        """Asked first, if only the full disk allows the removal."""
+        self.before_round: Callable[[], Awaitable[None]] | None = None
+        self.level = Pressure.NONE
+        """How full the disk was in the last round."""
+        self.on_removed: Callable[[int, int], Awaitable[None]] | None = None
+        """Gets the log's former start and the number of unexpired segments that a round removed, before the queues follow."""
+        self.on_pressure: Callable[[], None] = lambda: None
+        """Called in each round while the disk is so full that files go at any hour."""
+        self.needed_by_new_slaves: Callable[[], int] | None = None
+        """Returns that offset for slaves that connected during this round. It is called before each removal and must not wait."""
+        self.unindexed: tuple[int, str] | None = None
+        """Set while the indexes have no disk space: the log offset below which they are durable, and the error text."""
+        self._host = host
+        self._durability = durability
+        self._store = durability.store
+        self._cleaning = trio.Lock()
+        self._clock = SlowestClock()
+        self._clock.resume(self._known_settings(), trio.current_time())
+        self._noted_s = -inf
+
+    def _known_settings(self) -> list[tuple[int, float]]:
+        """The clock settings of the store's last run. Without a readable file, the last message's store time is used."""
+        with suppress(StoreMismatch, msgspec.DecodeError, KeyError):
+            text = load_json_text(self._host.disk, PATH)
+            if text is not None:
+                return _settings.decode(text)["settings"]
+        last_ms = self._store.last_store_ms
+        return [(last_ms, 0.0)] if last_ms else []
+
+    async def run(self) -> None:
+        while True:
+            with suppress(DiskFull, ConfigError):  # no space, descriptor or permission: the next round tries again
+                await self.clear_removed()
+            if self.before_round is not None:
+                await self.before_round()
+            with suppress(DiskFull):  # on some file systems even an overwrite needs space: the next round tries again
+                await self.expire()
+            if trio.current_time() >= self._noted_s + NOTE_S:
+                with suppress(DiskFull):
+                    await self.note_clock()
+            await trio.sleep(self._store.config.clean_interval_s)
+
+    async def clear_removed(self) -> None:
+        """Remove the files of deleted topics, with pauses, because there may be thousands."""
+        disk, indexes = self._host.disk, self._store.indexes
+        waiting = [f"{place}/{name}" for place in indexes.bins for name in disk.names(place)]
+        if waiting:
+            for folder in (indexes.folder, *filter(disk.exists, indexes.bins)):  # a topic that a power cut brings back has all its files
+                await disk.sync_directory(folder)
+        for folder in waiting:
+            for queue in (*(f"{folder}/{name}" for name in disk.names(folder)), folder):
+                for path in (*(f"{queue}/{name}" for name in disk.names(queue)), queue):
+                    with suppress(OSError, ConfigError):  # a folder with other files, a link, or another user's file
+                        disk.remove(path)
+                await trio.lowlevel.checkpoint()
+
+    async def note_clock(self) -> None:
+        """Save the recent clock settings. Raises `DiskFull`, `DiskFailed`."""
+        now = self._noted_s = trio.current_time()
+        self._clock.look(self._host.wall_ms(), now)
+        await persist(self._host.disk, PATH, msgspec.json.encode({"settings": self._clock.settings(now)}))
+
+    async def expire(self, *, any_hour: bool = False) -> int:
+        """Run one round now. The wall clock gives the hour of the day, and the `SlowestClock` gives the ages."""
+        due = any_hour or self._is_hour(self._host.wall_ms())
+        now = trio.current_time()
+        self._clock.look(self._host.wall_ms(), now)
+        return await self.clean(self._clock.now_ms(now, self._store.config.reserve_ms / 1000), at_once=False, due=due)
+
+    def _is_hour(self, wall_ms: int) -> bool:
+        return datetime.fromtimestamp(wall_ms / 1000).hour in self._store.config.delete_when
+
+    async def clean(self, now_ms: int, *, at_once: bool, due: bool | None) -> int:
+        """One round: refuse or allow puts by disk usage, remove old segments, then their index entries. Returns the number removed.
+        `at_once` treats all segments but the last as expired, and skips `may_remove` and `on_removed`. `due` says whether it is the hour of
+        deletion (None: decide by `now_ms`)."""
+        async with self._cleaning:
+            return await self._clean(now_ms, at_once, self._is_hour(now_ms) if due is None else due)
+
+    async def _clean(self, now_ms: int, at_once: bool, due: bool) -> int:
+        level = self._admit().level
+        if level is not Pressure.NONE:
+            self.on_pressure()
+        if not (at_once or due or level is not Pressure.NONE):
+            return 0
+        truncations, forced = self._durability.truncations, at_once or level is Pressure.FORCE
+        ages = await self._segment_ages(now_ms)
+        expired = deletable(self._store.config, ages, Pressure.EXPIRED)
+        spare = 0 if forced and not (expired and self.may_force) else min(expired, await self._unneeded())
+        count = deletable(self._store.config, ages, Pressure.FORCE) if forced else spare
+        if count and self.kept_from is not None:  # a full disk may need only one segment
+            size, wanted = self._store.log.segment_size, count if at_once else min(count, max(expired, 1))
+            kept = await self.kept_from(self._store.min_phy + wanted * size)
+            count = max(0, min(count, (kept - self._store.min_phy) // size))
+        if count and self._store.min_phy + count * self._store.log.segment_size > self._durability.durable_flushed:
+            await self._durability.marks.save()  # else recovery would conclude that the log's first file was lost
+        gone, start = 0, self._store.min_phy
+        while gone < count and (gone < expired or at_once or self._pressure().level is Pressure.FORCE):
+            if gone >= spare and not at_once and not await self._still_forced():
+                break
+            if not (at_once or self.may_remove is None or await self.may_remove(self._store.log.segments[0].end)):
+                break
+            if not await self._remove_oldest(truncations, forced=forced):
+                break
+            gone += 1
+        if gone:
+            self._admit()  # the next steps may take minutes
+            if not at_once and self.on_removed is not None:
+                await self.on_removed(start, max(0, gone - expired))
+            await self.follow_min()
+        return gone
+
+    async def _still_forced(self) -> bool:
+        return self.may_force is None or (await self.may_force() and self._pressure().level is Pressure.FORCE)
+
+    async def _segment_ages(self, now_ms: int) -> list[int | None]:
+        store = self._store
+        for number, segment in enumerate([segment for segment in store.log.segments if segment.begun_ms is None], 1):
+            await loaded(store.disk, partial(store.begun_ms, segment, now_ms))
+            if not number % SEGMENTS_PER_SLICE:
+                await trio.lowlevel.checkpoint()
+        return store.segment_ages(now_ms)
+
+    async def _remove_oldest(self, truncations: int, *, forced: bool) -> bool:
+        """Remove the first segment, unless its queue units find no room, a new slave needs it, or the log was truncated meanwhile."""
+        durability, log, disk = self._durability, self._store.log, self._host.disk
+        try:
+            await self._save_oldest_units()
+        except DiskFull:  # without the segment, only the queue files know the next queue offsets
+            return False
+        if not forced and self.needed_by_new_slaves is not None and self.needed_by_new_slaves() < log.segments[0].end:
+            return False
+        await disk.ready()
+        if durability.truncating or durability.truncations != truncations:
+            return False
+        log.drop_first()
+        await disk.freed()
+        await disk.sync_directory(log.folder)  # one by one, so that a power cut leaves no gap
+        return True
+
+    async def _save_oldest_units(self) -> None:
+        """On a full disk the segment's checksums make room for them. A record below the durable mark needs none. Raises `DiskFull`."""
+        durability, oldest, disk = self._durability, self._store.log.segments[0], self._host.disk
+        try:
+            await durability.save_queues(oldest.end)
+        except DiskFull:
+            if self.level is not Pressure.FORCE or durability.truncating or durability.durable_flushed <= oldest.end:
+                raise
+            disk.remove(f"{CHECKSUM_FOLDER}/{segment_name(oldest.base)}")
+            await disk.freed()
+            await durability.save_queues(oldest.end)
+
+    async def before_close(self) -> None:
+        """Save the clock. Before a clean stop, also read the queues whose ends are unknown: that is needed once after a crash."""
+        with suppress(DiskFull):
+            await self.note_clock()
+        if not self._store.behind:
+            self._store.indexes.min_phy = self._store.min_phy
+            await self.correct(self._store.indexes.unknown())
+
+    def _admit(self) -> DiskVerdict:
+        """Refuse or allow puts by how full the disk is."""
+        found = self._pressure()
+        self.level = found.level
+        self._store.refuse_writes = found.refuse or self._too_much_unindexed()
+        return found
+
+    def _pressure(self) -> DiskVerdict:
+        disk, folder = self._host.disk, self._store.config.commit_log_path
+        return pressure(self._store.config, disk.usage(folder), disk.space(folder)[0])
+
+    def _too_much_unindexed(self) -> str | None:
+        """A reason to refuse puts if the unwritten indexes could exhaust memory, now or at the next start."""
+        durable, why = self.unindexed or (self._store.flushed, "")
+        behind = self._store.flushed - durable
+        if behind <= UNINDEXED_BYTES_MAX:
+            return None
+        return f"queues and key index find no room for the last {behind >> 20} MiB of the log: {why}; free some space for them"
+
+    async def _unneeded(self) -> int:
+        """How many of the oldest segments are no longer needed."""
+        log = self._store.log
+        needed = min([log.max_phy, *[await loaded(self._host.disk, needed_from) for needed_from in self.needs]])
+        return sum(segment.end <= needed for segment in log.segments)
+
+    async def follow_min(self) -> None:
+        """The log's beginning moved: raise the queues' minimums, drop index files that lie below."""
+        store = self._store
+        min_phy = store.indexes.min_phy = store.min_phy
+        await self.correct(store.indexes.stale())
+        if store.index is not None:
+            store.index.delete_below(min_phy)
+
+    async def correct(self, queues: Iterable[tuple[str, int]]) -> None:
+        """Raise the minimums of these queues to the log's start. Each of up to 100,000 queues needs a read, so this pauses and never blocks
+        the event loop on the disk."""
+        store = self._store
+        for number, key in enumerate(queues, 1):
+            with suppress(*UNUSABLE):  # pulls skip the expired units anyway
+                await loaded(store.disk, partial(store.indexes.correct_min, *key))
+            if not number % QUEUES_PER_SLICE:
+                await trio.lowlevel.checkpoint()

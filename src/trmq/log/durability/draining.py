@@ -1,0 +1,79 @@
+"""Finishes the work that a store has under way, before it changes its role, truncates its log or closes."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from trmq.errors import CorruptRecord, DiskFull
+from trmq.host import Held
+from trmq.log.base.index_files import UNUSABLE
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.entries import LogDispatcher
+from trmq.log.store import Store
+
+DISPATCH_BYTES = 128 << 10
+"""A follower dispatches this much between two pauses."""
+
+
+async def settle_writes(store: Store) -> None:
+    """Wait for a held write, if there is one. Raises `DiskFull` if it failed: then none of its records exists."""
+    while (held := store.log.held) is not None:
+        await held.over()
+        with suppress(Held):  # another task waited, too, and has written more
+            store.commit()
+    await settle_checksums(store.log)
+
+
+async def settle_checksums(log: CommitLog) -> None:
+    """Wait for a held write of checksums. Without one, no other task runs."""
+    while log.checksums is not None and log.checksums.held is not None:
+        await log.checksums.held[0].over()
+        with suppress(Held):
+            log.checksums.settle()
+
+
+async def flush_all(store: Store, flush: Callable[[], Awaitable[object]]) -> None:
+    """Wait for a held write, then run the driver's `flush`."""
+    with suppress(DiskFull):  # the held records do not exist
+        await settle_writes(store)
+    await flush()
+
+
+async def drain(store: Store, flush: Callable[[], Awaitable[object]], pause: Callable[[], Awaitable[None]]) -> bool:
+    """Prepare an open store for the next role. False if it must be closed and recovered instead. See `StoreService.drain`."""
+    await flush_all(store, flush)
+    await finish_dispatch(store, store.max_phy, pause)
+    return not store.follows
+
+
+async def finish_dispatch(store: Store, end: int, pause: Callable[[], Awaitable[None]]) -> None:
+    """Dispatch a flushed log and detach its released follower, which may stop at `end`.
+
+    The store accepts appends afterwards, unless copied records are left undispatched. Then `store.follows` stays true."""
+    if (follower := store.follower) is not None and follower.released:
+        await _dispatch_copied(store, follower, end, pause)
+        await _detach(store, follower)
+    while not store.follows and store.confirm < store.flushed:
+        store.confirm_limit = None
+        store.set_confirm(store.flushed)
+        await pause()
+    store.confirm_limit = None
+
+
+async def _dispatch_copied(store: Store, follower: LogDispatcher, end: int, pause: Callable[[], Awaitable[None]]) -> None:
+    with suppress(CorruptRecord, DiskFull, *UNUSABLE):  # the next follower meets the same error and reports it
+        while store.confirm < min(end, store.flushed):
+            try:
+                follower.dispatch(DISPATCH_BYTES)
+            except Held as held:
+                await held.over()
+            await pause()
+
+
+async def _detach(store: Store, follower: LogDispatcher) -> None:
+    await settle_checksums(store.log)
+    follower.write_checksums()
+    await settle_checksums(store.log)  # the next commit writes its checksums after these
+    store.follower = None
+    store.follows = store.confirm < store.max_phy

@@ -1,0 +1,77 @@
+"""When a store flushes its log, and when it writes its indexes back. The store's Trio tasks and the event simulator keep the timers.
+
+Times are seconds of a clock that does not jump.
+
+Source: `GroupCommitService`, `FlushRealTimeService`; ref:store#5. Upholds P-FLUSH-5.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from math import inf
+
+from trmq.log.durability.durability import Durability
+
+SPACE_RETRY_S = 1.0
+WRITE_BACK_REST = 10
+"""After a write-back, pause for this many times its duration."""
+
+
+class FlushSchedule:
+    """When the log has unflushed bytes, the driver waits for `delay_s` and flushes. `hurry` ends that wait, or the next one.
+
+    `on_written` gets the log's end after each commit.
+    """
+
+    def __init__(self, durability: Durability, on_written: Callable[[int], None], hurry: Callable[[], None]) -> None:
+        self._store, self._marks = durability.store, durability.marks
+        self._on_written, self._hurry = on_written, hurry
+        self._store.on_commit = self.committed
+
+    @property
+    def delay_s(self) -> float | None:
+        """How long a group may grow. None: flush at once."""
+        config = self._store.config
+        return None if config.sync_flush else config.flush_interval_s
+
+    def committed(self, end: int) -> None:
+        self._on_written(end)
+        if end > self._store.log.write_limit - self._marks.margin:
+            self._hurry()  # the flush also raises the limit
+
+    def request(self, end: int) -> None:
+        """Flush everything below `end` soon, without waiting for the group to grow."""
+        if end > self._store.flushed:
+            self._hurry()
+
+
+class WriteBackSchedule:
+    """A write-back is due after `write_back_bytes` of log or `write_back_interval_s`.
+
+    A slow write-back (thousands of queues, the whole hash table of the key index) gets only a small share of the time, until a restart
+    would have to parse more than `write_back_bytes_max`.
+    """
+
+    def __init__(self, durability: Durability, clock: Callable[[], float]) -> None:
+        self._durability, self._clock = durability, clock
+        self._pause_s = 0.0
+        self._since = durability.indexed  # new log counts from here, so undispatched records cause no second write-back at once
+        self._began = 0.0, 0
+
+    def waits(self) -> Iterator[tuple[int, float]]:
+        """The waits before the next write-back. Each ends when the log is flushed up to the offset, or at the time.
+
+        After a truncation the driver begins again."""
+        yield self._durability.indexed + 1, inf
+        store, now = self._durability.store, self._clock()
+        since = min(self._since, store.flushed)
+        yield since + store.config.write_back_bytes_max, now + self._pause_s
+        yield since + store.config.write_back_bytes, now + store.config.write_back_interval_s
+        self._began = self._clock(), store.flushed
+
+    def ended(self, *, written: bool) -> None:
+        """The write-back is over. If the disk was full, the driver first waits for `SPACE_RETRY_S`."""
+        began, end = self._began
+        if written:
+            self._since = end
+        self._pause_s = (self._clock() - began) * WRITE_BACK_REST

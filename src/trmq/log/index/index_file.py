@@ -1,0 +1,496 @@
+"""One file of the key index: a hash table of chains, newest entry first, as Apache's `IndexFile` lays it out.
+
+Header (40 bytes, big-endian): beginTimestamp 8 | endTimestamp 8 | beginPhyOffset 8 | endPhyOffset 8 | slots used 4 | next index 4
+Slots: 4 bytes each, the newest entry of the chain, 0 if none. Entry *k* (from 1): keyHash 4 | phyOffset 8 | seconds since begin 4 | prev 4
+
+New entries wait in memory; slots are loaded in pages of 4 KiB when first touched. Nothing is written through a mapping, so that a
+full disk is an exception and not a signal. Writing back takes three steps with a sync after each: entries, then slots, then
+the header. So whatever a crash leaves,
+
+- entries below the header's next index N are there, and so are the slots that lead to them;
+- a slot may already point to an entry >= N. Walking its `prev` links until an index < N gives *exactly* the value the slot had
+  when N was the next index: an entry's `prev` is what its slot held the moment it was put, and links only lead to lower
+  indexes. The entries >= N that are walked over are durable, because slots are written only after them.
+
+Before a new record overwrites an entry >= N, such slots are reset and synced ("settled"). A slot is 4 aligned bytes, so no sector border
+tears it. The header lies in one sector.
+
+Source: ref:store#3; `IndexFile`, `IndexHeader`.
+"""
+
+from __future__ import annotations
+
+import struct
+from array import array
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import closing, suppress
+from itertools import compress, groupby
+
+from trmq import kernel
+from trmq.errors import LogError, Unreadable
+from trmq.host import File, NotInMemory
+from trmq.log.base.index_files import CorruptIndex, FileCache, first_true, slots_from_disk, slots_to_disk
+
+HEADER = struct.Struct(">qqqqii")
+HEADER_SIZE = 40
+ENTRY = struct.Struct(">iqii")
+ENTRY_SIZE = 20
+PACKED_KEY = struct.Struct(">iqq")
+"""Key hash, log offset and store time, as the kernel gives them."""
+PACKED_TIME = struct.Struct(">12xq")
+PAGE_SLOTS = 1024
+WALK_MAX = 256
+"""Entries of a chain that one step reads."""
+LOAD_SLOTS = 256 * PAGE_SLOTS
+"""Slots that one step loads."""
+NEAR_BYTES = 4 << 20
+"""Bytes of entries that a start reads with one call when it needs many."""
+WRITE_PAGES = 512
+"""Pages of slots, or as many bytes of entries, that one step copies or writes."""
+REMEDY = "the index is built again from the log"
+_SECONDS_MAX = 0x7FFFFFFF
+_EMPTY_PAGE = array("i", bytes(4 * PAGE_SLOTS))
+_pack = ENTRY.pack
+
+
+class IndexFile:
+    """One index file. `count` is the next index, so `count - 1` entries are in it; `end_phy` and `end_ms` belong to the last one.
+
+    This class is long because put, truncation and write-back must keep header, slots and entries in one crash-safe order.
+    """
+
+    def __init__(self, files: FileCache, path: str, slots: int, entries_max: int) -> None:
+        self.path = path
+        self.slots = slots
+        self.entries_max = entries_max
+        self.size = HEADER_SIZE + slots * 4 + entries_max * ENTRY_SIZE
+        self.begin_ms = self.end_ms = self.begin_phy = self.end_phy = 0
+        self.slots_used = 0
+        self.count = 1
+        self._files = files
+        self._entries_at = HEADER_SIZE + slots * 4
+        self._pages: dict[int, array[int]] = {}
+        self._dirty: set[int] = set()  # pages that differ from the file
+        self._pending = bytearray()  # entries [_written, count)
+        self._written = 1
+        self._saved = 1  # next index of the header on disk
+        self._repair: tuple[bytes, dict[int, bytes]] | None = None  # header and slots to be durable before entries are overwritten
+        self._checked: set[int] = set()  # pages whose values were checked
+        self._generation = 0
+        self._left = False
+        self._near: tuple[int, bytes] = 0, b""  # first entry, entries: read at once while slots are settled
+        self.made = False
+        """The file exists on disk. A new file is created by its first write-back."""
+        self.repaired = False
+        """The header was damaged and has been derived from slots and entries."""
+
+    @property
+    def dirty(self) -> bool:
+        return bool(self._pending or self._dirty or self._saved != self.count or self._repair or (self._left and self._pages))
+
+    @property
+    def room(self) -> int:
+        """How many more entries fit. As in Apache, a file holds `entries_max - 1`."""
+        return self.entries_max - self.count
+
+    # --- put
+
+    def put(self, hashes: Sequence[int], phy: int, store_ms: int) -> None:
+        """Add one entry per key hash (>= 0) of the record at log offset `phy`. There must be room."""
+        self.put_all([(key_hash, phy, store_ms) for key_hash in hashes])
+
+    def put_all(self, entries: Sequence[tuple[int, int, int]] | bytes) -> None:
+        """Add entries of (key hash, log offset, store time), at least one, in log order. There must be room. Raises `LogError` if a page of
+        slots cannot be read: then nothing was added."""
+        if isinstance(entries, bytes):
+            return self._put_packed(entries)
+        index, before = self.count, len(self._pending)
+        if index == 1:
+            _, self.begin_phy, self.begin_ms = entries[0]
+        begin_ms, last_ms, seconds = self.begin_ms, -1, 0
+        slots, pages, pending, dirty, used = self.slots, self._pages, self._pending, self._dirty, 0
+        for key_hash, phy, store_ms in entries:
+            if store_ms != last_ms:
+                # Apache measures a file's first entry from the end of the previous file; here it gets 0
+                seconds = (store_ms - begin_ms) // 1000
+                if not 0 <= seconds <= _SECONDS_MAX:
+                    seconds = 0 if seconds < 0 else _SECONDS_MAX
+                last_ms = store_ms
+            slot = key_hash % slots
+            number = slot >> 10
+            page = pages.get(number)
+            if page is None:
+                try:
+                    page = self._page(number)
+                except LogError:
+                    self._take_back(before)
+                    raise
+            at = slot & 1023
+            prev = page[at]
+            page[at] = index
+            dirty.add(number)
+            pending += _pack(key_hash, phy, seconds, prev)
+            if not prev:
+                used += 1
+            index += 1
+        self.count = index
+        self.slots_used += used
+        _, self.end_phy, self.end_ms = entries[-1]
+        return None
+
+    def _put_packed(self, keys: bytes) -> None:
+        if self.count == 1:
+            _, self.begin_phy, self.begin_ms = PACKED_KEY.unpack_from(keys)
+        entries, used = kernel.native.link_keys(keys, self.count, self.begin_ms, self.slots, self._pages, self._dirty, self._page)
+        self._pending += entries
+        self.count += len(entries) // ENTRY_SIZE
+        self.slots_used += used
+        _, self.end_phy, self.end_ms = PACKED_KEY.unpack_from(keys, len(keys) - PACKED_KEY.size)
+
+    def _take_back(self, before: int) -> None:
+        """Undo the pending entries from byte `before` on, and restore their slots."""
+        for key_hash, _, _, prev in reversed(list(ENTRY.iter_unpack(self._pending[before:]))):
+            slot = key_hash % self.slots
+            self._pages[slot >> 10][slot & 1023] = prev
+        del self._pending[before:]
+
+    # --- look up
+
+    def find(self, key_hash: int, begin_ms: int, end_ms: int) -> Iterator[int | NotInMemory | None]:
+        """Yield the log offsets of entries with this hash stored in [begin_ms, end_ms], to the second, newest first. A chain can be as long
+        as the file, so None is yielded as a pause every `WALK_MAX` entries. With `Disk.memory_only` it also yields the ranges to load.
+        Raises `CorruptIndex` if a link does not lead to a lower index."""
+        if self.count <= 1 or end_ms < self.begin_ms or begin_ms >= self.end_ms + 1000:
+            return
+        generation, last = -1, 1 << 63
+        while generation != self._generation:  # a truncation breaks the chain, so the walk starts again
+            generation, below = self._generation, last
+            for found in self._walk(key_hash, begin_ms, end_ms):
+                if not isinstance(found, int):
+                    yield found
+                elif found < below:
+                    yield (last := found)
+                if generation != self._generation:
+                    break
+
+    def _walk(self, key_hash: int, begin_ms: int, end_ms: int) -> Iterator[int | NotInMemory | None]:
+        slot = key_hash % self.slots
+        page = self._pages.get(slot >> 10)
+        index, walked = -1 if page is None else page[slot & 1023], 0
+        while index < 0:
+            try:
+                index = self._slot_on_disk(slot)
+            except NotInMemory as missing:
+                yield missing
+        while index > 0:
+            walked += 1
+            if not walked % WALK_MAX:
+                yield None
+            try:
+                entry_hash, phy, seconds, prev = self.entry(index)
+            except NotInMemory as missing:
+                yield missing
+                continue
+            at = self.begin_ms + (0 if index == 1 else seconds * 1000)
+            if entry_hash == key_hash and at + 999 >= begin_ms and at <= end_ms:
+                yield phy
+            if prev >= index:
+                raise CorruptIndex(f"{self.path}: entry {index} links to entry {prev}; {REMEDY}")
+            index = prev
+
+    def entry(self, index: int) -> tuple[int, int, int, int]:
+        """(key hash, phy_offset, seconds since begin, prev) of entry `index`, in memory or on disk."""
+        if index >= self._written:
+            at = (index - self._written) * ENTRY_SIZE
+            if at + ENTRY_SIZE <= len(self._pending):
+                return ENTRY.unpack_from(self._pending, at)
+        if not 0 < index < self.entries_max:
+            raise CorruptIndex(f"{self.path}: a chain leads to entry {index}, which can't exist; {REMEDY}")
+        return ENTRY.unpack(self._file().read_at(self._entries_at + index * ENTRY_SIZE, ENTRY_SIZE))
+
+    def slots_to_load(self) -> Iterator[NotInMemory]:
+        """Yield the ranges of all slots for `Disk.load`, and keep them in memory. A put may need any slot and cannot wait for the disk."""
+        for at in range(0, self.slots if self.made else 0, LOAD_SLOTS):
+            count = min(LOAD_SLOTS, self.slots - at)
+            yield NotInMemory(self._file(), HEADER_SIZE + at * 4, count * 4)
+            for number in range(at // PAGE_SLOTS, (at + count + PAGE_SLOTS - 1) // PAGE_SLOTS):
+                if number not in self._pages:
+                    with suppress(Unreadable):  # a put that needs this page begins a new file
+                        self._page(number)
+
+    def leave(self) -> None:
+        """End the puts to this file. Its slots stay in memory until a `write_back` has made them durable."""
+        self._left = True
+
+    def hashes_of_last(self, phy: int) -> list[int]:
+        """Key hashes of the entries at the end of the file that belong to the record at log offset `phy`, in their order."""
+        found = []
+        index = self.count - 1
+        while index > 0:
+            entry_hash, at, _, _ = self.entry(index)
+            if at != phy:
+                break
+            found.append(entry_hash)
+            index -= 1
+        return found[::-1]
+
+    # --- load, settle, truncate
+
+    def load(self, *, clean: bool) -> None:
+        """Read the header. After an unclean stop, reset the slots that are ahead of it. Raises `CorruptIndex`."""
+        self.made = True
+        size = self._files.disk.size_of(self.path)
+        if size < self.size and not any(self._files.disk.open_read(self.path).read_at(0, HEADER_SIZE)):
+            return  # a power cut interrupted the file's creation, so none of its entries counted as durable
+        if size != self.size:
+            raise CorruptIndex(
+                f"{self.path} has {size} bytes, {self.size} are expected for {self.slots} slots and {self.entries_max} entries; {REMEDY}"
+            )
+        fields = HEADER.unpack(self._file().read_at(0, HEADER_SIZE))
+        self.begin_ms, self.end_ms, self.begin_phy, self.end_phy, self.slots_used, count = fields
+        self.count = self._written = self._saved = max(count, 1)
+        if count <= 1:
+            return
+        sane = count <= self.entries_max and 0 <= self.slots_used <= self.slots and 0 <= self.begin_phy <= self.end_phy
+        if not sane or self.entry(count - 1)[1] != self.end_phy or self.entry(1)[1] != self.begin_phy:
+            self._derive_header()
+        if not clean:
+            changed, self.slots_used = self._settle(self.entries_max, verify=True)
+            if changed:
+                self._repair = self._header(), self._copies(changed)
+
+    def save_again(self) -> None:
+        """Have the next `write_back` make the header durable before any entry is overwritten: it may only be in the page cache."""
+        if self._repair is None:
+            self._repair = self._header(), {}
+
+    def _derive_header(self) -> None:
+        """Rebuild a header that a power cut tore. The header is written last, so the slots lead to every entry, and the newest entry is the
+        head of its chain. The end time is exact to the second. Raises `CorruptIndex` if the result is inconsistent too."""
+        self.repaired = True
+        pages = range((self.slots + PAGE_SLOTS - 1) // PAGE_SLOTS)
+        newest = max(max(self._read_page(number)) for number in pages)
+        if not 0 < newest < self.entries_max:
+            raise CorruptIndex(f"{self.path}: neither the header nor the slots say how many entries there are; {REMEDY}")
+        self.count = self._written = newest + 1
+        self._saved = 0
+        self.begin_phy = self.entry(1)[1]
+        _, self.end_phy, seconds, _ = self.entry(newest)
+        self.end_ms = self.begin_ms + seconds * 1000 + 999
+        if not 0 <= self.begin_phy <= self.end_phy or seconds < 0:
+            raise CorruptIndex(f"{self.path}: the header does not fit the entries, nor do these fit each other; {REMEDY}")
+        _, self.slots_used = self._settle(self.entries_max)
+
+    def truncate(self, phy: int) -> None:
+        """Drop the entries from log offset `phy` on. The caller removes an emptied file."""
+        count = first_true(1, self.count, lambda index: self.entry(index)[1] >= phy)
+        if count == self.count:
+            return
+        self._generation += 1
+        limit, self.count = self.count, count
+        if count > 1:
+            _, self.end_phy, seconds, _ = self.entry(count - 1)
+            self.end_ms = min(self.end_ms, self.begin_ms + seconds * 1000 + 999)
+        changed, self.slots_used = self._settle(limit)
+        if count >= self._written:  # the file needs no change
+            del self._pending[(count - self._written) * ENTRY_SIZE :]
+            self._dirty |= changed
+            return
+        self._pending.clear()
+        self._written = count
+        self._dirty.clear()
+        self._repair = self._header(), self._copies(set(self._pages))
+
+    def shrink(self, phy: int) -> None:
+        """Drop up to `WALK_MAX` of the last entries from log offset `phy` on, but never the first one. Unlike `truncate`, it touches only
+        their slots. It reads before it changes anything. Raises `CorruptIndex` if slots and entries disagree."""
+        count, heads = self._heads_without_tail(phy)
+        _, self.end_phy, seconds, _ = self.entry(count - 1)
+        self.end_ms = min(self.end_ms, self.begin_ms + seconds * 1000 + 999)
+        self.count, self._left = count, False
+        self._generation += 1
+        for slot, head in heads.items():
+            self._pages[slot >> 10][slot & 1023] = head
+            self._dirty.add(slot >> 10)
+            self.slots_used -= not head
+        del self._pending[max(0, count - self._written) * ENTRY_SIZE :]
+        if count < self._written:
+            self._written = count
+            self._repair = self._header(), (self._repair[1] if self._repair else {}) | self._copies(self._dirty)
+            self._dirty.clear()
+
+    def _heads_without_tail(self, phy: int) -> tuple[int, dict[int, int]]:
+        """The next index and the changed slots after one `shrink`. An entry's `prev` is what its slot held before."""
+        count = self.count
+        heads: dict[int, int] = {}
+        while count > max(2, self.count - WALK_MAX) and (entry := self.entry(count - 1))[1] >= phy:
+            count, slot = count - 1, entry[0] % self.slots
+            page = self._pages.get(slot >> 10) or self._page(slot >> 10)
+            if heads.get(slot, page[slot & 1023]) != count or not 0 <= entry[3] < count:
+                raise CorruptIndex(f"{self.path}: entry {count} is not the head of its chain; {REMEDY}")
+            heads[slot] = entry[3]
+        if not heads:
+            raise CorruptIndex(f"{self.path}: the header does not fit the entries; {REMEDY}")
+        return count, heads
+
+    def _settle(self, limit: int, *, verify: bool = False) -> tuple[set[int], int]:
+        """Resolve in memory every slot that points to `count` or higher. Returns the changed pages and the number of used slots. `limit`
+        bounds the indexes that a walk may visit.
+
+        `verify` also checks that a slot's entry belongs to it. A torn slot would hold leading bytes of the new index and trailing bytes of
+        the old one. So it is at least the new index with its two (above 2^24: three) low bytes cleared."""
+        floor = self.count if not verify else self.count & ~0xFFFF if self.count < 1 << 24 else 1 << 24
+        used = 0
+        changed = set()
+        empty = bytes(PAGE_SLOTS * 4)
+        if not self._pending:
+            size = min((limit - floor) * ENTRY_SIZE, NEAR_BYTES)
+            self._near = floor, bytes(self._file().read_at(self._entries_at + floor * ENTRY_SIZE, size))
+        for number in range((self.slots + PAGE_SLOTS - 1) // PAGE_SLOTS):
+            page = self._pages.get(number)
+            if page is None:
+                raw = self._page_bytes(number)
+                if raw == empty:
+                    continue
+                page = slots_from_disk(raw)
+            taken = list(filter(None, page))
+            if taken and (max(taken) >= floor or min(taken) < 0):
+                for at, index in zip(compress(range(len(page)), page), taken, strict=True):
+                    if index < 0 or index >= floor:
+                        resolved = self._resolve(number * PAGE_SLOTS + at, index, limit)
+                        if resolved != index:
+                            page[at] = resolved
+                            changed.add(number)
+                            self._pages[number] = page
+                            used -= not resolved
+            used += len(taken)
+        self._near = 0, b""
+        return changed, used
+
+    def _resolve(self, slot: int, index: int, limit: int) -> int:
+        """The newest entry below `count` of the chain that the slot led to when it held `index`."""
+        while True:
+            if not 0 <= index < limit:
+                return self._newest_of(slot)
+            if index == 0:
+                return 0
+            first, near = self._near
+            at = (index - first) * ENTRY_SIZE
+            key_hash, _, _, prev = ENTRY.unpack_from(near, at) if 0 <= at <= len(near) - ENTRY_SIZE else self.entry(index)
+            if key_hash < 0 or key_hash % self.slots != slot or not 0 <= prev < index:
+                return self._newest_of(slot)
+            if index < self.count:
+                return index
+            index = prev
+
+    def _newest_of(self, slot: int) -> int:
+        """Search all entries below `count` for the newest one of a damaged slot."""
+        return next((index for index in range(self.count - 1, 0, -1) if self.entry(index)[0] % self.slots == slot), 0)
+
+    # --- write back
+
+    def write_back(self) -> Iterator[File | None]:
+        """Write everything put before the call, in steps; each yields the file to be synced before the next step, or None for a pause.
+        Entries may be put meanwhile: they count from the next round. Raises `DiskFull`, `DiskFailed`; nothing is forgotten then."""
+        generation = self._generation
+        with closing(self._write_back(generation)) as steps:
+            for step in steps:
+                yield step
+                if generation != self._generation:
+                    return  # truncated meanwhile
+
+    def write_repair(self) -> Iterator[File | None]:
+        """Write the header and the slots that a truncation or a recovery has changed."""
+        if self._repair is not None:
+            # the header first: after a crash, recovery resets the slots that are ahead of it from the intact entries
+            repair_header, repair_pages = self._repair
+            self._file().write_at(0, repair_header)
+            yield self._file()
+            yield from self._write_slots(repair_pages)
+            self._repair = None
+
+    def _write_back(self, generation: int) -> Generator[File | None, None, None]:
+        yield from self.write_repair()
+        count, header, numbers = self.count, self._header(), sorted(self._dirty)
+        pages: dict[int, bytes] = {}
+        try:
+            for at in range(0, len(numbers), WRITE_PAGES):
+                if at:
+                    yield None
+                some = set(numbers[at : at + WRITE_PAGES])
+                pages |= self._copies(some)
+                self._dirty -= some
+            yield from self._write_entries()  # also entries put meanwhile: the copied slots may point to them
+            yield from self._write_slots(pages)
+            self._file().write_at(0, header)
+            yield self._file()
+            self._saved = count
+            pages = {}
+            if self._left:
+                self._forget_pages()
+        finally:
+            if generation == self._generation:
+                self._dirty.update(pages)  # the write-back did not finish
+
+    def _write_entries(self) -> Iterator[File | None]:
+        """Write the pending entries, with pauses, then yield the file."""
+        size, piece = len(self._pending), WRITE_PAGES * PAGE_SLOTS * 4
+        for at in range(0, size, piece):
+            if at:
+                yield None
+            self._file().write_at(self._entries_at + self._written * ENTRY_SIZE + at, self._pending[at : min(size, at + piece)])
+        self._written += size // ENTRY_SIZE
+        del self._pending[:size]
+        yield self._file()
+
+    def _copies(self, numbers: set[int]) -> dict[int, bytes]:
+        return {number: slots_to_disk(self._pages[number]) for number in sorted(numbers)}
+
+    def _write_slots(self, pages: dict[int, bytes]) -> Iterator[File | None]:
+        """Write pages with pauses, adjacent ones with one call. Then yield the file."""
+        numbers = list(pages)
+        for at in range(0, len(numbers), WRITE_PAGES):
+            for _, neighbours in groupby(enumerate(numbers[at : at + WRITE_PAGES]), lambda pair: pair[1] - pair[0]):
+                run = [number for _, number in neighbours]
+                self._file().write_at(HEADER_SIZE + run[0] * PAGE_SLOTS * 4, b"".join(pages[number] for number in run))
+            yield None if at + WRITE_PAGES < len(numbers) else self._file()
+
+    def _header(self) -> bytes:
+        return HEADER.pack(self.begin_ms, self.end_ms, self.begin_phy, self.end_phy, self.slots_used, self.count)
+
+    def _forget_pages(self) -> None:
+        """Drop the clean pages from memory."""
+        self._pages = {number: page for number, page in self._pages.items() if number in self._dirty}
+
+    # --- pages
+
+    def _file(self) -> File:
+        """Creates a missing file, so the caller must be able to handle a full disk."""
+        file = self._files.get(self.path, self.size)
+        self.made = True
+        return file
+
+    def _page_bytes(self, number: int) -> bytes:
+        slots = min(PAGE_SLOTS, self.slots - number * PAGE_SLOTS)
+        if not self.made:
+            return bytes(slots * 4)
+        return bytes(self._file().read_at(HEADER_SIZE + number * PAGE_SLOTS * 4, slots * 4))
+
+    def _read_page(self, number: int) -> array[int]:
+        return slots_from_disk(self._page_bytes(number))
+
+    def _page(self, number: int) -> array[int]:
+        page = self._pages[number] = self._read_page(number)
+        if number not in self._checked:
+            self._checked.add(number)
+            if page != _EMPTY_PAGE and (max(page) >= self.count or min(page) < 0):
+                for at, index in enumerate(page):
+                    page[at] = index if 0 <= index < self.count else 0  # Apache also treats a damaged slot as empty
+        return page
+
+    def _slot_on_disk(self, slot: int) -> int:
+        """Read a slot without caching its page. An impossible value counts as empty, as in Apache."""
+        if not self.made:
+            return 0
+        value = int.from_bytes(self._file().read_at(HEADER_SIZE + slot * 4, 4), "big", signed=True)
+        return value if 0 < value < self.count else 0

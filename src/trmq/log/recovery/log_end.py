@@ -1,0 +1,100 @@
+"""The last step of recovery: makes the log's end final (ref:store#S6, ref:store#S15)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from trmq.host import File
+from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
+from trmq.log.commitlog.checksums import ChecksumFile, files_of
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.commitlog.scan import Scan
+from trmq.log.commitlog.segment import zero_again, zero_out
+from trmq.log.durability.checkpoint import Marks
+
+_COPY_BYTES = 4 << 20
+
+
+class LogEnd:
+    """Removes all bytes after the log's end and writes the unproven part again. The caller syncs `files`, then `folders`."""
+
+    def __init__(self, log: CommitLog, marks: Marks, *, foreign: bool) -> None:
+        self.log = log
+        self.disk = log.disk
+        self.marks = marks
+        self.foreign = foreign
+        self.files: dict[str, File] = {}
+        self.folders: dict[str, None] = {}
+
+    def make_final(self, scan: Scan, rewrite_from: int | None) -> None:
+        """End the log where `scan` ended. `rewrite_from` is None after a clean stop."""
+        log, position = self.log, None
+        log.open.durable = 0  # segments that are opened from here on wait for a sync
+        if rewrite_from is not None and log.segments:
+            self.drop_after(scan.end)
+            position = self.cut_checksums(scan)
+            self.folders[log.folder] = None  # a killed broker may have created files without syncing their names
+            if self.disk.is_folder(CHECKSUM_FOLDER):  # or removed checksum files, which would come back and contradict new records
+                self.folders[CHECKSUM_FOLDER] = None
+            self.rewrite(max(rewrite_from, log.min_phy), scan.end)
+            self.touch(files_of(self.disk, [segment.base for segment in log.segments if segment.end > rewrite_from]))
+        self.forget_checksums(log.segments[-1].end if log.segments else 0)  # old checksums would contradict a slave's new records
+        log.start_at(scan.end, position)
+        self.touch(segment.file for segment in log.take_dirty())
+
+    def touch(self, files: Iterable[File]) -> None:
+        for file in files:
+            self.files[file.path] = file
+
+    def drop_after(self, end: int) -> None:
+        """Remove all bytes after `end`, so that they are never read as records again."""
+        log = self.log
+        while len(log.segments) > 1 and log.segments[-1].base >= end and log.segments[-2].end >= end:
+            segment = log.segments.pop()
+            segment.close()
+            self.disk.remove(segment.path)
+            self.folders[log.folder] = None
+        last = log.segments[-1]
+        start = max(0, end - last.base)
+        stop = min(last.size, max(0, self.marks.write_limit - last.base)) if self.marks.write_limit else last.size
+        zero_out(last.file, start, stop)
+        surely = min(stop, start + _COPY_BYTES)
+        if surely > start:  # zeros may be in the page cache only, after a refused put or a failed sync
+            zero_again(last.file, start, surely)
+        self.touch([last.file])
+
+    def rewrite(self, start: int, end: int) -> None:
+        """Read [start, end) and write it again, so that the next sync covers it even if an earlier sync failed."""
+        at = start
+        while at < end:
+            segment = self.log.segment_at(at)
+            assert segment is not None
+            stop = min(at + _COPY_BYTES, end, segment.end)
+            segment.file.write_at(at - segment.base, bytes(segment.file.read_at(at - segment.base, stop - at)))
+            self.touch([segment.file])
+            at = stop
+
+    def forget_checksums(self, start: int) -> None:
+        """Remove the checksum files of all segments that end after `start`, also of missing segments."""
+        for name in self.disk.names(CHECKSUM_FOLDER):
+            if name.isdecimal() and int(name) + self.log.segment_size > start:
+                self.disk.remove(f"{CHECKSUM_FOLDER}/{name}")
+                self.folders[CHECKSUM_FOLDER] = None
+
+    def cut_checksums(self, scan: Scan) -> int | None:
+        """Truncate the last checksum file after the valid records. Returns the position of the next group."""
+        segment = self.log.segment_at(scan.end)
+        if segment is None:
+            return None
+        file = ChecksumFile(self.disk, segment.base)
+        if segment.base == scan.end:
+            file.cut(0)
+        elif not self.foreign:
+            file.cut(scan.group_position)
+            if scan.group_kept:
+                file.append(scan.group_start, scan.group_kept)
+        if file.stale:
+            self.touch([file.file])  # removed checksums must not come back and contradict new records
+        else:
+            file.close()
+        return file.position

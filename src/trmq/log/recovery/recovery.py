@@ -1,0 +1,439 @@
+"""Recovers a store after any kind of stop.
+
+The caller holds the process lock (ref:store#S17). Before it serves, it syncs the returned files and folders and saves the marks. Each of
+these steps can be repeated after a crash (P-REC-6):
+
+1. Choose the checkpoint. Ours is used if it is valid and Apache did not run since (`Checkpoints.foreign`). Else Apache's rules apply.
+2. Find the log's end. After a clean stop it is at the mark, and recovery is done unless a queue's folder is missing (`queue_ends`). Else
+   scan from the start point to the first bad record.
+3. Check that end. A bad record below the proven mark raises `CorruptRecord`, and nothing is changed (ref:store#S21). With Apache's
+   checkpoint, a bad record is corruption if good records follow that are older than the checkpoint's time.
+4. Rebuild queue units and index entries of the scanned records. A queue that contradicts the log is rebuilt from the log's start.
+5. Make the end final: zero the bytes after it, remove later segments (ref:store#S6), and write the unproven bytes again (ref:store#S15:
+   after a failed sync the page cache shows bytes that the disk never got).
+
+With our checkpoint the start point is min(queues, index). For Apache's see `foreign`. The scan runs in `slices`.
+
+An empty commit log beside existing queues is refused: going on would hand out queue offsets again that consumers have seen (ref:store#S22).
+
+Source: `CommitLog#recoverNormally`, `#recoverAbnormally`; ref:store#6. Upholds P-REC-1 to P-REC-8, P-CQ-6.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+from contextlib import suppress
+from itertools import takewhile
+
+import attrs
+
+from trmq.errors import CorruptRecord, StoreMismatch, Unreadable
+from trmq.host import Disk, File
+from trmq.inner_batch import inner_count
+from trmq.log.base.config import StoreConfig
+from trmq.log.base.deleted_topics import read_deleted_topics
+from trmq.log.base.dispatch import INNER_TAGS, UNINDEXED, UNQUEUED, tags_and_keys
+from trmq.log.base.index_files import UNIT, UNIT_SIZE, CorruptIndex
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.commitlog.scan import Scan, Scanned, ScannedRun, good_after
+from trmq.log.commitlog.segment import load_segments
+from trmq.log.consumequeue.batch_queues import batch_queue_ends
+from trmq.log.consumequeue.queue_ends import Ends, distance, first_file, read_ends
+from trmq.log.consumequeue.queue_index import QueueIndex
+from trmq.log.consumequeue.queue_table import QueueIndexSet
+from trmq.log.durability.checkpoint import ABORT_PATH, Checkpoints, Marks
+from trmq.log.durability.slices import Slices, Step
+from trmq.log.index.key_index import Indexed, KeyIndex
+from trmq.log.recovery.end_check import EndCheck
+from trmq.log.recovery.foreign import queues_start
+from trmq.log.recovery.log_end import LogEnd
+from trmq.log.recovery.reused_offsets import drop_reused
+from trmq.log.store import QUEUE_FOLDER, Store
+from trmq.message import INNER_BATCH, TRANSACTION_MASK
+
+INDEX_FOLDER = "index"
+
+
+@attrs.frozen
+class RecoveryReport:
+    """The result of recovery. `how` is new, clean, trmq, apache-clean or apache-dirty. Offsets are physical."""
+
+    how: str
+    scanned_from: int
+    end: int
+    records: int
+    cut: str | None
+    """Why the log ends where it does, None if only zeros follow."""
+    rebuilt_queues: tuple[tuple[str, int], ...]
+    replaced: int = 0  # messages that are in no queue, see `reused_offsets`
+
+
+@attrs.define
+class Recovered:
+    """A recovered store. Before using it, sync `files`, then `folders`, and call `checkpoints.save`. `void` is set if indexes are being
+    rebuilt: save these marks before any index is written."""
+
+    store: Store
+    checkpoints: Checkpoints
+    files: list[File]
+    folders: list[str]
+    report: RecoveryReport
+    void: Marks | None = None
+    building_from: int | None = None
+    """Set for a foreign store. Pass it to `checkpoints.note_building` before any index is written."""
+
+
+class Recovery(Slices):
+    """Loads and recovers the store on `disk`, in `steps`. Raises `StoreMismatch`, `CorruptRecord`.
+
+    This class is long because each kind of stop has its own case, and all cases decide by the same marks and queue ends.
+    """
+
+    def __init__(self, disk: Disk, config: StoreConfig, now_ms: Callable[[], int]) -> None:
+        files_max = min(config.open_files_max, disk.files_max // 4)
+        self.indexes = QueueIndexSet(disk, QUEUE_FOLDER, config.queue_units, open_files_max=files_max)
+        self.disk = disk
+        self.config = config
+        self.now_ms = now_ms
+        self.rebuilt: tuple[tuple[str, int], ...] = ()
+        self.replaced = 0
+        self.folders: dict[str, None] = {}
+        self.checkpoints = Checkpoints(disk)
+        self.foreign = self.checkpoints.foreign()
+        self.marks = self.checkpoints.marks if self.checkpoints.marks is not None and not self.foreign else Marks()
+        self.dirty_stop = disk.exists(ABORT_PATH)
+        self.ends = read_ends(disk)
+        self.deleted = read_deleted_topics(disk)
+        self.broken: set[tuple[str, int]] = set()
+        self.queues: dict[tuple[str, int], QueueIndex] = {}
+        """The queues that have units of scanned records."""
+
+    def steps(self) -> Generator[Step, None, Recovered]:
+        """See `slices`."""
+        self._load_log()
+        self.indexes.load(clean=not (self.foreign and self.dirty_stop))
+        self.indexes.check_end = EndCheck(self.log, self.marks.queues, self.deleted, self.config.queue_units)
+        self.index = self._load_index() if self.config.index_enabled else None
+        if not self.log.segments:
+            return self._new()
+        self.indexes.min_phy = self.log.min_phy
+        if not self.foreign and self.marks.clean and self._ends_at(self.marks.flushed) and not self._indexes_missing():
+            return self._clean()
+        return (yield from self._unclean())
+
+    def _load_log(self) -> None:
+        disk, config = self.disk, self.config
+        for name in disk.names("trmq"):
+            if name.startswith("spare-segment"):  # earlier versions made segments ahead of time
+                disk.remove(f"trmq/{name}")
+                self.folders["trmq"] = None
+        self._check_segment_size()
+        self._check_file_size()
+        folder = config.commit_log_path
+        segments, changed = load_segments(
+            disk, folder, config.segment_size, None if self.foreign else self.marks.flushed, self.marks.write_limit
+        )
+        if changed:
+            self.folders[folder] = None
+        self.log = CommitLog(disk, folder, config.segment_size, segments)
+        self.log.open.durable = 1 << 62  # the log is only read until `_finish`
+        self.log_end = LogEnd(self.log, self.marks, foreign=self.foreign)
+
+    def _check_segment_size(self) -> None:
+        disk, config = self.disk, self.config
+        there = self.marks.flushed or disk.names(config.commit_log_path)  # an empty store may change its size, as a new slave must
+        if there and self.marks.segment_size not in (0, config.segment_size):
+            raise StoreMismatch(
+                f"this store was written with segments of {self.marks.segment_size} bytes but mappedFileSizeCommitLog is "
+                f"{config.segment_size}; set mappedFileSizeCommitLog={self.marks.segment_size}"
+            )
+
+    def _check_file_size(self) -> None:
+        """Refuse a wrong queue file size, because no start succeeds with files of two sizes. A short file alone proves nothing: a crash of
+        trmq may leave one."""
+        found = first_file(self.disk, QUEUE_FOLDER)
+        wanted = self.config.queue_units * UNIT_SIZE
+        if found is None or found[1] == wanted:
+            return
+        path, size = found
+        if self.foreign:
+            whole = not self.dirty_stop or not self.checkpoints.abort_is_ours()
+        else:
+            whole = self.marks.clean if self.ends is None else self.ends.file_size == size
+        if not whole and size < wanted and (apart := distance(self.disk, QUEUE_FOLDER)) % wanted:
+            size, whole = apart if apart % size else size, True
+        if size > wanted or whole:
+            raise StoreMismatch(
+                f"{path} has {size} bytes but mappedFileSizeConsumeQueue is {wanted}; set mappedFileSizeConsumeQueue={size}, the size this "
+                "store was written with"
+            )
+
+    def _known_ends(self) -> Ends:
+        """The queue ends of the last stop. Empty unless it was a clean stop of trmq."""
+        ends, marks = self.ends, self.marks
+        if ends is None or not marks.clean or (ends.incarnation, ends.flushed) != (marks.incarnation, marks.flushed):
+            return {}
+        return ends.ends
+
+    def _load_index(self) -> KeyIndex:
+        index = KeyIndex(self.disk, self.now_ms, INDEX_FOLDER, self.config.index_slots, self.config.index_entries)
+        clean = not self.dirty_stop if self.foreign else self.marks.clean
+        index.load(clean=clean, trusted_ms=self.checkpoints.apache.index_ms if self.foreign and self.dirty_stop else None)
+        return index
+
+    @property
+    def _index_gone(self) -> bool:
+        return self.index is not None and ((self.marks.has_index and not self.index.paths) or self.index.rebuild_from is not None)
+
+    # --- a new store, a clean stop
+
+    def _new(self) -> Recovered:
+        if self.marks.flushed or self.indexes.keys():
+            raise StoreMismatch(
+                f"{self.config.commit_log_path}/ holds no segment but {QUEUE_FOLDER}/ or the checkpoint shows that there were messages; "
+                f"restore the log, or move the whole store away to start empty (queue offsets would begin at 0 again)"
+            )
+        if self.index is not None:
+            self.index.truncate(0)  # a power cut may have removed the first segment but not its keys
+        return self._finish("new", 0, Scan(self.log, 0), 0)
+
+    def _clean(self) -> Recovered:
+        if self.ends is not None:
+            self.indexes.expect(self._known_ends(), self.ends.min_phy)
+        scan = Scan(self.log, self.marks.flushed)
+        scan.last_store_ms = self.marks.last_store_ms
+        return self._finish("clean", self.marks.flushed, scan, None)
+
+    def _ends_at(self, end: int) -> bool:
+        """Whether the log can end at `end`: it is within the files and no record begins there."""
+        last = self.log.segments[-1]
+        if end > last.end or end < self.log.min_phy:
+            raise CorruptRecord(
+                f"{last.path}: the log ends at {last.end} but bytes up to {end} were proven durable; "
+                "restore the missing segments from a replica or a backup"
+            )
+        segment = self.log.segment_at(end)
+        return segment is None or not any(segment.file.read_at(end - segment.base, 8))
+
+    def _indexes_missing(self) -> bool:
+        queues_gone = self.marks.has_queues and not self.indexes.keys()
+        return queues_gone or self._index_gone or self.marks.queues < self.marks.flushed or bool(self._lost())
+
+    def _lost(self) -> set[tuple[str, int]]:
+        """Queues whose folders were there at the clean stop and are not now."""
+        return set(self._known_ends()).difference(self.indexes.keys())
+
+    # --- all other cases
+
+    def _unclean(self) -> Generator[Step, None, Recovered]:
+        queues_from, index_from = self._start_points()
+        lost = self._queues_to_restore(queues_from)
+        batch_ends = self._take_batch_queues() if self.foreign else {}
+        start = max(self.log.min_phy, min(queues_from, index_from))
+        scan = self._begin_scan(start, queues_from, index_from)
+        rewrite_from = yield from self._replay(scan, queues_from, index_from)
+        self._may_end(scan)
+        if self.index is not None:
+            self.index.truncate(scan.end)
+        yield from self._check_deleted()
+        if self.broken:
+            yield from self._rebuild(scan.end)
+        self._restore_ends(lost)
+        for key, end in batch_ends.items():
+            if not (queue := self.indexes.get_or_create(*key)).max_offset and end:  # all its messages have expired
+                queue.begin_at(end)
+        how = "trmq" if not self.foreign else "apache-dirty" if self.dirty_stop else "apache-clean"
+        recovered = self._finish(how, start, scan, scan.end if rewrite_from is None else rewrite_from)
+        recovered.void, recovered.building_from = (None, queues_from) if self.foreign else (self.void, None)
+        return recovered
+
+    def _queues_to_restore(self, queues_from: int) -> set[tuple[str, int]]:
+        """The queues that may have lost their files since a clean stop."""
+        lost = set(self._known_ends())
+        if queues_from > self.log.min_phy:
+            lost = self._lost()
+            if self.ends is not None:
+                self.indexes.expect(self._known_ends(), self.ends.min_phy)
+            self.broken |= lost
+        return lost
+
+    def _take_batch_queues(self) -> dict[tuple[str, int], int]:
+        """Have Apache's queues of batch topics built from the log. Returns their ends."""
+        ends = batch_queue_ends(self.disk)
+        for key, end in ends.items():
+            with suppress(CorruptIndex, Unreadable):  # Apache's folder stays after a takeover, so our own queue may be further
+                if (own := self.indexes.get(*key)) is not None:
+                    ends[key] = max(end, own.max_offset)
+            self.indexes.remove_queue(*key)  # an interrupted start may have left a part
+        self.broken.update(ends)
+        return ends
+
+    def _begin_scan(self, start: int, queues_from: int, index_from: int) -> Scan:
+        log, marks = self.log, self.marks
+        if self.foreign:
+            self.log_end.forget_checksums(start)
+            self.indexes.truncate(queues_from)
+            return Scan(log, start)
+        if self.index is not None:
+            self.index.truncate(index_from)  # entries above the mark may be old ones whose removal a power cut undid
+        return Scan(log, start, checksum_position=marks.checksum_position if start > log.min_phy else 0, proven=marks.flushed)
+
+    def _replay(self, scan: Scan, queues_from: int, index_from: int) -> Generator[Step, None, int | None]:
+        """Dispatch the scanned records. Returns the log offset from which they may not be durable."""
+        marks = self.marks
+        rewrite_from = None if self.foreign else marks.flushed
+        if queues_from < marks.queues or index_from < marks.index:
+            self.rebuilds(index_from)
+        for records in self.sliced(scan.in_runs(None if self.foreign else (queues_from, index_from))):
+            if rewrite_from is None:
+                flushed_ms = self.checkpoints.apache.log_ms
+                rewrite_from = next((one.phy for one in records if isinstance(one, Scanned) and one.store_ms > flushed_ms), None)
+            self._dispatch(records, queues_from, index_from)
+            yield from self.between(records)
+        return rewrite_from
+
+    def _check_deleted(self) -> Generator[Step, None, None]:
+        """Rebuild queues in which a power cut undid part of a deletion, so that old files lie among the new topic's files."""
+        known = self.indexes.keys() if self.deleted else ()
+        for key in [key for key in known if key[0] in self.deleted and key not in self.broken]:
+            try:
+                self.indexes.get(*key)
+            except (CorruptIndex, Unreadable):
+                self.rebuilds(self.marks.index)
+                yield from self.save_void()  # no record after the marks would tell the next start that this queue is missing
+                self.indexes.remove_queue(*key)
+                self.broken.add(key)
+
+    def _restore_ends(self, lost: set[tuple[str, int]]) -> None:
+        """Check that rebuilt queues reach their old ends. A queue whose messages have all expired keeps its numbering."""
+        for key in sorted(lost):
+            queue, high = self.indexes.get_or_create(*key), self._known_ends()[key][1]
+            if queue.max_offset >= high:
+                continue
+            if queue.min_offset == queue.max_offset:
+                queue.begin_at(high)
+            else:
+                raise CorruptRecord(
+                    f"queue {queue.folder}: the log holds its messages up to queue offset {queue.max_offset} (exclusive) but it reached "
+                    f"{high} when the store was closed; run `trmq store check`, restore from a replica or a backup"
+                )
+
+    def _start_points(self) -> tuple[int, int]:
+        """The record boundaries from which queue units and index entries must be rebuilt."""
+        log, marks = self.log, self.marks
+        if not self.foreign:
+            queues = log.min_phy if marks.has_queues and not self.indexes.keys() else marks.queues
+            index = self._index_start() if self._index_gone else marks.index
+            return max(queues, log.min_phy), max(index, log.min_phy)
+        start = queues_start(log, self.checkpoints, self.indexes.end_phy(), dirty_stop=self.dirty_stop)
+        return start, start if self.index is None else min(start, self._index_start())  # an earlier rebuild may have been interrupted
+
+    def _index_start(self) -> int:
+        """The log offset at which the remaining index files end."""
+        assert self.index is not None
+        return max(self.log.min_phy, self.index.end_phy if self.index.paths else 0)
+
+    def _dispatch(self, records: Sequence[Scanned | ScannedRun], queues_from: int, index_from: int) -> None:
+        levels_ms = self.config.delay_levels_ms
+        indexed: list[Indexed] = []
+        for record in records:
+            if isinstance(record, ScannedRun):
+                for topic_bytes, queue_id, first, _, end, units in record.units if record.phy >= queues_from else ():
+                    self._put_units(topic_bytes.decode(), queue_id, first, end, units, queues_from)
+                if record.keys and record.phy >= index_from:
+                    indexed.append(record.keys)
+                continue
+            phy, _, topic, _, _, sys_flag, store_ms, properties, _ = record
+            transaction = sys_flag & TRANSACTION_MASK
+            tags, keys = tags_and_keys(topic, properties, store_ms, levels_ms)
+            if phy >= queues_from and transaction not in UNQUEUED:
+                self._put_unit(record, tags, queues_from)
+            if keys and phy >= index_from and transaction not in UNINDEXED:
+                indexed.append((topic, keys, phy, store_ms))
+        if indexed and self.index is not None:
+            self.index.put_all(indexed)
+            while self.index.put_more():
+                pass
+
+    def _put_units(self, topic: str, queue_id: int, first: int, end: int, units: bytes, queues_from: int) -> None:
+        """Put the units of ordinary records one by one, until the queue ends with one of them. The others then follow at once."""
+        for number, (phy, size, tags) in enumerate(UNIT.iter_unpack(units), 1):
+            self._put_unit(Scanned(phy, size, topic, queue_id, first + number - 1, 0, 0, b"", 0), tags, queues_from)
+            queue, rest = self.queues.get((topic, queue_id)), units[number * UNIT_SIZE :]
+            if rest and queue is not None and (queue.max_offset, queue.end_phy) == (first + number, phy + size):
+                queue.extend(first + number, phy + size, end, rest)
+                return
+
+    def _put_unit(self, record: Scanned, tags: int, queues_from: int) -> None:
+        phy, _, topic, queue_id, queue_offset, *_ = record
+        key = (topic, queue_id)
+        if phy < self.deleted.get(topic, 0):
+            return
+        queue = self.queues.get(key)
+        try:
+            if queue is None:
+                if key in self.broken:
+                    return
+                queue = self.queues[key] = self.indexes.resume(topic, queue_id, queue_offset, queues_from)  # units above may be torn
+            if not queue.max_offset and queue_offset and queues_from > self.log.min_phy:
+                raise CorruptIndex(f"queue {key}: its files are gone")
+            self.replaced += queue_offset < queue.max_offset and drop_reused(self.log, queue, topic, queue_id, queue_offset, phy)
+            _append(queue, record, tags)
+        except (CorruptIndex, Unreadable):
+            self.queues.pop(key, None)
+            self.indexes.remove_queue(*key)
+            self.broken.add(key)
+
+    def _may_end(self, scan: Scan) -> None:
+        """Raises `CorruptRecord` if durable records follow the point at which the scan stopped."""
+        log, end = self.log, scan.end
+        segment = log.segment_at(end) or log.segments[-1]
+        where = f"{segment.path}: damaged at byte {end - segment.base} (log offset {end}): {scan.reason or 'no record'}"
+        remedy = "so nothing is cut away; run `trmq store check`, restore from a replica or a backup"
+        if not self.foreign and end < self.marks.flushed:
+            raise CorruptRecord(f"{where}; everything below log offset {self.marks.flushed} was proven durable, {remedy}")
+        if self.foreign and (found := good_after(log, end, self.checkpoints.apache.log_ms)) is not None:
+            raise CorruptRecord(f"{where}; a durable record follows at log offset {found}, {remedy}")
+
+    def _rebuild(self, end: int) -> Generator[Step, None, None]:
+        """Build the broken queues again from the first record kept."""
+        again, self.broken = self.broken, set()
+        self.rebuilds(self.marks.index)
+        scan = Scan(self.log, self.log.min_phy, check_body=False)
+        for records in self.sliced(takewhile(lambda record: record.phy < end, scan)):
+            for record in records:
+                if (record.topic, record.queue_id) in again:
+                    self._put_again(record)
+            yield from self.between(records)
+        if scan.end < end:  # the queues would lack the later records and reuse their offsets
+            self._may_end(scan)
+        self.rebuilt = tuple(sorted(again))
+
+    def _put_again(self, record: Scanned) -> None:
+        if record.phy < self.deleted.get(record.topic, 0) or record.sys_flag & TRANSACTION_MASK in UNQUEUED:
+            return
+        tags, _ = tags_and_keys(record.topic, record.properties, record.store_ms, self.config.delay_levels_ms)
+        queue = self.indexes.get_or_create(record.topic, record.queue_id)
+        self.replaced += drop_reused(self.log, queue, record.topic, record.queue_id, record.queue_offset, record.phy)
+        try:
+            _append(queue, record, tags)
+        except CorruptIndex as error:
+            raise CorruptRecord(
+                f"the log itself skips queue offsets: {error}; run `trmq store check`, restore from a replica or a backup"
+            ) from None
+
+    def _finish(self, how: str, start: int, scan: Scan, rewrite_from: int | None) -> Recovered:
+        log, end = self.log, scan.end
+        self.log_end.make_final(scan, rewrite_from)
+        store = Store(self.disk, self.config, self.now_ms, log, self.indexes, self.index)
+        store.last_store_ms = scan.last_store_ms or self.marks.last_store_ms
+        report = RecoveryReport(how, start, end, scan.records, scan.reason, self.rebuilt, self.replaced)
+        return Recovered(store, self.checkpoints, list(self.log_end.files.values()), list(self.folders | self.log_end.folders), report)
+
+
+def _append(queue: QueueIndex, record: Scanned, tags: int) -> None:
+    phy, size, _, _, queue_offset, sys_flag, _, properties, _ = record
+    if sys_flag & INNER_BATCH and (count := inner_count(sys_flag, queue_offset, properties)):
+        queue.extend(queue_offset, phy, phy + size, UNIT.pack(phy, size, INNER_TAGS) * count)
+    else:
+        queue.append(queue_offset, phy, size, tags)

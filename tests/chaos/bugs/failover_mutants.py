@@ -1,0 +1,108 @@
+"""Seeded bugs of failover. They join the registry in `mutants.py`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from chaos.bugs.mutants import MUTANTS, Patch, mutant
+from property.mutants import wrap
+from trmq.broker.handlers.consume import pull as pull_handler
+from trmq.broker.operations import offset_check
+from trmq.broker.roles import slave_role
+from trmq.broker.roles.master_role import MasterRole
+from trmq.broker.tables.identity import Identity
+from trmq.broker.tables.offset_guard import OffsetGuard
+from trmq.broker.tables.topics import TopicTable
+from trmq.broker.write.pending_acks import PendingAcks, PendingBatch
+from trmq.replica import master_session
+from trmq.replica.quorum import EVERYTHING, Replicas
+from trmq.replica.write_policy import WritePolicy
+
+__all__ = ["MUTANTS"]
+
+
+@mutant("P-ACK-10", scenarios=("dual_write",))
+def alone_skips_the_flush(patch: Patch) -> None:
+    """Without a slave a SYNC_MASTER answers at once, though SYNC_FLUSH was asked for too."""
+
+    def add(original: Any, self: PendingAcks, batch: PendingBatch) -> Any:
+        batch.no_slave = batch.quorum.size > 1 and not self._replicas.connected
+        return batch.frames(EVERYTHING, EVERYTHING) if batch.no_slave else original(self, batch)
+
+    wrap(patch, PendingAcks, "add", add)
+
+
+@mutant("P-ALO-1", "P-ALO-3", scenarios=("read_on_then_switched", "read_on_at_one_that_stood_in"))
+def other_histories_are_served(patch: Patch) -> None:
+    """The broker does not check which log a consumer's offset comes from."""
+    patch.setattr(OffsetGuard, "gave_out", lambda *args: True)
+    patch.setattr(pull_handler, "changed_beyond_the_end", lambda broker, header, end: None)
+
+
+@mutant("P-ALO-1", "P-ALO-3", scenarios=("read_on_then_emptied",))
+def nobody_compares_what_was_read(patch: Patch) -> None:
+    """A consumer reports the messages that it has read, but brokers check only the offsets."""
+    patch.setattr(offset_check, "read_trail", lambda text: [])
+
+
+@mutant("P-ALO-1", "P-ALO-3", scenarios=("read_on_then_anything",))
+def slaves_vouch_for_everybody(patch: Patch) -> None:
+    """A slave forwards the commits of official consumers to the master, whichever log they had read."""
+    patch.setattr(offset_check, "_of_this_log", lambda *args: True)
+    patch.setattr(slave_role, "doubt_as_slave", lambda broker: None)
+
+
+@mutant("P-ALO-3", scenarios=("read_on_then_emptied",))
+def empty_masters_are_taken_for_new(patch: Patch) -> None:
+    """After a restart, a master forgets that it began with an empty store."""
+    patch.setattr(Identity, "may_lack", lambda self, host, how: self.takes_over)
+
+
+@mutant("P-ACK-11", scenarios=("reads_beside_a_slow_slave",))
+def readers_run_ahead(patch: Patch) -> None:
+    """Consumers see a stored message before it is replicated."""
+    patch.setattr(WritePolicy, "confirm_limit", lambda self: None)
+
+
+@mutant("P-ACK-11", scenarios=("reads_as_a_slave_leaves",))
+def readers_run_ahead_when_a_slave_leaves(patch: Patch) -> None:
+    """When one slave leaves, consumers no longer wait for the other slaves."""
+    wrap(
+        patch,
+        WritePolicy,
+        "confirm_limit",
+        lambda original, self: None if self.replicas.connected < len(self.registered) else original(self),
+    )
+
+
+@mutant("P-ACK-8", scenarios=("crowd_at_the_replication_port",))
+def any_peer_is_a_slave(patch: Patch) -> None:
+    """One peer of each address counts, though no slave is registered there."""
+    patch.setattr(Replicas, "allow", lambda self, registered: None)
+
+
+@mutant("P-HA-10", scenarios=("crowd_at_the_replication_port",))
+def strangers_take_all_places(patch: Patch) -> None:
+    """The master refuses an admitted slave if other peers have filled the connection limit."""
+    patch.setattr(master_session, "LATECOMERS_MAX", 0)
+
+
+@mutant("P-RT-8", scenarios=("masters_fall_in_turn",))
+def masters_give_way_for_good(patch: Patch) -> None:
+    """A master also yields to a newer master that died before this one started."""
+
+    async def stay(self: MasterRole) -> None:
+        pass
+
+    patch.setattr(MasterRole, "_come_back", stay)
+
+
+@mutant("P-RT-7", scenarios=("two_masters",))
+def replaced_masters_go_on(patch: Patch) -> None:
+    patch.setattr(MasterRole, "give_way", lambda self, address: None)
+
+
+@mutant("P-RT-7", scenarios=("two_masters",))
+def a_new_master_looks_like_the_old(patch: Patch) -> None:
+    """A new master does not raise its state version, so name servers choose the master that registered last."""
+    patch.setattr(TopicTable, "take_over", lambda self: None)

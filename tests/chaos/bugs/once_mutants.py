@@ -1,0 +1,67 @@
+"""Seeded bugs of the remedies against duplicates."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from chaos.bugs.mutants import MUTANTS, Patch, mutant
+from property.mutants import wrap
+from trmq import kernel
+from trmq.broker.dedup import duplicates
+from trmq.broker.handlers.produce import repeats, send
+from trmq.client.consume.handled import Handled
+from trmq.client.send.group_retry import GroupSender
+from trmq.client.send.sender import Sender
+from trmq.key_window import KeyWindow
+from trmq.route.master_notices import MasterNotices
+
+__all__ = ["MUTANTS"]
+STAYS = ("answers_are_lost_and_the_producer_stays",)
+EARLY = ("a_retry_comes_before_the_slave_has_the_first_copy",)
+CROSS = ("copies_cross_groups_and_the_consumer_remembers",)
+
+
+@mutant("P-ONCE-1", scenarios=STAYS)
+def window_is_not_read_from_the_log(patch: Patch) -> None:
+    wrap(patch, duplicates, "read_keys", lambda original, store, window, start, end: original(store, window, end, end))
+
+
+@mutant("P-ONCE-1", scenarios=EARLY)
+def window_forgets_at_once(patch: Patch) -> None:
+    """The window's time is taken for milliseconds twice."""
+    wrap(patch, KeyWindow, "__init__", lambda original, self, size, seconds: original(self, size, seconds / 1000))
+
+
+@mutant("P-ONCE-2", scenarios=EARLY)
+def window_trusts_its_hash(patch: Patch) -> None:
+    patch.setattr(kernel, "compiled", False)  # the bug is in the Python path
+    patch.setattr(send, "key_hash", lambda key: 1)
+    patch.setattr(repeats, "_same", lambda stored, draft: True)
+
+
+@mutant("P-ACK-1", scenarios=EARLY)
+def a_retry_is_answered_at_once(patch: Patch) -> None:
+    def answer(original: Any, *arguments: Any, waits: bool) -> Any:
+        return original(*arguments, waits=False)
+
+    wrap(patch, repeats, "_answer", answer)
+
+
+@mutant("P-ONCE-3", scenarios=STAYS)
+def leaves_the_group_at_once(patch: Patch) -> None:
+    patch.setattr(GroupSender, "_try", Sender._try)
+
+
+@mutant("P-ONCE-4", scenarios=CROSS)
+def consumer_forgets_its_acks(patch: Patch) -> None:
+    patch.setattr(Handled, "acked", Handled.not_acked)
+
+
+@mutant("P-ONCE-4", scenarios=CROSS)
+def failed_counts_as_handled(patch: Patch) -> None:
+    patch.setattr(Handled, "not_acked", Handled.acked)
+
+
+@mutant("P-ONCE-5", scenarios=STAYS)
+def new_masters_are_not_announced(patch: Patch) -> None:
+    patch.setattr(MasterNotices, "tell", lambda self, broker_name, address: None)

@@ -1,0 +1,61 @@
+"""Seeded bugs that a run with power cuts has to notice: each brings back a defect that searches once missed, and has a seed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+import pytest
+
+from broker.disk.test_disk_trouble import segments_are_renamed_in
+from broker.replication.test_cutting import tables_speak_of_what_is_cut_off
+from broker.tables.test_former_incarnations import deletions_reach_behind_the_log
+from chaos.bugs.failover_mutants import nobody_compares_what_was_read, other_histories_are_served, slaves_vouch_for_everybody
+from log.seeded_bugs import a_copy_may_reach_as_far_as_an_empty_log, store_time_never_goes_back, time_of_a_refused_record_stays
+from trmq.broker.tables import offsets
+from trmq.broker.tables.metadata import Metadata
+from trmq.client.consume.assignment import Assignment
+from trmq_lab.outages.search import BEHIND, KEY_NOT_FOUND
+
+Patch = pytest.MonkeyPatch
+
+
+def slaves_take_any_commit(patch: pytest.MonkeyPatch) -> None:
+    """Neither the trail nor the offset at which the logs part is checked."""
+    nobody_compares_what_was_read(patch)
+    slaves_vouch_for_everybody(patch)
+
+
+def offsets_of_a_former_life_stay_on_the_disk(patch: Patch) -> None:
+    """A deleted topic's offsets stay until the next periodic write. Broker and client accept an offset beyond the queue's end."""
+    saved = Metadata.saved
+
+    async def all_but_offsets(self: Metadata) -> None:
+        self._dirty.pop(offsets.PATH, None)
+        await saved(self)
+
+    patch.setattr(Metadata, "saved", all_but_offsets)
+    other_histories_are_served(patch)
+    nobody_compares_what_was_read(patch)
+    patch.setattr(Assignment, "resume_after_loss", Assignment.resume_at)
+
+
+@attrs.frozen
+class PinnedBug:
+    """`seed`: the run of `outages` in which `clause` notices the bug."""
+
+    bug: Callable[[Patch], None]
+    seed: int
+    clause: str
+
+
+KNOWN = (
+    PinnedBug(time_of_a_refused_record_stays, 9, "P-DLY-1"),
+    PinnedBug(offsets_of_a_former_life_stay_on_the_disk, 3067, "P-ALO-3"),
+    PinnedBug(segments_are_renamed_in, 83, KEY_NOT_FOUND),
+    PinnedBug(store_time_never_goes_back, 48, KEY_NOT_FOUND),
+    PinnedBug(a_copy_may_reach_as_far_as_an_empty_log, 2, BEHIND),
+    PinnedBug(deletions_reach_behind_the_log, 3482, "P-ALO-3"),
+    PinnedBug(slaves_take_any_commit, 392, "P-ALO-3"),
+    PinnedBug(tables_speak_of_what_is_cut_off, 258, "P-LOSS-1"),
+)

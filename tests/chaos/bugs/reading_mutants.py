@@ -1,0 +1,151 @@
+"""Seeded bugs that a reader notices: a slave serves the wrong data, or an answer names the wrong offset."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import attrs
+import trio
+
+from chaos.bugs.mutants import Patch, mutant
+from property.mutants import wrap
+from trmq import kernel
+from trmq.broker.cluster.replication import Replication
+from trmq.broker.handlers.consume import pull as pull_handler
+from trmq.broker.roles import slave_role
+from trmq.broker.roles.slave_role import SlaveRole
+from trmq.broker.service import Broker
+from trmq.broker.state import BrokerState
+from trmq.broker.tables import topics
+from trmq.client.consume.puller import Puller
+from trmq.client.values.process_queue import ProcessQueue
+from trmq.log import Store
+from trmq.log.follower import Follower
+from trmq.wire import command as wire_command
+
+STORE_TIME_AT = 63
+"""The position of the last byte of a record's store timestamp. Apache's checksum does not cover it."""
+
+
+@mutant("P-SLV-1", "P-HA-1", scenarios=("slave_is_asked",))
+def slave_serves_other_bytes(patch: Patch) -> None:
+    """A slave stamps records with its own time."""
+
+    def append(original: Any, self: Follower, offset: int, records: Any) -> int:
+        changed = bytearray(records)
+        changed[STORE_TIME_AT] ^= 1
+        return int(original(self, offset, memoryview(bytes(changed))))
+
+    wrap(patch, Follower, "append", append)
+
+
+@mutant("P-SLV-2", scenarios=("consumer_lags",))
+def nobody_is_suggested(patch: Patch) -> None:
+    patch.setattr(Replication, "busy_suggestion", lambda self, wanted: 0)
+
+
+@mutant("P-SLV-2", scenarios=("consumer_lags",))
+def slave_keeps_consumers(patch: Patch) -> None:
+    def suggestion(original: Any, broker: Broker, header: Any, pull: Any) -> int:
+        return broker.config.broker_id if broker.is_slave else int(original(broker, header, pull))
+
+    wrap(patch, pull_handler, "suggestion", suggestion)
+
+
+@mutant("P-SLV-3", "P-HIS-9", scenarios=("slave_is_asked",))
+def slave_accepts_writes(patch: Patch) -> None:
+    """Both checks are missing: the broker's and the store's."""
+
+    def append(original: Any, self: Store, *args: Any) -> Any:
+        follows, self.follows = self.follows, False
+        try:
+            return original(self, *args)
+        finally:
+            self.follows = follows
+
+    patch.setattr(kernel, "compiled", False)  # the bug is in the Python path
+    wrap(patch, Store, "append", append)
+    patch.setattr(slave_role, "as_slave", lambda request: request.handler)
+
+
+@mutant("P-SLV-5", scenarios=("slave_is_asked",))
+def slave_corrects_offsets(patch: Patch) -> None:
+    def look(broker: Broker, header: Any, subscription: Any, offset: int) -> Any:
+        found = pull_handler.read(broker, header, subscription, offset)
+        return found, pull_handler.code_of(found, offset)
+
+    patch.setattr(pull_handler, "look", look)
+
+
+@mutant("P-SLV-4", "P-HIS-6", "P-HIS-8", scenarios=("consumer_lags", "consumer_switches"))
+def switch_skips(patch: Patch) -> None:
+    """A consumer skips one message when it switches to another replica."""
+    last: dict[int, str] = {}
+
+    async def pull(original: Any, self: Puller, choice: Any) -> None:
+        if last.setdefault(id(self), choice.address) != choice.address:
+            last[id(self)] = choice.address
+            self._cache.pull_offset += 1
+        await original(self, choice)
+
+    wrap(patch, Puller, "_pull", pull)
+
+
+@mutant("P-SLV-6", scenarios=("consumer_switches",))
+def slave_refuses_pulls(patch: Patch) -> None:
+    wrap(patch, BrokerState, "use_config", lambda original, self, config: original(self, attrs.evolve(config, slave_read_enable=False)))
+
+
+@mutant("P-META-1", scenarios=("consumer_switches",))
+def tables_are_not_copied(patch: Patch) -> None:
+    async def copy(self: SlaveRole, path: str) -> None: ...
+
+    patch.setattr(SlaveRole, "copy_table", copy)
+
+
+@mutant("P-META-2", scenarios=("consumer_switches",))
+def table_is_emptied_first(patch: Patch) -> None:
+    async def copy(original: Any, self: SlaveRole, path: str) -> None:
+        if path == topics.PATH:
+            self._broker.topics.table.clear()
+            await trio.sleep(5)
+        await original(self, path)
+
+    wrap(patch, SlaveRole, "copy_table", copy)
+
+
+# --- what a client may conclude
+
+
+@mutant("P-HIS-2", scenarios=("a_group_comes_late",))
+def answers_name_another_place(patch: Patch) -> None:
+    """An answer names the offset after the message's."""
+
+    def send_ok(original: Any, request: Any, code: int, message_id: str, queue_id: int, queue_offset: int, *args: Any, **more: Any) -> Any:
+        return original(request, code, message_id, queue_id, queue_offset + 1, *args, **more)
+
+    wrap(patch, wire_command, "send_ok", send_ok)
+
+
+@mutant("P-HIS-3", "P-HIS-5", scenarios=("consumer_lags",))
+def slave_renames(patch: Patch) -> None:
+    """Messages from the second replica that a consumer reads have other ids (the body's checksum does not cover them)."""
+    first: dict[int, str] = {}
+
+    def found(original: Any, self: Puller, answer: Any, choice: Any) -> None:
+        if first.setdefault(id(self), choice.address) != choice.address:
+            answer.body = bytes(answer.body).replace(b"UNIQ_KEY\x010", b"UNIQ_KEY\x01Z")
+        original(self, answer, choice)
+
+    wrap(patch, Puller, "_found", found)
+
+
+@mutant("P-HIS-7", scenarios=("a_group_comes_late",))
+def given_in_reverse(patch: Patch) -> None:
+    """The messages of one pull are delivered in reverse order."""
+
+    def add(original: Any, self: ProcessQueue[Any], messages: Any, next_offset: int) -> None:
+        original(self, messages, next_offset)
+        self.pending.extend([self.pending.pop() for _ in messages])
+
+    wrap(patch, ProcessQueue, "add", add)

@@ -1,0 +1,27 @@
+"""Seeded bugs of the tables that a broker keeps beside its log."""
+
+from __future__ import annotations
+
+import trio
+
+from chaos.bugs.mutants import MUTANTS, Patch, mutant
+from trmq.broker.roles import loading
+from trmq.broker.tables.metadata import Metadata
+from trmq.log.recovery import recovery
+
+__all__ = ["MUTANTS"]
+
+
+@mutant("P-OFF-5", scenarios=("power_goes_right_after_the_offsets_were_written",))
+def tables_are_durable_before_the_log(patch: Patch) -> None:
+    async def at_once(self: Metadata) -> None:
+        await trio.lowlevel.checkpoint()
+
+    patch.setattr(Metadata, "_log_is_durable", at_once)
+
+
+@mutant("P-META-3", "P-ALO-4", scenarios=("a_topic_is_deleted", "a_topic_begins_again"))
+def deleted_topics_come_back(patch: Patch) -> None:
+    """The broker restores a deleted topic from the records that are still in the log."""
+    patch.setattr(loading, "read_deleted_topics", lambda disk: {})
+    patch.setattr(recovery, "read_deleted_topics", lambda disk: {})

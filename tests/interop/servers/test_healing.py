@@ -1,0 +1,48 @@
+"""`interop.healing`: its judge, and a few of its rounds."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from interop import network
+from interop.healing_judge import Judge
+
+
+def judged(*lines: str) -> Judge:
+    judge = Judge()
+    for line in lines:
+        judge.event(0, *line.split())
+    return judge
+
+
+def test_each_group_owes_an_acknowledged_message_until_it_has_handled_it() -> None:
+    judge = judged("handled plain-0 push", "sent plain-0 SEND_OK", "sent transaction-0 SEND_OK", "failed plain-1 timeout")
+    assert judge.missing(0) == [("pop", "plain-0")]
+    assert len(judged("committed transaction-1 -", "sent ordered-0 SEND_OK").missing(0)) == 3
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ("handled ordered-0 orderly", "handled ordered-16 orderly"),
+        ("rolled_back transaction-0 -", "handled transaction-0 pop"),
+        ("due timer-0 5000", "handled timer-0 push"),
+        ("handled ordered-0 orderly", "shared ordered-0 -"),
+    ],
+)
+def test_the_judge_finds_each_kind_of_violation(lines: tuple[str, str]) -> None:
+    assert (len(judged(lines[0]).violations), len(judged(*lines).violations)) == (0, 1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("mode", ["vote", "controller"])
+def test_javas_consumers_miss_nothing_under_each_fault(mode: str, seed: int, tmp_path: Path, java_home: Path) -> None:
+    if not network.available():
+        pytest.skip(network.MISSING)
+    command = [sys.executable, "-m", "interop.healing", "--rounds", "10", "--modes", mode, "--seed", str(seed)]
+    subprocess.run(command, env=os.environ | {"PYTHONPATH": os.pathsep.join(sys.path), "TMPDIR": str(tmp_path)}, check=True)
