@@ -14,7 +14,7 @@ import pytest
 from source_tree import ROOT, Source, circle, import_edges, import_graph, read
 
 VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles", "key_window", "credentials", "structuring"}
-VALUES |= {"inner_batch", "kernel", "option_names"}
+VALUES |= {"inner_batch", "kernel", "option_names", "pacing"}
 """Modules at the top that every room may use."""
 WAITING = {"watermark", "signals", "nursery", "durable_file"}
 """Modules at the top that only the shell may use."""
@@ -29,7 +29,8 @@ ARROWS: dict[str, set[str]] = {
     "credentials": set(),
     "config": {"errors", "message", "broker_roles", "key_window", "credentials"},
     "watermark": {"errors"},
-    "signals": set(),
+    "signals": {"pacing"},
+    "pacing": set(),
     "structuring": set(),
     "message_filter": set(),
     "sql92": set(),

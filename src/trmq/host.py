@@ -187,6 +187,10 @@ class Host(Protocol):
         """Changes each time the machine starts. While it stays the same, no write was lost, synced or not. Empty if unknown."""
         ...
 
+    def step_clock(self) -> float:
+        """Seconds of work, by which long loops give way (`pacing`)."""
+        ...
+
     def wall_ms(self) -> int:
         """Wall clock, ms since the epoch. May jump and drift; durations and deadlines use Trio's clock."""
         ...

@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from typing import Generic, Self, TypeVar
+
 import trio
+
+from trmq.pacing import Pace
+
+Item = TypeVar("Item")
 
 
 class Signal:
@@ -47,3 +54,21 @@ class Broadcast:
 
     async def wait(self) -> None:
         await self._waiting.park()
+
+
+class paced(Generic[Item]):
+    """`async for item in paced(items)` has a checkpoint between two items whenever a step is over; see `pacing`."""
+
+    def __init__(self, items: Iterable[Item]) -> None:
+        self._items, self._pace = iter(items), Pace()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Item:
+        if self._pace.due():
+            await trio.lowlevel.checkpoint()
+        try:
+            return next(self._items)
+        except StopIteration:
+            raise StopAsyncIteration from None

@@ -414,9 +414,7 @@ class Delivery(Received, Generic[V]):
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool: ...
 
 class Producer:
-    """Made by `Client.producer`. Any number of tasks may use it; they share one connection per broker.
-
-    This class is long because each call has its example."""
+    """Made by `Client.producer`. Any number of tasks may use it; they share one connection per broker."""
 
     @property
     def group(self) -> str:
@@ -721,7 +719,7 @@ class LiteConsumer:
 class Consumer(Generic[V]):
     """Made by `Client.consumer`. Iterate it from one task or from several; each message goes to one of them.
 
-    This class is long because it joins a consumer's parts: the pullers, the assignment and the decisions all call it.
+    It joins a consumer's parts: the pullers, the assignment and the decisions all call it.
     """
 
     group: str

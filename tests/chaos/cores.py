@@ -145,7 +145,7 @@ class Send:
 class Cores:
     """`need`, `minimum`, `gap` and `auto` configure the master's quorum. With `announced`, slaves show a token.
 
-    This class is long because each step of a random run is a method, and all steps change the same logs and links.
+    Each step of a random run is a method, and all steps change the same logs and links.
     """
 
     def __init__(

@@ -66,7 +66,7 @@ Op = tuple[Any, ...]
 class StoreRig:
     """The host of one store. `events` is the history so far; `patient` ignores exceptions caused by seeded bugs.
 
-    This class is long because each operation of a workload is one short method, and all of them write to one history.
+    Each operation of a workload is one short method, and all of them write to one history.
     """
 
     def __init__(self, seed: object, *, sync_flush: bool, config: StoreConfig = SMALL, patient: bool = False) -> None:

@@ -88,7 +88,7 @@ class RunResult:
 class ProcessRun:
     """Plays one plan.
 
-    This class is long because each fault is one method that injects it, checks the logs and restarts the same processes.
+    Each fault is one method that injects it, checks the logs and restarts the same processes.
     """
 
     def __init__(self, plan: Plan, folder: Path, *, java: bool = False) -> None:

@@ -51,7 +51,7 @@ class Channel(virtual.Channel):
 
     The session's lock guards the subscriptions and the feeds. It is taken before the channel's lock, which guards the decisions.
 
-    This class is long because kombu expects all of AMQP's methods in one class.
+    Kombu expects all of AMQP's methods in one class.
     """
 
     def __init__(self, connection: Any, **options: Any) -> None:

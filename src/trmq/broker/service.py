@@ -15,6 +15,7 @@ from trmq.host import Address
 from trmq.log import open_store
 from trmq.log.durability.durability import ReopenNeeded
 from trmq.nursery import first_cause, unless
+from trmq.pacing import step_clock
 from trmq.raft.group import parse_group
 
 from .base.reading_rule import remedy, stopping_at_a_failed_read
@@ -71,6 +72,7 @@ class Broker(BrokerState):
         or `CorruptRecord` if the store cannot be opened; and `DiskFailed` if the disk fails later.
         """
         check_own_name(self.config)
+        step_clock.set(self.host.step_clock)
         self._task_status: trio.TaskStatus[Address] = task_status
         for key, update in self.config_updates.items():
             logger.info("%s=%s, as an admin command set it, instead of %s (%s)", key, update.value, update.instead, update.source)

@@ -103,7 +103,7 @@ Handler: TypeAlias = Callable[["BrokerState", Connection, Command], Answer]
 class BrokerState:
     """The tables live as long as the process. `attach` adds the open store, and `begin_round` the parts that one role uses.
 
-    This class is long because it is the one place that connects the tables and services to each other.
+    It is the one place that connects the tables and services to each other.
     """
 
     remoting: RemotingClient

@@ -37,7 +37,7 @@ def is_loopback(ip: str) -> bool:
 
 @attrs.frozen(kw_only=True)
 class BrokerConfig(ServerConfig):
-    """This class is long because it has one line for each key."""
+    """One line for each key."""
 
     # --- identity and addresses
     broker_cluster_name: str = f.group_name("DefaultCluster", "cluster the broker belongs to")

@@ -53,7 +53,7 @@ _pack_unit = UNIT.pack
 class Store(StoreReader):
     """See the module. Made and recovered by `opening.open_store`.
 
-    This class is long because append, commit and dispatch share the next offset of each queue, and a split would add calls to every send.
+    Append, commit and dispatch share the next offset of each queue, and a split would add calls to every send.
     """
 
     def __init__(

@@ -88,7 +88,7 @@ class Ready(NamedTuple):
 class Election:
     """One member's part in the elections of its group. `saved` is the last durable vote, None if there is none.
 
-    This class is long because the roles share the term, the vote and one timer, and Raft's safety argument needs them in one place.
+    The roles share the term, the vote and one timer, and Raft's safety argument needs them in one place.
     """
 
     def __init__(

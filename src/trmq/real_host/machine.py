@@ -41,6 +41,9 @@ class RealHost:
         self.boot_id = _boot_id()
         self._calculating: trio.CapacityLimiter | None = None
 
+    def step_clock(self) -> float:
+        return time.perf_counter()
+
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
 

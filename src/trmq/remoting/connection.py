@@ -37,7 +37,7 @@ OVER_BUDGET = "incomplete requests and unread answers of all connections exceed 
 class Connection:
     """One open stream of commands. `state` belongs to the service; `reason` says why it ended, once it has.
 
-    This class is long because answers, posted frames and requests share one outbox, and each of them is on the path of every message.
+    Answers, posted frames and requests share one outbox, and each of them is on the path of every message.
     """
 
     stream: trio.abc.Stream

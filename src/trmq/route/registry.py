@@ -59,7 +59,7 @@ DOWN_MAX = 1_000
 class Registry:
     """The brokers, their groups and their clusters.
 
-    This class is long because a broker that comes or goes changes its group, its cluster and its liveness in one step.
+    A broker that comes or goes changes its group, its cluster and its liveness in one step.
     """
 
     config: NamesrvConfig = attrs.field(factory=NamesrvConfig)

@@ -20,6 +20,7 @@ import trio
 from trmq.config import NamesrvConfig
 from trmq.errors import DiskFailed, RemoteProtocolError
 from trmq.host import Address, Host
+from trmq.pacing import step_clock
 from trmq.remoting import Answer, Budget, Connection, Deferred, Limits, Steps, serve_remoting, server_budget
 from trmq.tls import server_host
 from trmq.wire import fastjson
@@ -79,6 +80,7 @@ class NameServer:
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled. `task_status.started` gets the bound address. Raises `ConfigError` for a damaged file
         or a port in use, and `DiskFailed` when a configuration could not be written."""
+        step_clock.set(self.host.step_clock)
         self._configuration.load()
         self._ready_at = trio.current_time() + self.config.wait_seconds_for_service
         limits = Limits(

@@ -24,6 +24,7 @@ import trio
 
 from trmq.errors import ConfigError
 from trmq.host import Address, Buffer, T
+from trmq.pacing import STEP_S
 from trmq.sim import determinism
 from trmq.sim.disk import Crash, Dead, SimDisk
 from trmq.sim.net import SimNet
@@ -126,6 +127,7 @@ class SimHost(Endpoint):
         self.disk = disk
         self.next_disk = disk
         self.random = world.rng(f"host {name} {incarnation}")
+        self._pace_random, self._worked_s = world.rng(f"pace {name} {incarnation}"), 0.0
         self.process_id = 1000 + incarnation
         self.boot_id = self.next_boot_id = f"{name}-{incarnation}"
         self.crashed = False  # `crash` was called; a disk's fuse sets only `dead`
@@ -182,6 +184,11 @@ class SimHost(Endpoint):
             self.paused = None
 
     # --- host.Host
+
+    def step_clock(self) -> float:
+        """Work takes no simulated time. So the seed decides where a loop gives way: after 32 items at the latest, also in short inputs."""
+        self._worked_s += STEP_S if self._pace_random.random() < 1 / 32 else STEP_S / 30
+        return self._worked_s
 
     def wall_ms(self) -> int:
         return self.clock.now_ms()

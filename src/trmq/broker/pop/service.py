@@ -60,7 +60,7 @@ DEAD_LETTERS_A_STEP, DEAD_LETTER_BYTES = 32, 256 << 10
 class Pops:
     """A `MasterWork`. Requests call `check` first.
 
-    This class is long because requests and the three tasks all change leases, and each change must move the offset, the count of leases
+    Requests and the three tasks all change leases, and each change must move the offset, the count of leases
     and the next deadline in the same step.
     """
 

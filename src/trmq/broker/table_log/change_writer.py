@@ -62,7 +62,7 @@ def _undecided(topic: str) -> RemoteProtocolError:
 class ChangeWriter:
     """One per round of an elected master. It watches the tables while `run` runs.
 
-    This class is long because all records of changes must keep one order.
+    All records of changes must keep one order.
     """
 
     def __init__(

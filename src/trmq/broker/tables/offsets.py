@@ -60,7 +60,7 @@ PULLED_MAX = 100_000
 class OffsetTable:
     """The consumer offsets of one broker. `dirty` means that they have changed since the last `encode`.
 
-    This class is long because offsets, resets and start times share their keys: a commit, a reset and a deletion each change several of
+    Offsets, resets and start times share their keys: a commit, a reset and a deletion each change several of
     them in one step.
     """
 

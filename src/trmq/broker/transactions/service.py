@@ -77,7 +77,7 @@ _OP_MAY_FAIL = suppress(Held, DiskFull, *UNUSABLE)
 class Transactions:
     """A `MasterWork`. `ledger` is None on a slave, and on a master until it has read the log.
 
-    This class is long because requests and checks share the ledger, and each changes it in the step in which it appends.
+    Requests and checks share the ledger, and each changes it in the step in which it appends.
     """
 
     _store: Store

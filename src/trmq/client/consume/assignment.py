@@ -59,7 +59,7 @@ class AssignmentListener(Protocol):
 
 
 class Assignment:
-    """The queues of one consumer. This class is long because every change of owner has to agree with the commits."""
+    """The queues of one consumer. Every change of owner has to agree with the commits."""
 
     def __init__(self, instance: Instance, options: ConsumerOptions, offsets: Offsets, consumer: AssignmentListener) -> None:
         self._instance = instance

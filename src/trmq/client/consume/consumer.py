@@ -56,7 +56,7 @@ ENDING = 1.0
 class Consumer(Controls, Generic[V]):
     """Made by `Client.consumer`. Iterate it from one task or from several; each message goes to one of them.
 
-    This class is long because it joins a consumer's parts: the pullers, the assignment and the decisions all call it.
+    It joins a consumer's parts: the pullers, the assignment and the decisions all call it.
     """
 
     def __init__(

@@ -40,8 +40,6 @@ class NotYet:
 class Producer:
     """Made by `Client.producer`. Any number of tasks may use it; they share one connection per broker.
 
-    This class is long because each call has its example.
-
     >>> async def main():
     ...     async with trmq.connect(namesrv) as mq, mq.producer(group="shop") as producer:
     ...         async def answer(request):

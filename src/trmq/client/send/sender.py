@@ -79,7 +79,7 @@ class Send:
 class Sender:
     """Sends prepared messages with the producer's rules. Shared by `Producer` and by consumers that re-publish a message.
 
-    This class is long because its methods are the steps of one send, in their order.
+    Its methods are the steps of one send, in their order.
     """
 
     instance: Instance

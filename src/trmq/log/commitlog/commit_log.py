@@ -45,7 +45,7 @@ class Chunk(NamedTuple):
 class CommitLog:
     """The segments of one log and the group of records that is being written.
 
-    This class is long because a group and its checksums are written, held or taken back together, and every send runs this path.
+    A group and its checksums are written, held or taken back together, and every send runs this path.
     """
 
     def __init__(self, disk: Disk, folder: str, segment_size: int, segments: list[Segment]) -> None:

@@ -47,7 +47,7 @@ class QueueIndex:
     Both decrease only in `truncate` and when the topic is created again. `end_phy` is the exclusive log end of the last indexed record. No
     unit points below `corrected_phy`. Call `recover` first to read the files.
 
-    This class is long because every operation depends on the border between the units in files and the units in memory.
+    Every operation depends on the border between the units in files and the units in memory.
     """
 
     def __init__(

@@ -56,7 +56,7 @@ _pack = ENTRY.pack
 class IndexFile:
     """One index file. `count` is the next index, so `count - 1` entries are in it; `end_phy` and `end_ms` belong to the last one.
 
-    This class is long because put, truncation and write-back must keep header, slots and entries in one crash-safe order.
+    Put, truncation and write-back must keep header, slots and entries in one crash-safe order.
     """
 
     def __init__(self, files: FileCache, path: str, slots: int, entries_max: int) -> None:

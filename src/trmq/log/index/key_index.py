@@ -57,7 +57,7 @@ Indexed: TypeAlias = Keys | bytes
 class KeyIndex:
     """All files under `folder`. Call `load` once before anything else; `wall_ms` names new files.
 
-    This class is long because put, query, truncation and write-back all depend on the order of the files and of the waiting keys.
+    Put, query, truncation and write-back all depend on the order of the files and of the waiting keys.
     """
 
     def __init__(

@@ -86,7 +86,7 @@ class Recovered:
 class Recovery(Slices):
     """Loads and recovers the store on `disk`, in `steps`. Raises `StoreMismatch`, `CorruptRecord`.
 
-    This class is long because each kind of stop has its own case, and all cases decide by the same marks and queue ends.
+    Each kind of stop has its own case, and all cases decide by the same marks and queue ends.
     """
 
     def __init__(self, disk: Disk, config: StoreConfig, now_ms: Callable[[], int]) -> None:

@@ -1,0 +1,44 @@
+"""The one way to keep a long loop from delaying the event loop: it gives way when it has used the time of one step.
+
+    async for item in paced(items): ...     in a task (`signals.paced`)
+
+    pace = Pace()                           in a generator, such as a handler in steps
+    for item in items:
+        ...
+        if pace.due():
+            yield
+
+A loop may give way after any item, also in a short input. Only a loop whose items cost less than reading the clock keeps a count instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextvars import ContextVar
+
+STEP_S = 0.001
+
+step_clock: ContextVar[Callable[[], float] | None] = ContextVar("step_clock", default=None)
+"""A server sets its host's `step_clock` for all its tasks. Elsewhere a step has `UNTIMED_ITEMS` items."""
+UNTIMED_ITEMS = 64
+
+
+class Pace:
+    __slots__ = ("_began", "_clock", "_items")
+
+    def __init__(self) -> None:
+        self._clock, self._items = step_clock.get(), 0
+        self._began: float | None = None
+
+    def due(self) -> bool:
+        """Call it once for each item. A step is timed from its first call, so the time that others ran in between does not count."""
+        if self._clock is None:
+            self._items += 1
+            return self._items % UNTIMED_ITEMS == 0
+        now = self._clock()
+        if self._began is None:
+            self._began = now
+        elif now - self._began >= STEP_S:
+            self._began = None
+            return True
+        return False
