@@ -6,9 +6,8 @@ import pytest
 
 from features.registry import mutant
 from trmq.broker.access import guard, seal, users
-from trmq.broker.state import BrokerState
-from trmq.broker.table_log import changes
 from trmq.wire import signature
+from trmq.wire.bodies import decode_body, encode_body
 
 
 @mutant("P-ACC-1")
@@ -31,21 +30,24 @@ def changed_user_stays_cached(patch: pytest.MonkeyPatch) -> None:
 @mutant("P-ACC-2", seeds=range(44, 140, 4))
 def users_are_not_written(patch: pytest.MonkeyPatch) -> None:
     """Only a new user or a first entry reaches the disk."""
-    original = BrokerState._users_changed
+    original = users.UserTable.__init__
 
-    def changed(broker: BrokerState) -> None:
-        if all(user.enabled and len(user.entries) < 2 for user in broker.users.table.values()):
-            original(broker)
+    def init(table, config, changed):
+        original(table, config, lambda: all(user.enabled and len(user.entries) < 2 for user in table.table.values()) and changed())
 
-    patch.setattr(BrokerState, "_users_changed", changed)
+    patch.setattr(users.UserTable, "__init__", init)
 
 
 @mutant("P-ACC-3", seeds=range(2, 48, 4))
 def users_are_not_replicated(patch: pytest.MonkeyPatch) -> None:
     """The log's changes are ignored, and a copy adds only new users."""
-    patch.setattr(changes.User, "apply", lambda entry, tables: None)
-    original = users.UserTable.take_over
-    patch.setattr(users.UserTable, "take_over", lambda table, theirs: original(table, {**theirs, **table.table}))
+    patch.setattr(users.UserEntry, "apply", lambda entry, table: None)
+    original = users.UserTable.replace
+
+    def replace(table, text):
+        return original(table, encode_body(users.Users(decode_body(text, users.Users).users | table.table)))
+
+    patch.setattr(users.UserTable, "replace", replace)
 
 
 @mutant("P-ACC-4")

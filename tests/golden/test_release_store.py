@@ -12,9 +12,12 @@ import trio
 import trmq
 from golden.release import write
 from process.server import trmq as command
-from trmq.broker.table_log.changes import decode_changes
+from trmq.broker.state import BrokerState
+from trmq.broker.table_log.changes import ChangeDecoder
+from trmq.config import BrokerConfig
 from trmq.message import MEMBER_TOPIC_PREFIX
 from trmq.record import decode_records
+from trmq.sim import World
 
 pytestmark = pytest.mark.slow
 ARCHIVES = sorted((Path(__file__).parent / "release").glob("format-*.tar.xz"))
@@ -78,10 +81,11 @@ async def test_every_feature_goes_on(stores, tables):
     assert command("store", "check", stores / "voter").code == 0
 
 
-def test_each_kind_of_change_is_read_from_the_log(stores):
+async def test_each_kind_of_change_is_read_from_the_log(stores):
     log = [path.read_bytes() for path in sorted((stores / "voter/commitlog").iterdir())]
     bodies = [each.body for file in log for each in records_of(file) if each.topic.startswith(MEMBER_TOPIC_PREFIX) and not each.queue_id]
-    tags = {change.__struct_config__.tag for body in bodies for change in decode_changes(body)}
+    decoder = ChangeDecoder(BrokerState(World(0).host("b"), BrokerConfig()).tables.by_kind)
+    tags = {change.__struct_config__.tag for body in bodies for change in decoder.decode(body)}
     assert tags == {"topic", "group", "forbidden", "offset", "began", "delay", "mode", "user", "deletion"}
 
 

@@ -75,7 +75,8 @@ from .pop.revival import Revival
 from .pop.service import Pops
 from .stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS, BrokerStats
 from .table_log.change_writer import ChangeWriter
-from .tables import deletion, groups, mappings, offsets, topics
+from .table_log.delay_table import DelayTable
+from .tables import deletion, groups, mappings, topics
 from .tables.deletion import DeletedTopics
 from .tables.group_file import GroupFile
 from .tables.groups import GroupTable
@@ -86,7 +87,7 @@ from .tables.metadata import Metadata
 from .tables.offset_writer import OffsetWriter
 from .tables.offsets import OffsetTable
 from .tables.spare_offsets import make_room
-from .tables.topic_file import TopicFile
+from .tables.table import Tables
 from .tables.topics import TopicTable
 from .timers.service import TimerService
 from .transactions.service import Transactions
@@ -141,26 +142,21 @@ class BrokerState:
 
     def _make_tables(self, config: BrokerConfig) -> None:
         self.metadata = Metadata(self.host.disk, lambda: self.store_service.flush())
-        self.topics = TopicTable(config, self.now_ms, self._topics_changed)
-        self.groups = GroupTable(
-            config.auto_create_subscription_group,
-            self.now_ms,
-            lambda: self.metadata.mark(groups.PATH),
-            made_max=config.auto_create_subscription_group_max,
-            in_use=lambda group: group in self.clients.consumers,
+        self.tables = Tables(self.metadata)
+        self.users = self.tables.add(users.UserTable(config, partial(self.metadata.mark, users.PATH)))
+        self.topics = self.tables.add(TopicTable(config, self.now_ms, self._topics_changed))
+        auto, made_max = config.auto_create_subscription_group, config.auto_create_subscription_group_max
+        changed, in_use = partial(self.metadata.mark, groups.PATH), lambda group: group in self.clients.consumers
+        self.groups = self.tables.add(GroupTable(auto, self.now_ms, changed, made_max=made_max, in_use=in_use))
+        self.offsets: OffsetTable = self.tables.add(
+            OffsetTable(self.now_ms, lambda: self.offset_writer.soon(), self._make_room_for_offsets)
         )
-        self.offsets: OffsetTable = OffsetTable(self.now_ms, lambda: self.offset_writer.soon(), self._make_room_for_offsets)
         self.offsets.keeps_resets, self.offsets.lowered = config.elects, {} if config.elects else None
-        self.deleted = DeletedTopics(lambda: self.metadata.mark(deletion.PATH))
-        self.modes = modes.ModeTable(lambda: self.metadata.mark(modes.PATH))
-        self.metadata.register(modes.PATH, self.modes.encode)
-        self.users = users.UserTable(config, self._users_changed)
+        self.tables.add(DelayTable(lambda: self.delay))
+        self.modes = self.tables.add(modes.ModeTable(partial(self.metadata.mark, modes.PATH)))
+        self.deleted = DeletedTopics(partial(self.metadata.mark, deletion.PATH))
         self.guard = Guard(self.host, config, self.users)
-        self.topic_file = TopicFile(self.topics)
-        self.metadata.register(topics.PATH, self.topic_file.encode_table, supplement=self.topic_file)
-        self.metadata.register(groups.PATH, self.groups.encode)
-        self.metadata.register(offsets.PATH, self.offsets.encode)
-        self.metadata.register(delay.PATH, lambda: self.delay.encode())
+        self.metadata.register(mappings.PATH, self.topics.encode_mappings, optional=True)
         self.metadata.register(deletion.PATH, self.deleted.encode)
         self.metadata.register(updates.PATH, lambda: [msgspec.json.encode(self.config_updates)])
         self.metadata.mark(updates.PATH)  # some updates may no longer apply
@@ -276,7 +272,7 @@ class BrokerState:
     def begin_round(self) -> None:
         """Replace the parts that must not outlive a role."""
         rule = None if self.failover is None else self.failover.serving.rule
-        self.replication = Replication(self.config, self.store, self.holds, rule)
+        self.replication = Replication(self.config, self.store, self.holds, lambda: self.acks.pending.replicated(), rule)
         self.changes: ChangeWriter | None = None
         """An elected master writes the changes of its tables into the log."""
         self.clean_as_slave: Callable[[], Awaitable[None]] | None = None
@@ -286,7 +282,7 @@ class BrokerState:
             self.locks = QueueLocks()
         service = self.store_service
         self.acks = AckService(self.config, rule or self.replication.replicas, service.flushed, service.request_flush, self.stats.stored)
-        self.commits.committed, self.replication.on_recount = self.acks.pending.add, self.acks.pending.replicated
+        self.commits.committed = self.acks.pending.add
         if rule is not None:
             self.acks.pending.frames = partial(committed_frames, rule)
 
@@ -418,15 +414,10 @@ class BrokerState:
 
     def _topics_changed(self, names: Iterable[str]) -> None:
         if self.topics.had_mappings:  # before the topics: without its mapping, a new static topic would be an ordinary one
-            self.metadata.register(mappings.PATH, self.topics.encode_mappings)
             self.metadata.mark(mappings.PATH)
             self.routes.forget(self.topics.mappings.keys() & names)
         self.metadata.mark(topics.PATH)
         self.registration.topics_changed(names)
-
-    def _users_changed(self) -> None:
-        self.metadata.register(users.PATH, self.users.encode)  # only now, so that a store without users has no such file
-        self.metadata.mark(users.PATH)
 
     def _make_room_for_offsets(self) -> None:
         self.nursery.start_soon(make_room, self.offsets, self.store, self.clients.consumers)

@@ -207,6 +207,7 @@ class RequestCode(IntEnum):
     TRMQ_CHANGE_VOTERS = 31023  # trmq only: an operator adds or removes a voter
     TRMQ_NONCE = 31030  # trmq only: a client asks for the nonce of its connection
     TRMQ_GET_USERS = 31031  # trmq only: a slave copies the sealed users of its master
+    TRMQ_GET_TABLE = 31032  # trmq only: a slave copies another table that Apache lacks
     CHANGE_MESSAGE_INVISIBLETIME = 200053
     NOTIFICATION = 200054
     POLLING_INFO = 200055

@@ -131,7 +131,7 @@ async def test_a_second_master_is_still_noticed(autojump_clock: MockClock) -> No
 
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_new_master_has_the_users_from_its_log(mode: str, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(users.UserTable, "take_over", lambda table, theirs: iter(()))  # no whole copies
+    monkeypatch.setattr(users.UserTable, "replace", lambda table, theirs: iter(()))  # no whole copies
     async with group(mode, **SECURED, signature_nonce_required=True) as made:
         old = await made.master()
         await member(made.lab, "shop", "Topic:T Pub", broker=old)

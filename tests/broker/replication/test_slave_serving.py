@@ -42,7 +42,7 @@ async def test_no_request_changes_what_a_slave_copies(autojump_clock: MockClock)
     """After any request the slave has its master's topics, groups and offsets. It forwards its own offsets to the master."""
 
     def tables(broker: Broker) -> list[bytes]:
-        return [b"".join(pieces) for pieces in (broker.topic_file.encode_table(), broker.groups.encode(), broker.offsets.pieces())]
+        return [b"".join(pieces) for pieces in (broker.topics.encode(), broker.groups.encode(), broker.offsets.pieces())]
 
     async with pair() as two:
         client = await two.client()

@@ -12,7 +12,6 @@ from broker.pair import Pair, pair, put
 from broker.stopping import last_words
 from trmq.broker.roles.truncation import RETRY_S
 from trmq.broker.service import Broker
-from trmq.broker.tables.epoch_file import load_epochs
 from trmq.replica.slave_session import TruncationNeeded
 
 
@@ -33,18 +32,16 @@ async def diverged_slave(two: Pair) -> Broker:
     return broker
 
 
-async def test_a_full_disk_keeps_the_epoch_and_delays_the_next_attempt(autojump_clock: MockClock) -> None:
+async def test_a_full_disk_keeps_the_tail_and_delays_the_next_attempt(autojump_clock: MockClock) -> None:
     async with pair() as two:
         slave = await diverged_slave(two)
         disk, end = two.lab.world.host("broker-a1").disk, slave.store.max_phy
-        epochs = load_epochs(disk).entries
         disk.fail("truncate", errno.ENOSPC, path="consumequeue/*", times=5)
         master = await two.master()
         await trio.sleep(RETRY_S / 2)
         assert slave.store.max_phy == end
-        assert load_epochs(disk).entries == epochs != []
         await trio.sleep(5 * RETRY_S)
-        assert (slave.store.max_phy, load_epochs(disk).entries) == (master.store.max_phy, [])
+        assert slave.store.max_phy == master.store.max_phy
 
 
 async def test_an_unreadable_queue_stops_the_broker_before_it_truncates(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -310,7 +310,7 @@ async def test_under_a_controller_a_successor_of_apache_shows_the_queues_that_it
         if older is not None:
             await create(client, older)
         await trio.sleep(15)
-        two[old].topics.on_entry = None
+        two[old].topics.watch(None)
         two[old].handlers[RequestCode.GET_ALL_TOPIC_CONFIG] = lambda _, __, command: encode_response(command, ResponseCode.SYSTEM_BUSY)
         two[old].topics.update(queues("T", 8))
         assert (await client.send("Other")).code == OK

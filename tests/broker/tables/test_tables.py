@@ -14,8 +14,7 @@ from broker.harness import running
 from trmq.broker.tables.groups import GroupTable
 from trmq.broker.tables.offset_keys import of_group, of_topic
 from trmq.broker.tables.offsets import OffsetTable
-from trmq.broker.tables.topic_file import TopicFile
-from trmq.broker.tables.topics import TopicTable
+from trmq.broker.tables.topics import TopicFile, TopicTable
 from trmq.config import BrokerConfig
 from trmq.wire.bodies import decode_table
 from trmq.wire.bodies.group import OffsetsAndResets, SubscriptionGroupConfig

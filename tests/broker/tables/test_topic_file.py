@@ -11,8 +11,7 @@ from trio.testing import MockClock
 
 from broker.harness import bodies, running
 from broker.pair import pair
-from trmq.broker.tables.topic_file import CHANGES_PATH
-from trmq.broker.tables.topics import PATH, queues
+from trmq.broker.tables.topics import CHANGES_PATH, PATH, queues
 from trmq.log.base.config_file import persist
 from trmq.log.check.check import check_store
 from trmq.sim.world import World

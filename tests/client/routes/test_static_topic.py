@@ -14,9 +14,9 @@ from trio.testing import MockClock
 import trmq
 from client.lab import pair, running, take
 from client.static_rig import QUEUE, QUEUES, created, send, three_parts
-from trmq.broker.table_log.changes import Topic, decode_changes
+from trmq.broker.table_log.changes import ChangeDecoder
 from trmq.broker.tables import mappings
-from trmq.broker.tables.topics import TopicTable, queues
+from trmq.broker.tables.topics import TopicEntry, TopicTable, queues
 from trmq.client.fetch.pull_source import plain_pull
 from trmq.config import BrokerConfig
 from trmq.durable_file import read_file
@@ -190,9 +190,9 @@ def test_the_change_record_of_a_topic_carries_its_mapping() -> None:
     master, slave = (Mock(topics=TopicTable(BrokerConfig(), lambda: 0, lambda names: None)) for _ in range(2))
     for parts in [FIRST], [FIRST, SECOND]:  # only the mapping changes
         master.topics.update(queues("S", 1), QueueMapping("S", "a", total_queues=1, hosted_queues={0: parts}))
-        (change,) = decode_changes(msgspec.json.encode([Topic.read(master, "S", None)]))
-        assert isinstance(change, Topic)
-        change.apply(slave)
+        (change,) = ChangeDecoder([TopicEntry]).decode(msgspec.json.encode([TopicEntry.read(master.topics, "S", None)]))
+        assert isinstance(change, TopicEntry)
+        change.apply(slave.topics)
         assert slave.topics.mappings == master.topics.mappings
 
 

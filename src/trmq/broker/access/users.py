@@ -11,20 +11,24 @@ Source: ref:features#5.2, #A2. Upholds P-ACC-3, P-ACC-4.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 import msgspec
 from msgspec.structs import replace
 
+from trmq.broker.tables.table import WHOLE, Entry, Key, Table
 from trmq.config import BrokerConfig
 from trmq.config.broker import FIRST_USER
 from trmq.config.fields import INNER_USER, parse_credentials
 from trmq.credentials import Credentials
-from trmq.wire.bodies import Body, body_pieces, decode_body
+from trmq.pacing import Pace
+from trmq.wire.bodies import Body, body_pieces, decode_body, decode_table
+from trmq.wire.codes import RequestCode
 from trmq.wire.fastjson import Steps
 
-from .policy import Entry, Policy, invalid, may_have_lost
+from .policy import Entry as PolicyEntry
+from .policy import Policy, invalid, may_have_lost
 
 if TYPE_CHECKING:
     from .seal import Seal
@@ -33,14 +37,13 @@ PATH = "trmq/users.json"
 USERS_MAX, USER_BYTES_MAX, TABLE_BYTES_MAX = 10_000, 64 << 10, 8 << 20
 """A user is one change in the log, and the table is one answer."""
 TOO_LARGE = f"the policies of one user may take {USER_BYTES_MAX} bytes: use prefixes, such as Topic:shop-*"
-BYTES_A_STEP = 64 << 10
 
 
 class User(msgspec.Struct, frozen=True, rename="camel"):
     name: str
     is_super: bool = False
     enabled: bool = True
-    entries: tuple[Entry, ...] = ()
+    entries: tuple[PolicyEntry, ...] = ()
     sealed: bytes = b""
 
     @property
@@ -74,13 +77,29 @@ def _seal_of(credentials: Credentials | None) -> Seal | None:
     return Seal(credentials)
 
 
-class UserTable:
+class UserEntry(Entry, tag="user", frozen=True):
+    """A user with its policies. The password is sealed."""
+
+    user: User | None
+
+    @classmethod
+    def read(cls, table: UserTable, name: str, part: None) -> Self:
+        return cls(name, table.table.get(name))
+
+    def apply(self, table: UserTable) -> None:
+        table.put(self.name, self.user)
+
+
+class UserTable(Table):
     """`changed` is called after each change, so that the table is written."""
+
+    path, kinds = PATH, (UserEntry,)
 
     def __init__(self, config: BrokerConfig, changed: Callable[[], None]) -> None:
         self._changed = changed
         former = parse_credentials(config.former_inner_client_authentication_credentials, INNER_USER)
         self._seal, self._former = _seal_of(config.inner_credentials), _seal_of(former)
+        self.copied_by = RequestCode.TRMQ_GET_USERS if self.can_seal else None
         self.configured = {
             one.access_key: Account(User(one.access_key, is_super=True), one.secret_key.encode(), Policy(()))
             for one in (parse_credentials(config.init_authentication_user, FIRST_USER), config.inner_credentials)
@@ -90,8 +109,6 @@ class UserTable:
         self._sizes: dict[str, int] = {}
         self._bytes = 0
         self._accounts: dict[str, Account | None] = dict(self.configured)
-        self.on_entry: Callable[[str], None] | None = None
-        """An elected master writes the user into the log."""
         self.on_loss: Callable[[str], None] = lambda name: None
         """The user may have lost a right, or has another password."""
 
@@ -123,8 +140,7 @@ class UserTable:
 
     def put(self, name: str, user: User | None) -> None:
         """Set or remove a sealed user."""
-        if self.on_entry is not None:  # also without a change: the record of a repeated request may be missing
-            self.on_entry(name)
+        self.on_change(UserEntry, name)  # also without a change: the record of a repeated request may be missing
         if user and self._seal and self._former and (password := self._former.open(user.sealed, user.rights)):
             user = replace(user, sealed=self._seal.close(password, user.rights))
         if user != self.table.get(name):
@@ -144,20 +160,20 @@ class UserTable:
             self.table[name], self._sizes[name] = user, len(msgspec.json.encode(user))
             self._bytes += self._sizes[name]
 
-    def take_over(self, users: Mapping[str, User]) -> Steps[None]:
-        """Make this table equal to a master's."""
-        done = 0
+    def replace(self, text: bytes) -> Steps[None]:
+        users, pace = (yield from decode_table(text, Users)).users, Pace()
         for name in {**self.table, **users}:
             self.put(name, users.get(name))
-            if (done := done + self._sizes.get(name, 100)) > BYTES_A_STEP:
-                done = 0
+            if pace.due():
                 yield
+
+    def entries(self) -> Iterator[tuple[Key, Iterable[Any]]]:
+        return (((UserEntry, name), WHOLE) for name in list(self.table))
 
     def encode(self) -> Iterable[bytes]:
         return body_pieces(Users(dict(self.table)))
 
     def load(self, text: bytes | None) -> None:
-        """Raises `RemoteProtocolError`."""
         for name, user in decode_body(text, Users).users.items() if text else ():
             self.put(name, user)
 

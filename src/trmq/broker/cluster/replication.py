@@ -33,14 +33,21 @@ TELL_S = 1.0
 class Replication:
     """Each round has its own. The round's role sets `master` or `slave`."""
 
-    def __init__(self, config: BrokerConfig, store: Store, holds: HoldDriver[Connection], rule: CommitRule | None = None) -> None:
+    def __init__(
+        self,
+        config: BrokerConfig,
+        store: Store,
+        holds: HoldDriver[Connection],
+        on_recount: Callable[[], None],
+        rule: CommitRule | None = None,
+    ) -> None:
         self._store = store
         self._holds = holds
         self.master: Master | None = None
         self.slave: Slave | None = None
         self.policy = WritePolicy(config, store.log, Replicas()) if rule is None else ElectedPolicy(config, store.log, rule)
         self.replicas = self.policy.replicas
-        self.on_recount: Callable[[], None] = lambda: None
+        self._on_recount = on_recount
         self.joined: dict[Connection, SlaveIdentity] = {}
         """The remoting connections of trmq slaves. They carry the notices of changed tables."""
         self.newer = ""
@@ -63,7 +70,7 @@ class Replication:
 
     def recount(self) -> None:
         """Other replicas count now, or the master's own copy has grown: answer the sends and serve the pulls that this allows."""
-        self.on_recount()
+        self._on_recount()
         self.confirm()
 
     def check(self) -> None:

@@ -23,7 +23,7 @@ from trmq.broker.base.reading_rule import member_record, must_read
 from trmq.broker.base.turns import finished
 from trmq.broker.delay import service as delay
 from trmq.broker.state import BrokerState
-from trmq.broker.table_log.changes import Change, Deletion, Tables, decode_changes, log_topic
+from trmq.broker.table_log.changes import Change, ChangeDecoder, Deletion, log_topic
 from trmq.broker.tables import offsets
 from trmq.broker.tables.offset_keys import of_any
 from trmq.durable_file import read_file, remove_file, replace_file, sync_name
@@ -47,7 +47,7 @@ class ChangeReader:
 
     def __init__(self, broker: BrokerState) -> None:
         self._broker = broker
-        self.tables = Tables(broker.topics, broker.groups, broker.offsets, broker.delay, broker.modes, broker.users)
+        self._decoder = ChangeDecoder(broker.tables.by_kind)
         self.topic = log_topic(broker.config)
         self.turn = trio.Lock()
         self.arrival = Signal()
@@ -104,7 +104,7 @@ class ChangeReader:
 
         offset = await must_read(store.disk, partial(queue.find, self.position))
         while (unit := await must_read(store.disk, next_unit)) is not None and unit.phy < end:
-            changes = _changes(await must_read(store.disk, partial(member_record, store, unit)), unit.phy)
+            changes = _changes(self._decoder, await must_read(store.disk, partial(member_record, store, unit)), unit.phy)
             try:
                 await self._apply_all(changes, forget)
             except DiskFull:  # a deletion needs room or a descriptor, and no event reports these
@@ -120,12 +120,12 @@ class ChangeReader:
         deleted = {change.name: change.end for change in changes if isinstance(change, Deletion)}
         if deleted:  # they come first in their record
             await forget(deleted)
-            remove_offsets = await finished(self.tables.offsets.removal(of_any(deleted)))
+            remove_offsets = await finished(self._broker.offsets.removal(of_any(deleted)))
             remove_offsets()  # if the deletion was known, older changes may have brought some back
         for change in changes:
             if not isinstance(change, Deletion):
                 with suppress(RemoteProtocolError):
-                    change.apply(self.tables)
+                    change.apply(self._broker.tables.by_kind[type(change)])
 
     # --- the file
 
@@ -142,7 +142,7 @@ class ChangeReader:
         self._saving = position
         if position == self._saved:
             return
-        if self.tables.offsets.dirty:
+        if self._broker.offsets.dirty:
             metadata.mark(offsets.PATH)
         metadata.mark(delay.PATH)
         with suppress(DiskFull):
@@ -169,9 +169,9 @@ def _load(disk: Disk) -> int | None:
         return 0
 
 
-def _changes(body: bytes | None, phy: int) -> list[Change]:
+def _changes(decoder: ChangeDecoder, body: bytes | None, phy: int) -> list[Change]:
     try:
-        return [] if body is None else decode_changes(body)
+        return [] if body is None else decoder.decode(body)
     except msgspec.DecodeError as error:
         logger.error("the changes of topics, groups or offsets at log offset %d have an unknown form, and are left out: %s", phy, error)
         return []

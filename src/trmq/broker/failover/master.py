@@ -56,7 +56,8 @@ class ElectedMaster(MasterRole):
         self._resumed = trio.Event()
         broker.locks = QueueLocks()
         locks = LockJournal(broker.config, broker.store_service, broker.commits, rule, broker.locks, broker.clock_ms)
-        self._writer = ChangeWriter(broker.config, broker.store_service, broker.commits, rule, reader.tables, broker.deleted, locks)
+        tables = broker.tables, broker.topics, broker.offsets, broker.delay, broker.deleted
+        self._writer = ChangeWriter(broker.config, broker.store_service, broker.commits, rule, *tables, locks)
         broker.changes, broker.handlers = self._writer, confirming(broker.handlers, self._writer)
         if broker.group_file.lacks_from is not None:
             logger.error("%s", late_log.problem(broker))

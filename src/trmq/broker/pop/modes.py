@@ -5,15 +5,18 @@ Source: ref:features#3.6; `MessageRequestModeManager`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Self
 
 from msgspec import field
 
+from trmq.broker.tables.table import Entry, Key, Table
 from trmq.errors import RemoteProtocolError
-from trmq.wire.bodies import body_pieces, decode_body
+from trmq.wire.bodies import body_pieces, decode_body, decode_table
 from trmq.wire.bodies.base import Body
 from trmq.wire.bodies.client import SetMessageRequestModeRequestBody as Mode
-from trmq.wire.codes import ResponseCode
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.fastjson import Steps
 
 PATH = "config/messageRequestMode.json"
 PULL, POP = "PULL", "POP"
@@ -26,13 +29,26 @@ class ModesFile(Body):
     message_request_mode_map: dict[str, dict[str, Mode]] = field(default_factory=dict)
 
 
-class ModeTable:
+class ModeEntry(Entry, tag="mode", frozen=True):
+    """Whether a group pulls or pops the topic `name`."""
+
+    mode: Mode
+
+    @classmethod
+    def read(cls, table: ModeTable, name: str, part: str) -> Self:
+        return cls(name, table.table[name][part])
+
+    def apply(self, table: ModeTable) -> None:
+        table.set(self.mode)
+
+
+class ModeTable(Table):
     """`changed` is called after every change, to have it persisted."""
+
+    path, kinds, copied_by = PATH, (ModeEntry,), RequestCode.GET_ALL_MESSAGE_REQUEST_MODE
 
     def __init__(self, changed: Callable[[], None]) -> None:
         self.table: dict[str, dict[str, Mode]] = {}
-        self.on_entry: Callable[[str, str], None] | None = None
-        """Called with the topic and the group of each change."""
         self._changed = changed
 
     def get(self, topic: str, group: str) -> Mode | None:
@@ -46,19 +62,20 @@ class ModeTable:
     def set(self, mode: Mode) -> None:
         self.table.setdefault(mode.topic, {})[mode.consumer_group] = mode
         self._changed()
-        if self.on_entry is not None:
-            self.on_entry(mode.topic, mode.consumer_group)
+        self.on_change(ModeEntry, mode.topic, (mode.consumer_group,))
 
-    def load(self, data: bytes | None) -> None:
-        """Load the file's text (None if there is no file). Raises `RemoteProtocolError` if it is invalid."""
-        if data is not None:
-            self.table = decode_body(data, ModesFile).message_request_mode_map
+    def load(self, text: bytes | None) -> None:
+        if text is not None:
+            self.table = decode_body(text, ModesFile).message_request_mode_map
 
-    def replace(self, found: ModesFile) -> None:
-        """Replace a slave's table with its master's."""
+    def replace(self, text: bytes) -> Steps[None]:
+        found = yield from decode_table(text, ModesFile)
         if found.message_request_mode_map != self.table:
             self.table = found.message_request_mode_map
             self._changed()
 
     def encode(self) -> Iterator[bytes]:
         return body_pieces(ModesFile(self.table))
+
+    def entries(self) -> Iterator[tuple[Key, Iterable[Any]]]:
+        return (((ModeEntry, name), set(modes)) for name, modes in list(self.table.items()))

@@ -16,23 +16,19 @@ Source: `BrokerController#initializeMetadata`; ref:store#9.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from contextlib import suppress
 
 import msgspec
 
-from trmq.broker.access import users
 from trmq.broker.base.turns import finished
 from trmq.broker.delay import service as delay
 from trmq.broker.operations.parting import doubt_as_master
 from trmq.broker.operations.removed_queues import inferred_removals, unlisted_queues
 from trmq.broker.operations.topic_removal import end_with_log
-from trmq.broker.pop import modes
 from trmq.broker.pop.apache_database import expect_pops, take_over_pops
 from trmq.broker.state import BrokerState
-from trmq.broker.tables import groups, mappings, offsets, topics
+from trmq.broker.tables import offsets, topics
 from trmq.broker.tables.deletion import remove_deleted_queues
-from trmq.broker.tables.epoch_file import open_epoch
 from trmq.broker.tables.old_deletions import unnoted_deletions
 from trmq.errors import RemoteProtocolError, StoreMismatch
 from trmq.log import Store
@@ -79,17 +75,7 @@ async def refit_tables(broker: BrokerState) -> None:
 
 def _read_files(broker: BrokerState) -> None:
     disk = broker.host.disk
-    tables: dict[str, Callable[[bytes | None], None]] = {
-        topics.PATH: broker.topic_file.load_table,
-        broker.topic_file.path: broker.topic_file.load,
-        mappings.PATH: broker.topics.load_mappings,
-        groups.PATH: broker.groups.load,
-        offsets.PATH: broker.offsets.load,
-        delay.PATH: broker.delay.load,
-        modes.PATH: broker.modes.load,
-        users.PATH: broker.users.load,
-    }
-    for path, load in tables.items():
+    for path, load in (file for table in broker.tables for file in table.files().items()):
         try:
             load(load_json_text(disk, path, broker.metadata.whole))
         except RemoteProtocolError as error:
@@ -133,7 +119,7 @@ def _warn_of_replaced(broker: BrokerState) -> None:
 
 
 async def prepare_master_tables(broker: BrokerState) -> None:
-    """Set up the offset guard for a master. After a promotion, also raise the state version and open an epoch."""
+    """Set up the offset guard for a master. After a promotion, also raise the state version."""
     identity, end = broker.identity, broker.store.max_phy
     broker.offsets.become_master()
     broker.metadata.register(offsets.PATH, broker.offsets.encode)
@@ -145,7 +131,6 @@ async def prepare_master_tables(broker: BrokerState) -> None:
         broker.metadata.mark(topics.PATH)
     elif identity.takes_over:
         broker.topics.take_over()
-        await open_epoch(broker.host.disk, broker.topics.version.state_version, broker.store.min_phy, end)
         broker.metadata.mark(topics.PATH)
         logger.info("this broker takes over as the master of %s: its log ends at %d", broker.config.broker_name, end)
 

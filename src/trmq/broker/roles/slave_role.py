@@ -14,17 +14,14 @@ from functools import partial
 
 import trio
 
-from trmq.broker.access import users
 from trmq.broker.base.turns import finished
 from trmq.broker.delay import service as delay
 from trmq.broker.operations.parting import doubt_as_slave
 from trmq.broker.operations.topic_removal import end_with_log
-from trmq.broker.pop import modes
 from trmq.broker.server.refusals import as_slave
 from trmq.broker.server.requests import handlers
 from trmq.broker.state import BrokerState
-from trmq.broker.tables import deletion, groups, offsets, topics
-from trmq.broker.tables.epoch_file import trim_epochs
+from trmq.broker.tables import deletion, offsets, topics
 from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, TrmqError, Unreadable
 from trmq.log.base.index_files import CorruptIndex
 from trmq.log.follower import Follower
@@ -33,8 +30,6 @@ from trmq.remoting import Answer, Connection, Job, Limits, RemotingClient
 from trmq.replica.slave import Slave
 from trmq.replica.slave_session import MasterAddress, TruncationNeeded, repair_for
 from trmq.signals import Signal
-from trmq.wire.bodies import decode_table
-from trmq.wire.bodies.group import SubscriptionGroupWrapper
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.frame import ANSWER_HEADER_BYTES_MAX
@@ -52,7 +47,6 @@ DIAL_AGAIN_S = 5.0
 """The pause before the slave reconnects. The master sends all its tables over each new connection."""
 TABLE_BYTES_MAX = 1 << 30
 """A master sends each table in one frame, also one of 100,000 topics."""
-TABLES = (topics.PATH, groups.PATH, offsets.PATH, delay.PATH, modes.PATH)
 
 
 class SlaveRole:
@@ -66,7 +60,7 @@ class SlaveRole:
         self._source = TableSource(broker.config, broker.store_service, self._joining, self.slave)
         self.topics = TopicCopy(broker, self._source, self._deleted)
         self._progress = ProgressCopy(broker, self._source, self.follower)
-        self._tables = (users.PATH, *TABLES) if broker.users.can_seal else TABLES
+        self._tables = {table.path: table.copied_by for table in broker.tables if table.copied_by is not None}
         self._due: dict[str, None] = {}
         self._changes = Signal()
         self._hung_up = Signal()
@@ -98,7 +92,6 @@ class SlaveRole:
 
     async def prepare(self) -> None:
         await self._broker.note_role(stands_back=self._joining.rules.was_master)
-        await trim_epochs(self._broker.host.disk, self._broker.store.max_phy)
 
     async def start(self, nursery: trio.Nursery) -> None:
         """A slave has no port of its own."""
@@ -278,23 +271,18 @@ class SlaveRole:
         return len(due)
 
     async def copy_table(self, path: str) -> None:
-        broker = self._broker
+        """Topics carry deletions, and progress must wait for the log. Each other table is replaced as it comes."""
+        table = self._broker.tables.by_path[path]
         if path == topics.PATH:
             await self.topics.copy()
-        elif path == users.PATH:
-            if not self._joining.apache:
-                answer = await self._source.ask(RequestCode.TRMQ_GET_USERS)
-                await finished(broker.users.take_over((await finished(decode_table(answer.body, users.Users))).users))
-                await broker.metadata.confirmed()
-        elif path == groups.PATH:
-            answer = await self._source.ask(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
-            broker.groups.replace(await finished(decode_table(answer.body, SubscriptionGroupWrapper)))
-        elif path == modes.PATH:
-            answer = await self._source.ask(RequestCode.GET_ALL_MESSAGE_REQUEST_MODE)
-            broker.modes.replace(await finished(decode_table(answer.body, modes.ModesFile)))
-        else:
+        elif path in (offsets.PATH, delay.PATH):
             with trio.CancelScope() as self._of_this_log:
                 await (self._progress.copy_delay() if path == delay.PATH else self._progress.copy_offsets())
+        elif not table.is_own:
+            await finished(table.replace((await self._source.ask(self._tables[path])).body))
+        elif not self._joining.apache:
+            await finished(table.replace((await self._source.ask(self._tables[path], {"path": path})).body))
+            await self._broker.metadata.confirmed()
 
     async def clean_unused(self) -> None:
         """Remove the queues of topics that the master does not have. Raises `TrmqError` if it cannot be asked."""

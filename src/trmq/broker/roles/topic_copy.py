@@ -123,7 +123,7 @@ class TopicCopy(DeletionCopy):
             since = 0 if copied is None else copied.since
             missing.update(await inferred_removals(broker, found.topic_config_table, found.data_version.timestamp, since))
         forgotten = await self.forget(dict.fromkeys(missing, end) | found.deleted_topics)
-        for _ in broker.topics.replace(found, copied):
+        for _ in broker.topics.follow(found, copied):
             await trio.lowlevel.checkpoint()
         self._apache.copied_in = link
         return forgotten

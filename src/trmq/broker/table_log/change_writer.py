@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Collection, Iterable
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any
@@ -22,7 +22,11 @@ from typing import Any
 import msgspec
 import trio
 
+from trmq.broker.delay.service import DelayService
 from trmq.broker.tables.deletion import DeletedTopics
+from trmq.broker.tables.offsets import OffsetEntry, OffsetTable
+from trmq.broker.tables.table import WHOLE, Key, Tables
+from trmq.broker.tables.topics import TopicTable
 from trmq.broker.write.commits import Commits
 from trmq.broker.write.pending_acks import Stored
 from trmq.config import BrokerConfig
@@ -33,12 +37,13 @@ from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
 from trmq.remoting import Job
 from trmq.replica.commit import DEPOSED, CommitRule
-from trmq.signals import Signal
+from trmq.signals import Signal, paced
 from trmq.watermark import Watermark
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
 
-from .changes import Began, Delay, Deletion, Forbidden, Group, Key, Mode, Offset, Tables, Topic, User, all_entries, log_topic
+from .changes import Deletion, log_topic
+from .delay_table import PROGRESS
 from .lock_journal import LockJournal
 
 logger = logging.getLogger("trmq.replica")
@@ -47,12 +52,9 @@ GATHER_S = 1.0
 """Also the pause before the next try, if the disk is full or too few replicas are connected."""
 RECORD_BYTES = 16 << 10
 """A record ends after this many bytes. One step writes one record."""
-KEYS_A_STEP = 1_000
 NEW_SLAVE_S = 1.0
 """How long an empty slave waits for the commit of all entries. The group may need that slave for the commit."""
 UNWRITABLE = (DiskFull, MessageIllegal, *UNUSABLE)
-WHOLE = (None,)
-"""The parts of an entry that has none."""
 
 
 def _undecided(topic: str) -> RemoteProtocolError:
@@ -72,13 +74,16 @@ class ChangeWriter:
         commits: Commits,
         rule: CommitRule,
         tables: Tables,
+        topics: TopicTable,
+        offsets: OffsetTable,
+        delay: DelayService,
         deleted: DeletedTopics,
         locks: LockJournal,
     ) -> None:
         self.locks = locks
         """Queue locks expire, so they have records of their own."""
         self._service, self._store, self._commits, self._rule = service, service.store, commits, rule
-        self._tables, self._deleted = tables, deleted
+        self._tables, self._topics, self._offsets, self._delay, self._deleted = tables, topics, offsets, delay, deleted
         self._topic, self._timeout_s = log_topic(config), config.slave_timeout / 1000
         self._record_bytes = min(RECORD_BYTES, self._store.log.segment_size // 4)
         self._due: dict[Key, set[Any]] = {}
@@ -98,12 +103,8 @@ class ChangeWriter:
     # --- changes
 
     def _watch(self, on: bool) -> None:
-        topics, groups, offsets, worker = self._tables.topics, self._tables.groups, self._tables.offsets, self._tables.delay.worker
-        topics.on_entry, groups.on_entry = (self._topic_changed, self._group_changed) if on else (None, None)
-        offsets.on_offsets, offsets.on_began = (self._offsets_changed, self._began) if on else (None, None)
-        worker.on_moved = partial(self._note, (Delay, ""), WHOLE) if on else None
-        self._tables.modes.on_entry = (lambda topic, group: self._note((Mode, topic), (group,))) if on else None
-        self._tables.users.on_entry = (lambda name: self._note((User, name), WHOLE)) if on else None
+        for table in self._tables:
+            table.watch(None if not on else self._topic_changed if table is self._topics else self._note)
         self._deleted.on_deletion = self._deletion if on else None
 
     def _note(self, key: Key, parts: Iterable[Any], urgent: bool = True) -> None:
@@ -113,26 +114,15 @@ class ChangeWriter:
         if urgent:
             self._urgent.set()
 
-    def _topic_changed(self, name: str) -> None:
+    def _topic_changed(self, key: Key, parts: Iterable[Any], urgent: bool) -> None:
         """The entry stays due, because nobody waits for the result of this write. So does an earlier deletion of the topic. It may be
         written twice here, because no offset comes between the two."""
-        self._note((Topic, name), WHOLE)
-        if name in self._tables.topics and not self._rule.over:
+        self._note(key, parts)
+        if (name := key[1]) in self._topics and not self._rule.over:
             with suppress(Held, *UNWRITABLE):
                 deletions = [msgspec.json.encode(deletion) for deletion in self._deletions if deletion.name == name]
-                self._append([*deletions[-1:], self._text((Topic, name), None)])
+                self._append([*deletions[-1:], self._text(key, None)])
                 self._commits.commit_soon()
-
-    def _group_changed(self, name: str, forbidden: Collection[str]) -> None:
-        self._note((Group, name), WHOLE)
-        if forbidden:
-            self._note((Forbidden, name), forbidden)
-
-    def _offsets_changed(self, key: str, queue_ids: Iterable[int], urgent: bool) -> None:
-        self._note((Offset, key), queue_ids, urgent)
-
-    def _began(self, key: str) -> None:
-        self._note((Began, key), WHOLE)
 
     def _deletion(self, name: str, end: int) -> None:
         self._deletions.append(Deletion(name, end))
@@ -141,27 +131,25 @@ class ChangeWriter:
 
     def _note_lowered(self) -> None:
         """A queue that this broker lacks begins at 0 again. Its older records must not bring back an offset that skips new messages."""
-        lowered = self._tables.offsets.lowered
+        lowered = self._offsets.lowered
         while lowered:
             key, queue_ids = lowered.popitem()
-            self._note((Offset, key), queue_ids)
-        for level in self._tables.delay.levels:
+            self._note((OffsetEntry, key), queue_ids)
+        for level in self._delay.levels:
             if level.lowered:
                 level.lowered = False
-                self._note((Delay, ""), WHOLE)
+                self._note(PROGRESS, WHOLE)
 
     async def _note_zeros(self) -> None:
         """An earlier process or round may have lowered offsets, and ended before their record was committed. They may be many, so sends do
         not wait for them. Only a log that has lost its beginning can lack a queue."""
         if not self._store.min_phy:
             return
-        self._note((Delay, ""), WHOLE)
-        table = self._tables.offsets.table
-        for count, key in enumerate(list(table), 1):
+        self._note(PROGRESS, WHOLE)
+        table = self._offsets.table
+        async for key in paced(list(table)):
             if zeros := [queue_id for queue_id, offset in table.get(key, {}).items() if not offset]:
-                self._note((Offset, key), zeros)
-            if not count % KEYS_A_STEP:
-                await trio.lowlevel.checkpoint()
+                self._note((OffsetEntry, key), zeros)
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
         self._committed.advance(max_offset)
@@ -173,9 +161,9 @@ class ChangeWriter:
         stays due, because the disk may refuse this record."""
         if not self._deletions and self._rule.refusal() is None:
             with suppress(Held, *UNWRITABLE):
-                put = self._append([self._text((Offset, key), queue_id)])
+                put = self._append([self._text((OffsetEntry, key), queue_id)])
                 return Stored(command, answer, put.phy_offset + put.size, waits=True)
-        self._note((Offset, key), (queue_id,))
+        self._note((OffsetEntry, key), (queue_id,))
         return Job(partial(self.answer, answer))
 
     async def answer(self, answer: bytes | None) -> bytes | None:
@@ -252,12 +240,11 @@ class ChangeWriter:
         async with self._turn:
             if self._has_all(from_last_file):  # for another slave
                 return
-            start, count = self._store.max_phy, 0
-            for count, (key, parts) in enumerate(all_entries(self._tables), 1):
+            start, found = self._store.max_phy, False
+            async for key, parts in paced(entry for table in self._tables for entry in table.entries()):
                 self._note(key, parts, urgent=False)
-                if not count % KEYS_A_STEP:
-                    await trio.lowlevel.checkpoint()
-            if count and await self._write() is None:
+                found = True
+            if found and await self._write() is None:
                 await self._is_committed(NEW_SLAVE_S)
             self._restated = start, self._store.max_phy
 
@@ -340,7 +327,7 @@ class ChangeWriter:
 
     def _text(self, key: Key, part: object) -> bytes:
         kind, name = key
-        return msgspec.json.encode(kind.read(self._tables, name, part))
+        return msgspec.json.encode(kind.read(self._tables.by_kind[kind], name, part))
 
     def _append(self, texts: list[bytes]) -> Put:
         body, now_ms, host = b"[%b]" % b",".join(texts), self._service.host.wall_ms(), self._store.config.store_host

@@ -9,14 +9,19 @@ Source: ref:store#9; `SubscriptionGroupManager`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import islice
+from typing import Any, Self
 
 from trmq.broker.base.version import next_version
-from trmq.wire.bodies import body_pieces, decode_body
+from trmq.wire.bodies import body_pieces, decode_body, decode_table
 from trmq.wire.bodies.group import SubscriptionGroupConfig, SubscriptionGroupWrapper
 from trmq.wire.bodies.route import DataVersion
+from trmq.wire.codes import RequestCode
+from trmq.wire.fastjson import Steps
 from trmq.wire.names import BROKER_GROUPS, SYSTEM_GROUP_PREFIX, check_group
+
+from .table import WHOLE, Entry, Key, Table
 
 PATH = "config/subscriptionGroup.json"
 READ_BIT = 1 << 2
@@ -25,8 +30,39 @@ LOOKS_MAX = 16
 """The most groups that are checked to find one without consumers."""
 
 
-class GroupTable:
+class GroupEntry(Entry, tag="group", frozen=True):
+    config: SubscriptionGroupConfig | None
+
+    @classmethod
+    def read(cls, table: GroupTable, name: str, part: None) -> Self:
+        return cls(name, table.get(name))
+
+    def apply(self, table: GroupTable) -> None:
+        if self.config is None:
+            table.delete(self.name)
+        elif self.config != table.get(self.name):
+            table.update(self.config)
+
+
+class ForbiddenEntry(Entry, tag="forbidden", frozen=True):
+    """Whether the group `name` must not read `topic`."""
+
+    topic: str
+    forbidden: bool
+
+    @classmethod
+    def read(cls, table: GroupTable, name: str, part: str) -> Self:
+        return cls(name, part, table.forbids_reading(name, part))
+
+    def apply(self, table: GroupTable) -> None:
+        if self.forbidden != table.forbids_reading(self.name, self.topic):
+            table.forbid_reading(self.name, self.topic, self.forbidden)
+
+
+class GroupTable(Table):
     """The groups of one broker. `changed` is called after every change, to have it persisted."""
+
+    path, kinds, copied_by = PATH, (GroupEntry, ForbiddenEntry), RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG
 
     def __init__(
         self,
@@ -43,8 +79,6 @@ class GroupTable:
         self._in_use = in_use
         self._now_ms = now_ms
         self._changed = changed
-        self.on_entry: Callable[[str, Collection[str]], None] | None = None
-        """Called with each group that was created, changed or deleted, and the topics whose `forbidden` bits changed."""
         self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
         self.forbidden: dict[str, dict[str, int]] = {}
         self.table: dict[str, SubscriptionGroupConfig] = {}
@@ -93,8 +127,8 @@ class GroupTable:
         self._made.pop(group, None)
         if known:
             self._next(group, forbidden)
-        elif self.on_entry is not None:  # no committed record may have an earlier deletion
-            self.on_entry(group, ())
+        else:  # no committed record may have an earlier deletion
+            self.on_change(GroupEntry, group)
         return known
 
     def forbids_reading(self, group: str, topic: str) -> bool:
@@ -106,11 +140,10 @@ class GroupTable:
         self.forbidden.setdefault(group, {})[topic] = bits | READ_BIT if forbidden else bits & ~READ_BIT
         self._next(group, (topic,))
 
-    def load(self, data: bytes | None) -> None:
-        """Load the file's text (None if there is no file). Raises `RemoteProtocolError` if it is invalid."""
-        if data is None:
+    def load(self, text: bytes | None) -> None:
+        if text is None:
             return
-        found = decode_body(data, SubscriptionGroupWrapper)
+        found = decode_body(text, SubscriptionGroupWrapper)
         self.table.update(found.subscription_group_table)
         self.forbidden = dict(found.forbidden_table)
         self.version = found.data_version
@@ -118,8 +151,9 @@ class GroupTable:
             if config == SubscriptionGroupConfig(group_name=name) and name not in BROKER_GROUPS:
                 self._made[name] = None
 
-    def replace(self, found: SubscriptionGroupWrapper) -> None:
-        """Replace a slave's table with its master's, in one step. This drops the groups that only the slave auto-created."""
+    def replace(self, text: bytes) -> Steps[None]:
+        """The table changes in one step. This drops the groups that only the slave auto-created."""
+        found = yield from decode_table(text, SubscriptionGroupWrapper)
         own = {name: self.table[name] for name in BROKER_GROUPS if name in self.table}
         self.table = own | found.subscription_group_table
         self.forbidden = dict(found.forbidden_table)
@@ -131,11 +165,20 @@ class GroupTable:
         """The file's text in pieces, in Apache's shape."""
         return body_pieces(self.wrapper())
 
+    def entries(self) -> Iterator[tuple[Key, Iterable[Any]]]:
+        for name in list(self.table):
+            if name not in BROKER_GROUPS or self.get(name) != SubscriptionGroupConfig(group_name=name):
+                yield (GroupEntry, name), WHOLE
+            for topic, bits in list(self.forbidden.get(name, {}).items()):
+                if bits & READ_BIT:
+                    yield (ForbiddenEntry, name), (topic,)
+
     def wrapper(self) -> SubscriptionGroupWrapper:
         return SubscriptionGroupWrapper(data_version=self.version, subscription_group_table=self.table, forbidden_table=self.forbidden)
 
     def _next(self, group: str, forbidden: Collection[str] = ()) -> None:
         self.version = next_version(self.version, self._now_ms())
         self._changed()
-        if self.on_entry is not None:
-            self.on_entry(group, forbidden)
+        self.on_change(GroupEntry, group)
+        if forbidden:
+            self.on_change(ForbiddenEntry, group, forbidden)

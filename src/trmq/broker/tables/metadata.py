@@ -62,15 +62,25 @@ class Metadata:
         self.full = False
         """The last write failed on a full disk, so marked changes are in memory only."""
         self._after: set[str] = set()
+        self._unused: set[str] = set()
         self.whole: set[str] = set()
         """The files that this process has found valid or has written. They need no `.bak`."""
         self.on_mark: Callable[[str], None] | None = None
         """Called with each marked path. A master uses it to notify its slaves."""
 
     def register(
-        self, path: str, encode: Callable[[], Iterable[bytes]], *, after_all: bool = False, supplement: Supplement | None = None
+        self,
+        path: str,
+        encode: Callable[[], Iterable[bytes]],
+        *,
+        after_all: bool = False,
+        supplement: Supplement | None = None,
+        optional: bool = False,
     ) -> None:
-        """Set the encoder of a file. With `after_all`, the file is written last, and only if all other tables fitted on the disk."""
+        """Set the encoder of a file. With `after_all`, the file is written last, and only if all other tables fitted on the disk. An
+        `optional` one is not written before its first mark."""
+        if optional:
+            self._unused.add(path)
         self._encoders[path] = encode
         if supplement is not None:
             self._supplements[path] = supplement
@@ -85,6 +95,7 @@ class Metadata:
     def mark(self, path: str) -> None:
         """Schedule a write of the table at `path`. This is cheap, and allowed at any time."""
         assert path in self._encoders, f"{path} was never registered"
+        self._unused.discard(path)
         self._dirty[path] = None
         self._marks += 1
         self._marked.set()
@@ -130,7 +141,7 @@ class Metadata:
             marks = self._marks
             full: DiskFull | None = None
             for path in sorted(self._encoders if everything else self._dirty, key=self._after.__contains__):
-                if full is not None and path in self._after:
+                if path in self._unused or (full is not None and path in self._after):
                     continue
                 self._dirty.pop(path, None)
                 try:

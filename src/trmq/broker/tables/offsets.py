@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Container, Generator, Iterable, Iterator
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar
 
 import msgspec
 
@@ -26,12 +26,14 @@ from trmq.broker.base.version import next_version
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.group import OffsetsAndResets
 from trmq.wire.bodies.route import DataVersion
+from trmq.wire.codes import RequestCode
 from trmq.wire.fastjson import Steps
 
 from .offset_guard import OffsetGuard
 from .offset_keys import LOOKS_A_STEP, Choice, prepared
 from .offset_text import KEYS_MAX, LARGE_QUEUES, decode_offsets, entries_of, joined
 from .slave_commits import SlaveCommits
+from .table import WHOLE, Entry, Key, Table
 
 T = TypeVar("T")
 logger = logging.getLogger("trmq.broker")
@@ -57,12 +59,59 @@ PULLED_MAX = 100_000
 """Pairs of topic and group whose pulled offsets are remembered; they serve statistics only."""
 
 
-class OffsetTable:
+class OffsetEntry(Entry, tag="offset", frozen=True):
+    """`name` is `topic@group`. With `reset`, no consumer has pulled from the offset since an operator set it."""
+
+    queue_id: int
+    offset: int | None
+    reset: bool
+    provisional_ms: int | None = None
+
+    @classmethod
+    def read(cls, table: OffsetTable, name: str, part: int) -> Self:
+        provisional_ms = table.provisional.get(name, {}).get(part)
+        return cls(name, part, table.table.get(name, {}).get(part), part in table.resets.get(name, ()), provisional_ms)
+
+    def apply(self, table: OffsetTable) -> None:
+        _put(table.table, self.name, self.queue_id, self.offset)
+        _put(table.resets, self.name, self.queue_id, self.offset if self.reset else None)
+        _put(table.provisional, self.name, self.queue_id, self.provisional_ms)
+        _put(table.owed, self.name, self.queue_id, None)
+        table.dirty = True
+
+
+class BeganEntry(Entry, tag="began", frozen=True):
+    """Since when (ms) a group consumes a topic. `name` is `topic@group`."""
+
+    ms: int | None
+
+    @classmethod
+    def read(cls, table: OffsetTable, name: str, part: None) -> Self:
+        return cls(name, table.began.get(name))
+
+    def apply(self, table: OffsetTable) -> None:
+        if self.ms is not None:
+            table.began[self.name] = self.ms
+            table.dirty = True
+
+
+def _put(table: dict[str, dict[int, int]], key: str, queue_id: int, offset: int | None) -> None:
+    if offset is not None:
+        table.setdefault(key, {})[queue_id] = offset
+    elif (queues := table.get(key)) is not None:
+        queues.pop(queue_id, None)
+        if not queues:
+            del table[key]
+
+
+class OffsetTable(Table):
     """The consumer offsets of one broker. `dirty` means that they have changed since the last `encode`.
 
-    Offsets, resets and start times share their keys: a commit, a reset and a deletion each change several of
-    them in one step.
+    Offsets, resets and start times share their keys: a commit, a reset and a deletion each change several of them in one step. A slave
+    copies them with `ProgressCopy`, which waits for the log.
     """
+
+    path, kinds, copied_by = PATH, (OffsetEntry, BeganEntry), RequestCode.GET_ALL_CONSUMER_OFFSET
 
     def __init__(
         self, now_ms: Callable[[], int], soon: Callable[[], None] = lambda: None, make_room: Callable[[], None] = lambda: None
@@ -71,9 +120,6 @@ class OffsetTable:
         self._make_room = make_room
         """Called when the table reaches `QUEUES_MAX`; see `spare_offsets`."""
         self.may_make_room = True
-        self.on_offsets: Callable[[str, Iterable[int], bool], None] | None = None
-        """Called with the key and the queue ids of changed offsets or resets, and whether the change must not wait."""
-        self.on_began: Callable[[str], None] | None = None
         self.on_back: Callable[[str, str, int, int], None] = lambda group, topic, queue_id, offset: None
         """Called when a commit or a clone has lowered an offset."""
         self.lowered: dict[str, set[int]] | None = None
@@ -125,8 +171,7 @@ class OffsetTable:
         if (before := queues.get(queue_id)) != offset:
             queues[queue_id] = offset
             self.dirty = True
-            if self.on_offsets is not None:
-                self.on_offsets(key, (queue_id,), before is None)
+            self.on_change(OffsetEntry, key, (queue_id,), before is None)
             if self.slave_commits is not None and hand_back:
                 self.owed.setdefault(key, {})[queue_id] = offset
             if before is not None and offset < before:
@@ -160,8 +205,7 @@ class OffsetTable:
             self.began[key := f"{topic}@{group}"] = ms
             self.dirty = True
             self._soon()
-            if self.on_began is not None:
-                self.on_began(key)
+            self.on_change(BeganEntry, key)
 
     def start_provisionally(self, group: str, topic: str, queue_id: int, offset: int, since_ms: int) -> None:
         if self.commit(group, topic, queue_id, offset):
@@ -243,8 +287,7 @@ class OffsetTable:
 
     def _moved(self, key: str, queue_ids: Iterable[int]) -> None:
         self.dirty = True
-        if self.on_offsets is not None:
-            self.on_offsets(key, queue_ids, True)
+        self.on_change(OffsetEntry, key, queue_ids)
 
     def end_with(self, end_of: Callable[[str, int], int | None]) -> Generator[None, None, int]:
         """Lower each offset to at most `end_of(topic, queue_id)`, which returns None for an unknown end. Works in steps, and returns how
@@ -420,10 +463,13 @@ class OffsetTable:
             choices.append(quick)
         return lambda: self._remove(choices)
 
-    def load(self, data: bytes | None) -> None:
-        """Load the file's text (None if there is no file). Raises `RemoteProtocolError` if it is invalid."""
-        if data is not None:
-            found = decode_offsets(data)
+    def entries(self) -> Iterator[tuple[Key, Iterable[Any]]]:
+        yield from (((OffsetEntry, key), set(self.table.get(key, ()))) for key in list(self.table))
+        yield from (((BeganEntry, key), WHOLE) for key in list(self.began))
+
+    def load(self, text: bytes | None) -> None:
+        if text is not None:
+            found = decode_offsets(text)
             self.table, self.resets, self.began, self.log_end = found.offset_table, found.resets, found.began, found.log_end
             self.rewound, self.provisional = found.rewound, found.provisional
             self.owed.clear()  # `slave_commits` shares it

@@ -5,12 +5,17 @@ autoCreateTopicEnable. Retry and dead-letter topics are created on first use. At
 unknown topic, but an operator can still create topics. Each change gets a new DataVersion. It is sent to the name servers at once, because
 clients ask for the route of a new topic immediately.
 
+A large table is not written again for each change. `trmq/topic-changes.json` has the changes since: of n topics, about the square root of
+n. That makes the cost of a change lowest. They apply only to the table with the same serial number. Each write of the table raises it, and
+other brokers leave it out. A clean stop writes the whole table, so Apache's broker finds every topic.
+
 Source: ref:protocol#7, ref:name-server#2; `TopicConfigManager`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from typing import Any, Self
 
 import msgspec
 
@@ -40,11 +45,17 @@ from trmq.message import (
 from trmq.wire.bodies import Body, body_pieces, decode_body
 from trmq.wire.bodies.mapping import QueueMapping
 from trmq.wire.bodies.route import DataVersion, TopicConfig, TopicConfigSerializeWrapper
+from trmq.wire.codes import RequestCode
 from trmq.wire.names import check_topic
 
+from .mappings import PATH as MAPPINGS_PATH
 from .mappings import MappingFile
+from .table import WHOLE, Entry, Key, Table
 
 PATH = "config/topics.json"
+CHANGES_PATH = "trmq/topic-changes.json"
+SMALL_TABLE = 200
+"""A table of so many topics costs no more than its fsync."""
 LOOKS_A_STEP = 2_000
 """Topics that a slave compares with its master's in one step."""
 
@@ -58,6 +69,38 @@ class Copied(Body):
     """The log below this offset may be from another master."""
     hidden: list[str] = msgspec.field(default_factory=list)
     """The topics that have messages, but that the master does not list."""
+
+
+class _Table(Body):
+    data_version: DataVersion = DataVersion()
+    topic_config_table: dict[str, TopicConfig] = msgspec.field(default_factory=dict)
+    trmq_copied: Copied | msgspec.UnsetType = msgspec.UNSET
+    """Apache ignores it. It is in this file because it must match the table after a crash."""
+    trmq_serial: int | msgspec.UnsetType = msgspec.UNSET
+
+
+class _Changes(Body):
+    serial: int
+    version: DataVersion
+    changed: dict[str, TopicConfig]
+    deleted: list[str]
+    copied: Copied | msgspec.UnsetType = msgspec.UNSET
+
+
+class TopicEntry(Entry, tag="topic", frozen=True):
+    config: TopicConfig | None
+    mapping: QueueMapping | None = None
+
+    @classmethod
+    def read(cls, table: TopicTable, name: str, part: None) -> Self:
+        return cls(name, table.get(name), table.mappings.get(name))
+
+    def apply(self, table: TopicTable) -> None:
+        if self.config is None:
+            table.delete(self.name)
+        elif self != self.read(table, self.name, None):
+            table.mappings.pop(self.name, None)
+            table.update(self.config, self.mapping)
 
 
 def queues(name: str, count: int, perm: int = READ | WRITE, sys_flag: int = 0) -> TopicConfig:
@@ -94,15 +137,18 @@ def system_topics(config: BrokerConfig) -> list[TopicConfig]:
     return topics
 
 
-class TopicTable:
-    """The topics of one broker. `changed(names)` is called after every change with the topics it touched."""
+class TopicTable(Table):
+    """The topics of one broker. `changed(names)` is called after every change with the topics it touched. A slave copies them with
+    `TopicCopy`, which also carries out deletions."""
+
+    path, kinds, copied_by = PATH, (TopicEntry,), RequestCode.GET_ALL_TOPIC_CONFIG
+    supplement: TopicFile
 
     def __init__(self, config: BrokerConfig, now_ms: Callable[[], int], changed: Callable[[Iterable[str]], None]) -> None:
         self._config = config
         self._now_ms = now_ms
         self._changed = changed
-        self.on_entry: Callable[[str], None] | None = None
-        """Called with each topic that was created, changed or deleted."""
+        self.supplement = TopicFile(self)
         self.on_first_send: Callable[[TopicConfig], None] | None = None
         """Called with each topic that a send has created."""
         self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
@@ -184,8 +230,7 @@ class TopicTable:
     def delete(self, topic: str) -> bool:
         self.mappings.pop(topic, None)
         if self.table.pop(topic, None) is None:
-            if self.on_entry is not None:  # no committed record may have an earlier deletion
-                self.on_entry(topic)
+            self.on_change(TopicEntry, topic)  # no committed record may have an earlier deletion
             return False
         self._entries_changed((topic,))
         return True
@@ -218,7 +263,16 @@ class TopicTable:
         static = {name: mapping.info() for name, mapping in self.mappings.items() if name in table}
         return TopicConfigSerializeWrapper(topic_config_table=table, data_version=self.version, topic_queue_mapping_info_map=static)
 
-    def load(self, found: Mapping[str, TopicConfig | None], version: DataVersion, copied: Copied | None) -> None:
+    def files(self) -> dict[str, Callable[[bytes | None], None]]:
+        return {PATH: self.supplement.load_table, CHANGES_PATH: self.supplement.load, MAPPINGS_PATH: self.load_mappings}
+
+    def encode(self) -> Iterator[bytes]:
+        return self.supplement.encode_table()
+
+    def entries(self) -> Iterator[tuple[Key, Iterable[Any]]]:
+        return (((TopicEntry, name), WHOLE) for name in list(self.table) if name not in self.system)
+
+    def take(self, found: Mapping[str, TopicConfig | None], version: DataVersion, copied: Copied | None) -> None:
         """Take the entries of a file. None stands for a deleted topic."""
         for name, config in found.items():
             if config is None or (name == AUTO_CREATE_TOPIC and not self._config.auto_create_topic_enable):
@@ -228,7 +282,7 @@ class TopicTable:
         self.version, self.copied = version, copied
 
     def load_mappings(self, data: bytes | None) -> None:
-        """Load their file after `load`. A crash may have come between the two writes, so each topic gets the queues of its mapping."""
+        """Load their file after the table's. A crash may have come between the two writes, so each topic gets the queues of its mapping."""
         self.mappings = {} if data is None else decode_body(data, MappingFile).topic_queue_mapping_info_map
         self.had_mappings = bool(self.mappings)
         for name, mapping in self.mappings.items():
@@ -237,7 +291,7 @@ class TopicTable:
             if config.read_queue_nums < count:
                 self.table[name] = msgspec.structs.replace(config, read_queue_nums=count, write_queue_nums=count)
 
-    def replace(self, found: TopicConfigSerializeWrapper, copied: Copied | None = None) -> Iterator[None]:
+    def follow(self, found: TopicConfigSerializeWrapper, copied: Copied | None = None) -> Iterator[None]:
         """Replace a slave's table with its master's. It is compared in steps and swapped in one, so readers never see a partial table
         (P-META-2)."""
         own = {topic.topic_name: topic for topic in system_topics(self._config)}
@@ -273,11 +327,55 @@ class TopicTable:
 
     def _entries_changed(self, names: Collection[str]) -> None:
         self._next(names)
-        if self.on_entry is not None:
-            for name in names:
-                self.on_entry(name)
+        for name in names:
+            self.on_change(TopicEntry, name)
 
     def _next(self, touched: Collection[str]) -> None:
         self.version = next_version(self.version, self._now_ms())
         self.touched.update(touched)
         self._changed(touched)
+
+
+class TopicFile:
+    """The `Supplement` of the table's file."""
+
+    path = CHANGES_PATH
+
+    def __init__(self, topics: TopicTable) -> None:
+        self._topics = topics
+        self._serial = 0
+        """The highest number that either file may have."""
+        self._numbered = False
+        """The table that this process encoded last has that number."""
+
+    def load_table(self, data: bytes | None) -> None:
+        """Raises `RemoteProtocolError` if the text is invalid."""
+        if data is not None:
+            found = decode_body(data, _Table)
+            self._topics.take(found.topic_config_table, found.data_version, found.trmq_copied or None)
+            self._serial = found.trmq_serial or 0
+
+    def load(self, data: bytes | None) -> None:
+        """Load the changes, after `load_table`."""
+        if data is not None:
+            found = decode_body(data, _Changes)
+            if found.serial == self._serial:
+                self._topics.take({**found.changed, **dict.fromkeys(found.deleted)}, found.version, found.copied or None)
+            self._serial = max(self._serial, found.serial)
+
+    def encode_table(self) -> Iterator[bytes]:
+        topics = self._topics
+        topics.touched.clear()
+        self._serial += 1
+        self._numbered = len(topics.table) > SMALL_TABLE
+        serial = self._serial if self._numbered else msgspec.UNSET
+        return body_pieces(_Table(topics.version, topics.table, topics.copied or msgspec.UNSET, serial))
+
+    def suffices(self) -> bool:
+        return self._numbered and len(self._topics.touched) ** 2 <= 2 * len(self._topics.table)
+
+    def encode(self) -> Iterator[bytes]:
+        topics = self._topics
+        changed = {name: topics.table[name] for name in topics.touched if name in topics}
+        deleted = sorted(topics.touched - changed.keys())
+        return body_pieces(_Changes(self._serial, topics.version, changed, deleted, topics.copied or msgspec.UNSET))

@@ -23,7 +23,7 @@ from typing import Any
 import attrs
 import trio
 
-from trmq.broker.tables.topic_file import CHANGES_PATH
+from trmq.broker.tables.topics import CHANGES_PATH
 from trmq.cli.base.common import amount, folder_of
 from trmq.cli.base.exit_codes import EXIT_FAILED
 from trmq.cli.base.store_folder import must_be_store

@@ -20,7 +20,6 @@ from msgspec.structs import replace
 from trmq.broker.access.guard import NOT_AUTHORIZING
 from trmq.broker.access.policy import SUPER, Entry, Need, checked_entry, checked_resource, invalid, is_default_type, one_of, without_effect
 from trmq.broker.access.users import PATH, TOO_LARGE, USER_BYTES_MAX, User
-from trmq.broker.base.turns import gathered
 from trmq.broker.cluster.replication import TELL_S
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError
@@ -244,16 +243,6 @@ def list_acls(broker: BrokerState, conn: Connection, command: Command) -> Steps:
         return _acl_info(user.name, [entry for entry in wanted if (header.resource_filter or "") in entry.resource])
 
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from _listed(broker, shown)))
-
-
-def sealed_users(broker: BrokerState, conn: Connection, command: Command) -> Steps:
-    """The whole table, for a slave."""
-    pieces: list[bytes] = []
-    for piece in gathered(broker.users.encode()):
-        if pieces:
-            yield
-        pieces.append(piece)
-    return encode_response(command, ResponseCode.SUCCESS, body=b"".join(pieces))
 
 
 def _listed(broker: BrokerState, shown: Callable[[User], UserInfo | AclInfo | None]) -> fastjson.Steps[bytes]:

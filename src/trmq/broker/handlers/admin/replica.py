@@ -7,18 +7,20 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from trmq.broker.access import users
 from trmq.broker.base.transitions import RoleChange
+from trmq.broker.base.turns import gathered
 from trmq.broker.cluster.join_protocol import answer_join, identity_of
 from trmq.broker.operations.cold import waits_for_the_disk
 from trmq.broker.operations.parting import slave_has_another_log, told_to_slaves
 from trmq.broker.operations.role_change import request_change
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, RemoteProtocolError
-from trmq.remoting import Answer, Connection, Job
+from trmq.remoting import Answer, Connection, Job, Steps
 from trmq.replica.slave import Slave
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.report import HAClientRuntimeInfo, HAConnectionRuntimeInfo, HARuntimeInfo
-from trmq.wire.codes import ResponseCode
+from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.replica import ChangeRole, Join
 
@@ -101,3 +103,16 @@ def _master_status(broker: BrokerState, end: int) -> HARuntimeInfo:
     return HARuntimeInfo(
         master=True, master_commit_log_max_offset=end, in_sync_slave_nums=sum(slave.in_sync for slave in slaves), ha_connection_info=slaves
     )
+
+
+def own_table(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    """A table that Apache lacks, for a slave. The request for the sealed users needs no `path`."""
+    path = users.PATH if command.code == RequestCode.TRMQ_GET_USERS else command.ext.get("path", "")
+    if (table := broker.tables.by_path.get(path)) is None or not table.is_own:
+        raise RemoteProtocolError("this broker has no such table", ResponseCode.QUERY_NOT_FOUND)
+    pieces: list[bytes] = []
+    for piece in gathered(table.encode()):
+        if pieces:
+            yield
+        pieces.append(piece)
+    return encode_response(command, ResponseCode.SUCCESS, body=b"".join(pieces))

@@ -1,0 +1,49 @@
+"""The progress of delayed delivery as a `Table`. `DelayService` keeps it, and a store that is opened again gets a new service."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Any, Self
+
+from trmq.broker.delay.service import PATH, DelayService
+from trmq.broker.tables.table import WHOLE, Entry, Key, Table, Watcher
+from trmq.wire.codes import RequestCode
+
+
+class DelayEntry(Entry, tag="delay", frozen=True):
+    """The progress of all delay levels, as the text of their file."""
+
+    text: str
+
+    @classmethod
+    def read(cls, table: DelayTable, name: str, part: None) -> Self:
+        return cls(name, table.service().text().decode())
+
+    def apply(self, table: DelayTable) -> None:
+        table.service().replace(self.text.encode())
+
+
+PROGRESS: Key = DelayEntry, ""
+
+
+class DelayTable(Table):
+    """A slave copies it with `ProgressCopy`, which waits for the log."""
+
+    path, kinds, copied_by = PATH, (DelayEntry,), RequestCode.GET_ALL_DELAY_OFFSET
+
+    def __init__(self, service: Callable[[], DelayService]) -> None:
+        self.service = service
+
+    def load(self, text: bytes | None) -> None:
+        self.service().load(text)
+
+    def encode(self) -> Iterable[bytes]:
+        return self.service().encode()
+
+    def entries(self) -> Iterator[tuple[Key, Iterable[Any]]]:
+        if any(level.offset for level in self.service().levels):
+            yield PROGRESS, WHOLE
+
+    def watch(self, watcher: Watcher | None) -> None:
+        self.service().worker.on_moved = watcher and partial(watcher, PROGRESS, WHOLE, True)
