@@ -1,7 +1,11 @@
-"""Replaces a request handler, for seeded bugs and spies."""
+"""Patches that several tests need: a request's handler, and the time that the items of a paced loop take."""
 
 from __future__ import annotations
 
+from itertools import count
+from types import SimpleNamespace
+
+from trmq import pacing
 from trmq.broker.server.requests import REQUESTS
 
 
@@ -11,3 +15,9 @@ def replace_handler(patch, old, new):
     assert codes, f"{old} is no handler"
     for code in codes:
         patch.setitem(REQUESTS, code, REQUESTS[code]._replace(handler=new))
+
+
+def costly_items(patch, per_step=1):
+    """A simulator's clock knows no costs. From now on, so many items of a paced loop use up the time of a step."""
+    ticks = count()
+    patch.setattr(pacing, "step_clock", SimpleNamespace(get=lambda: lambda: next(ticks) * 1.01 * pacing.STEP_S / per_step))

@@ -28,10 +28,10 @@ class Pace:
 
     def __init__(self) -> None:
         self._clock, self._items = step_clock.get(), 0
-        self._began: float | None = None
+        self._began = None if self._clock is None else self._clock()
 
     def due(self) -> bool:
-        """Call it once for each item. A step is timed from its first call, so the time that others ran in between does not count."""
+        """Call it once for each item. A later step is timed from its first call, so that the time of other tasks does not count."""
         if self._clock is None:
             self._items += 1
             return self._items % UNTIMED_ITEMS == 0

@@ -59,8 +59,9 @@ class Broadcast:
 class paced(Generic[Item]):
     """`async for item in paced(items)` has a checkpoint between two items whenever a step is over; see `pacing`."""
 
-    def __init__(self, items: Iterable[Item]) -> None:
-        self._items, self._pace = iter(items), Pace()
+    def __init__(self, items: Iterable[Item], pace: Pace | None = None) -> None:
+        """Nested loops share one `pace`."""
+        self._items, self._pace = iter(items), pace or Pace()
 
     def __aiter__(self) -> Self:
         return self

@@ -23,6 +23,8 @@ from typing import NamedTuple
 import attrs
 import trio
 
+from trmq.signals import paced
+
 SAMPLE_S = 10.0
 WINDOWS_S = (10, 60, 600)
 LATENCY_STEPS_MS = (0, 10, 50, 100, 200, 500, 1000, 2000, 3000, 4000, 5000, 10_000)
@@ -31,8 +33,6 @@ LATENCY_LABELS = "<=0ms 0~10ms 10~50ms 50~100ms 100~200ms 200~500ms 500ms~1s 1~2
 """rocketmq-exporter drops all runtime metrics of a broker that lacks one of these."""
 FINE_STEPS_MS = tuple(sorted({*LATENCY_STEPS_MS, *(round(0.05 * 1.25**n, 3) for n in range(60))}))
 """Upper ends of the counted classes: 0.05 ms to 26 s, each 25 % above the last, plus Apache's classes."""
-ITEMS_AT_ONCE = 500
-"""The number of items that are counted or sampled between two checkpoints. Each takes a few microseconds."""
 SERIES_MAX = 30_000
 """The most series that are kept. Further items are not counted."""
 
@@ -254,22 +254,18 @@ class BrokerStats:
     async def _take(self) -> bool:
         """Sample all counts, in steps. Returns False if nothing changed since the last sample."""
         self._roll_day()
-        for number, topic in enumerate(list(self.topic_puts)):
+        async for topic in paced(list(self.topic_puts)):
             self._count_topic(topic)
-            if number % ITEMS_AT_ONCE == ITEMS_AT_ONCE - 1:
-                await trio.lowlevel.checkpoint()
         for item, total in self.totals.items():
             self._count(*item, total())
         self._fine_before.append(list(self._fine))
         now = self._sample()
         moved = not self._samples or self._samples[-1][1:] != now[1:]
         self._samples.append(now)
-        for number, (key, series) in enumerate(list(self._series.items())):
+        async for key, series in paced(list(self._series.items())):
             series.sample(now.at)
             if now.at - series.changed_at > 86_400:
                 self._series.pop(key, None)
-            if number % ITEMS_AT_ONCE == ITEMS_AT_ONCE - 1:
-                await trio.lowlevel.checkpoint()
         return moved
 
     async def _resume(self) -> None:
@@ -277,10 +273,8 @@ class BrokerStats:
         self._roll_day()
         now = trio.current_time()
         self._samples.append(self._samples[-1]._replace(at=now))
-        for number, series in enumerate(list(self._series.values()), 1):
+        async for series in paced(list(self._series.values())):
             series.sample(now, as_before=True)
-            if not number % ITEMS_AT_ONCE:
-                await trio.lowlevel.checkpoint()
 
     def _sample(self) -> Sample:
         return Sample(trio.current_time(), self.puts, self.found, self.missed, self.transferred)

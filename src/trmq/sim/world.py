@@ -128,6 +128,7 @@ class SimHost(Endpoint):
         self.next_disk = disk
         self.random = world.rng(f"host {name} {incarnation}")
         self._pace_random, self._worked_s = world.rng(f"pace {name} {incarnation}"), 0.0
+        self._stalls = world.rng("stalls").random() < 1 / 8
         self.process_id = 1000 + incarnation
         self.boot_id = self.next_boot_id = f"{name}-{incarnation}"
         self.crashed = False  # `crash` was called; a disk's fuse sets only `dead`
@@ -186,8 +187,8 @@ class SimHost(Endpoint):
     # --- host.Host
 
     def step_clock(self) -> float:
-        """Work takes no simulated time. So the seed decides where a loop gives way: after 32 items at the latest, also in short inputs."""
-        self._worked_s += STEP_S if self._pace_random.random() < 1 / 32 else STEP_S / 30
+        """Work takes no simulated time. A loop gives way after about 32 items; with an eighth of the seeds also at random before."""
+        self._worked_s += 2 * STEP_S if self._stalls and self._pace_random.random() < 1 / 8 else STEP_S / 30
         return self._worked_s
 
     def wall_ms(self) -> int:

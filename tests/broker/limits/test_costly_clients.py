@@ -68,7 +68,7 @@ async def test_large_messages_are_given_back_one_in_a_step(autojump_clock: MockC
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["KEYS", "UNIQ_KEY", "batch", "back"])
 async def test_keys_do_not_pile_up_before_the_index(how: str, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, value in {"key_index.KEYS_A_STEP": 1, "key_index.WAITING_MAX": 100, "store.WAITING_MAX": 100}.items():
+    for name, value in {"index.key_index.KEYS_A_STEP": 1, "index.key_index.WAITING_MAX": 100, "store.WAITING_MAX": 100}.items():
         monkeypatch.setattr(f"trmq.log.{name}", value)
     async with running(mapped_file_size_commit_log=8 << 20) as lab:
         clients, index, waiting = [await lab.client(f"c{number}") for number in range(20)], lab.broker.store.index, []

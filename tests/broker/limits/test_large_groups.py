@@ -6,6 +6,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from patching import costly_items
 from trmq.broker.handlers.admin import group
 from trmq.errors import RemoteProtocolError
 from trmq.wire.command import Command
@@ -20,6 +21,7 @@ def test_far_too_much_is_refused_before_it_is_gone_through(monkeypatch: pytest.M
         list(group.update_group(MagicMock(), MagicMock(), Command(200, 0, body=GROUP % (piece * 200_000))))
 
 
-def test_groups_that_say_much_are_checked_one_in_a_step() -> None:
+def test_groups_that_say_much_are_checked_in_steps(monkeypatch) -> None:
+    costly_items(monkeypatch)
     body = b'{"groupConfigList":[%b]}' % b",".join([GROUP % (b"0," * 2000)] * 10)
     assert len(list(group.update_groups(MagicMock(), MagicMock(), Command(225, 0, body=body)))) >= 10

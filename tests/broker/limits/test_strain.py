@@ -102,14 +102,14 @@ async def test_few_requests_wait_for_the_disk_with_half_an_answer(autojump_clock
     loaded, waiting = trio.Event(), []
 
     def last_is_cold(disk: object, read: Any) -> Any:
-        if read.args[-1] == topic.QUEUES_A_STEP:
+        if read.args[-1] == 200:
             waiting.append(read)
             yield loaded.wait
         return read()
 
     monkeypatch.setattr(topic, "read_in_steps", last_is_cold)
     async with running() as lab, trio.open_nursery() as nursery:
-        lab.broker.topics.create("T", topic.QUEUES_A_STEP + 1)
+        lab.broker.topics.create("T", 200 + 1)
         for number in range(20):
             nursery.start_soon((await lab.client(f"c{number}")).ask, RequestCode.GET_TOPIC_STATS_INFO, {"topic": "T"})
         await trio.sleep(1)
@@ -151,7 +151,7 @@ async def test_a_new_group_consumes_when_there_is_no_room_for_topics(autojump_cl
 
 
 async def test_keys_of_delayed_messages_do_not_pile_up(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, value in {"key_index.KEYS_A_STEP": 1, "key_index.WAITING_MAX": 100, "store.WAITING_MAX": 100}.items():
+    for name, value in {"index.key_index.KEYS_A_STEP": 1, "index.key_index.WAITING_MAX": 100, "store.WAITING_MAX": 100}.items():
         monkeypatch.setattr(f"trmq.log.{name}", value)
     async with running() as lab:
         index, waiting = lab.broker.store.index, []

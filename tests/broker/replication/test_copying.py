@@ -9,6 +9,7 @@ from trio.testing import MockClock
 from broker.harness import Client, bodies, running, slave_role_of
 from broker.limits.test_large_requests import short_steps
 from broker.pair import OK, pair, put
+from patching import costly_items
 from trmq.broker.cluster import cluster_lookup
 from trmq.broker.tables.spare_offsets import make_room
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -74,7 +75,8 @@ async def test_many_deletions_are_noted_by_turns() -> None:
         assert lab.broker.deleted.table == deleted
 
 
-async def test_room_for_offsets_is_made_by_turns(autojump_clock: MockClock) -> None:
+async def test_room_for_offsets_is_made_by_turns(autojump_clock: MockClock, monkeypatch) -> None:
+    costly_items(monkeypatch, 5)
     async with running() as lab:
         for queue_id in range(6_000):
             lab.broker.store.indexes.get_or_create("T", queue_id).max_offset = 1

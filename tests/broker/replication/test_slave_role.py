@@ -12,6 +12,7 @@ from trio.testing import MockClock
 
 from broker.harness import bodies, slave_role_of
 from broker.pair import OK, pair, put
+from patching import costly_items
 from trmq.broker.service import Broker
 from trmq.broker.tables import offsets, topics
 from trmq.message import BORN_HOST_V6
@@ -156,7 +157,8 @@ async def test_logs_are_compared_without_everybody_waiting_for_the_disk(autojump
         assert not disk.struck["cold-read"]
 
 
-async def test_a_slave_removes_the_queues_of_many_deleted_topics_by_turns(autojump_clock: MockClock) -> None:
+async def test_a_slave_removes_the_queues_of_many_deleted_topics_by_turns(autojump_clock: MockClock, monkeypatch) -> None:
+    costly_items(monkeypatch)
     async with pair() as two:
         client, slave, names = await two.client(), two.lab.brokers["a1"], [f"T{number}" for number in range(30)]
         for name in names:

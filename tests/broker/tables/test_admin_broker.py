@@ -8,7 +8,8 @@ from trio.testing import MockClock
 
 from broker.admin_requests import Code, get, refused
 from broker.harness import running
-from trmq.broker.stats import ITEMS_AT_ONCE, BrokerStats
+from trmq.broker.stats import BrokerStats
+from trmq.pacing import UNTIMED_ITEMS
 from trmq.sim.world import World
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.group import ConsumerOffsetWrapper, DelayOffsetWrapper
@@ -260,7 +261,7 @@ async def test_thousands_of_topics_are_sampled_a_few_at_a_time(autojump_clock: M
             turns += 1
             await trio.lowlevel.checkpoint()
         nursery.cancel_scope.cancel()
-    assert turns >= 5000 / ITEMS_AT_ONCE
+    assert turns >= 5000 / UNTIMED_ITEMS
 
 
 async def test_nothing_is_counted_for_each_topic_that_ever_was(autojump_clock: MockClock) -> None:

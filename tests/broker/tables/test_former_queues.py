@@ -7,6 +7,7 @@ import trio
 
 from log.store_world import Machine, everything, put, serving
 from log.test_steps import WIDE, calls_in_a_step
+from patching import costly_items
 from trmq.broker.tables.deletion import remove_deleted_queues
 from trmq.log.consumequeue.queue_index import QueueIndex
 
@@ -22,6 +23,7 @@ async def test_a_few_are_opened_or_removed_at_a_time(work: str, autojump_clock: 
         service.store.commit()
     async with serving(machine, WIDE) as service:
         rows = calls_in_a_step(monkeypatch, QueueIndex, work)
+        costly_items(monkeypatch, 16)
         await remove_deleted_queues(service.store, {"T": end})
         assert service.store.queues() == [("T", 100)]
         assert rows.longest < 50

@@ -11,9 +11,8 @@ from trio.testing import MockClock
 from broker.harness import CONFIG, bodies, running
 from broker.pair import pair
 from trmq.broker.base.turns import PIECE_BYTES
-from trmq.broker.roles import slave_role
 from trmq.broker.service import Broker
-from trmq.broker.tables import deletion
+from trmq.broker.tables import deletion, mappings
 from trmq.broker.tables.metadata import Metadata
 from trmq.config import BrokerConfig, updates
 from trmq.log.base.config_file import load_json_text
@@ -26,14 +25,14 @@ NEVER_BY_ITSELF = 3_600_000
 """flushIntervalCommitLog, ms: the log becomes durable only on request."""
 
 
-OWN = {updates.PATH, deletion.PATH}
-"""Files that slaves do not copy: each broker has its own configuration, and deletions come with the topics."""
+OWN = {updates.PATH, deletion.PATH, mappings.PATH}
+"""Files that slaves do not copy: each broker has its own configuration, and deletions and mappings come with the topics."""
 
 
 async def test_every_table_of_a_master_is_copied_by_its_slaves() -> None:
     """Otherwise a failover would lose the table."""
-    tables = Broker(World(7).host("broker"), BrokerConfig(**CONFIG)).metadata.paths
-    assert set(tables) - OWN == set(slave_role.TABLES), "a new table: name it in slave_role.TABLES and copy it there, or say why not in OWN"
+    broker = Broker(World(7).host("broker"), BrokerConfig(**CONFIG))
+    assert set(broker.metadata.paths) - OWN == set(broker.tables.by_path), "make the new file a `Table`, or say why not in OWN"
 
 
 async def test_a_write_at_stop_waits_for_the_one_under_way(autojump_clock: trio.abc.Clock) -> None:

@@ -13,8 +13,9 @@ from collections.abc import Callable, Sequence
 
 import trio
 
+from trmq.pacing import Pace
 from trmq.remoting import Connection
-from trmq.signals import Signal
+from trmq.signals import Signal, paced
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import encode_request
 from trmq.wire.headers.pull import NotifyConsumerIdsChanged
@@ -25,7 +26,6 @@ logger = logging.getLogger("trmq.broker")
 
 PAUSE_S = 0.2
 PAUSE_PER_NOTICE_S = 0.001
-NOTICES_A_STEP = 100
 LOGGED_MAX = 20
 """Groups that one round names in the log."""
 
@@ -62,13 +62,10 @@ class Notices:
             groups, self._changed = self._changed, {}
             told = 0
             self._log(list(groups))
-            for number, group in enumerate(groups, 1):
-                if not number % NOTICES_A_STEP:
-                    await trio.lowlevel.checkpoint()
+            pace = Pace()
+            async for group in paced(groups, pace):
                 frame = encode_request(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, 0, NotifyConsumerIdsChanged(group), oneway=True)
-                for conn in self._members(group):
+                async for conn in paced(self._members(group), pace):
                     conn.post(frame)
                     told += 1
-                    if not told % NOTICES_A_STEP:
-                        await trio.lowlevel.checkpoint()
             await trio.sleep(max(PAUSE_S, told * PAUSE_PER_NOTICE_S))

@@ -30,6 +30,7 @@ from trmq.durable_file import read_file, remove_file, replace_file, sync_name
 from trmq.errors import DiskFull, RemoteProtocolError
 from trmq.host import Disk
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
+from trmq.pacing import Pace
 from trmq.signals import Signal
 
 logger = logging.getLogger("trmq.replica")
@@ -37,7 +38,6 @@ logger = logging.getLogger("trmq.replica")
 PATH = "trmq/tables-position"
 SAVE_S = 10.0
 """A start applies the changes of about this time again."""
-BYTES_A_STEP = 16 << 10
 Forget = Callable[[Mapping[str, int]], Awaitable[object]]
 """Deletes topics and groups at the given log offsets."""
 
@@ -94,7 +94,7 @@ class ChangeReader:
 
     async def apply(self, end: int, forget: Forget) -> None:
         """Apply the dispatched records below `end`. Raises `CorruptRecord` or one of `UNUSABLE`: the broker then stops."""
-        store, size = self._broker.store, 0
+        store, pace = self._broker.store, Pace()
         if (queue := await must_read(store.disk, partial(store.queue, self.topic, 0))) is None:
             return
 
@@ -110,10 +110,9 @@ class ChangeReader:
             except DiskFull:  # a deletion needs room or a descriptor, and no event reports these
                 await trio.sleep(SPACE_RETRY_S)
                 continue
-            self.applied_end, offset, size = unit.phy + unit.size, unit.offset + 1, size + unit.size
+            self.applied_end, offset = unit.phy + unit.size, unit.offset + 1
             self.move_to(self.applied_end)
-            if size > BYTES_A_STEP:
-                size = 0
+            if pace.due():
                 await trio.lowlevel.checkpoint()
 
     async def _apply_all(self, changes: list[Change], forget: Forget) -> None:

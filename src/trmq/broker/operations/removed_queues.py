@@ -13,19 +13,18 @@ import trio
 
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.deletion import removal
-from trmq.broker.tables.topics import LOOKS_A_STEP, width
+from trmq.broker.tables.topics import width
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
+from trmq.signals import paced
 from trmq.wire.bodies.route import TopicConfig
 
 
 async def unlisted_queues(broker: BrokerState, table: Mapping[str, TopicConfig]) -> list[tuple[str, int, int]]:
     """Those with messages after their last known removal: topic, queue id, and the log offset of that removal or 0."""
     store, removals, found = broker.store, broker.deleted.removals(), list[tuple[str, int, int]]()
-    for number, (topic, queue_id) in enumerate(list(store.queues()), 1):
-        if not number % LOOKS_A_STEP:
-            await trio.lowlevel.checkpoint()
+    async for topic, queue_id in paced(list(store.queues())):
         if (config := table.get(topic)) is None or topic in broker.topics.system or queue_id < width(config):
             continue
         await trio.lowlevel.checkpoint()

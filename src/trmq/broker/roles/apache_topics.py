@@ -22,10 +22,11 @@ import trio
 from trmq.broker.operations.removed_queues import began_below
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.deletion import removal
-from trmq.broker.tables.topics import LOOKS_A_STEP, Copied, width
+from trmq.broker.tables.topics import Copied, width
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import COMPACTED_TOPIC
+from trmq.signals import paced
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import DataVersion, KVTable, TopicsAndDeleted
 from trmq.wire.codes import RequestCode
@@ -54,9 +55,7 @@ class ApacheTopics:
         if topics.version.counter and not (same_master and was_hidden.isdisjoint(listed)):  # a new slave knows no other master
             since = max(end, self._source.end_at_join)
         removed, narrower = set[str](), dict[str, int]()
-        for number, (topic, own) in enumerate(list(topics.table.items()), 1):
-            if not number % LOOKS_A_STEP:
-                await trio.lowlevel.checkpoint()
+        async for topic, own in paced(list(topics.table.items())):
             theirs = listed.get(topic)
             if topic in topics.system or (theirs is not None and width(theirs) >= width(own)):
                 continue

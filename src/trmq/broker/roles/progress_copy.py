@@ -19,6 +19,7 @@ from trmq.broker.tables import offsets
 from trmq.broker.timers.wheel import Checkpoint, save_apache_progress
 from trmq.log.follower import Follower
 from trmq.message import TIMER_TOPIC
+from trmq.pacing import Pace
 from trmq.replica.slave_session import CannotFollow
 from trmq.wire.bodies import decode_table
 from trmq.wire.bodies.group import OffsetsAndResets
@@ -26,8 +27,6 @@ from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.fastjson import Steps
 
 from .table_source import TableSource
-
-OFFSETS_A_STEP = 2_000
 
 
 class ProgressCopy:
@@ -172,11 +171,9 @@ class ProgressCopy:
             self._commits.handed_back(key, queue_id, offset)
 
     def _note_consumed(self, table: Mapping[str, Mapping[int, int]]) -> Steps[None]:
-        looks = 0
+        pace = Pace()
         for key in list(table):  # a deletion may remove keys meanwhile
             topic, queues = key.rpartition("@")[0], table.get(key, {})
             self._consumed.setdefault(topic, set()).update([queue_id for queue_id, offset in queues.items() if offset > 0])
-            looks += 1 + len(queues)
-            if looks >= OFFSETS_A_STEP:
-                looks = 0
+            if pace.due():
                 yield

@@ -30,10 +30,10 @@ from trmq.log.durability.durability import ReopenNeeded
 from trmq.log.truncate import remove_tail, save_tail
 from trmq.message import TRANSACTION_MASK
 from trmq.replica.slave_session import NewCopyNeeded, TruncationNeeded
+from trmq.signals import paced
 
 logger = logging.getLogger("trmq.replica")
 
-RECORDS_PER_SLICE = 200
 FOR_EVER = 1 << 63
 RETRY_S = 60.0
 ELECTED_RETRY_S = 2.0
@@ -118,15 +118,13 @@ async def _read_tail(log: CommitLog, at: int) -> tuple[dict[tuple[str, int], int
     """The first queue offset of each queue in the tail, and of each delay level whose delivered copies are in the tail."""
     first_offsets: dict[tuple[str, int], int] = {}
     undone: dict[int, int] = {}
-    for count, record in enumerate(_valid_records(log, at)):
+    async for record in paced(_valid_records(log, at)):
         if record.sys_flag & TRANSACTION_MASK not in UNQUEUED:
             first_offsets.setdefault((record.topic, record.queue_id), record.queue_offset)
         source = source_of(log, record)
         if source is not None:
             level, offset = source
             undone[level] = min(offset, undone.get(level, offset))
-        if count % RECORDS_PER_SLICE == 0:
-            await trio.lowlevel.checkpoint()
     return first_offsets, undone
 
 

@@ -13,6 +13,7 @@ from trmq.broker.server.send_runs import SEND_CODES, SendRuns
 from trmq.broker.state import BrokerState
 from trmq.config import BrokerConfig
 from trmq.config.fields import parse_codes
+from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, Deferred, Service, Steps
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -22,7 +23,6 @@ from trmq.wire.signature import ADMIN_PORT, BROKER_NAME, NONCE
 
 from .rules import rule_of
 
-NEEDS_A_STEP = 200
 EVERYWHERE = ("0.0.0.0", "::")
 
 
@@ -100,9 +100,10 @@ class Gate:
     def _check_body(self, broker: BrokerState, conn: Connection, command: Command) -> Steps:
         rule = self._rules[command.code]
         assert rule.body is not None
-        for number, need in enumerate(rule.needs((yield from decode_in_steps(command.body, rule.body))), 1):
+        needs, pace = rule.needs((yield from decode_in_steps(command.body, rule.body))), Pace()
+        for need in needs:
             self._guard.require(conn, command, self._guard.caller(command), need)
-            if not number % NEEDS_A_STEP:
+            if pace.due():
                 yield
         answer = self._serve(conn, command)
         while isinstance(answer, Generator):

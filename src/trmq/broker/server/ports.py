@@ -21,6 +21,7 @@ from trmq.errors import DiskFailed, DiskFull
 from trmq.host import Address
 from trmq.message import encode_host
 from trmq.remoting import Answer, Connection, Deferred, Service, close_by_turns, serve_remoting, server_budget
+from trmq.signals import paced
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 
@@ -31,7 +32,6 @@ from .requests import REQUESTS
 from .send_runs import SendRuns
 
 VIP_PORT_STEP = 2
-CONNECTIONS_A_STEP = 256
 
 
 class MainPort:
@@ -137,9 +137,7 @@ class Ports:
         kept = {conn for conn in producers(broker) & connections.keys() if also_consuming or not connections[conn].size}
         others = [conn for conn in connections if conn.language and conn not in kept]
         await close_by_turns(others, "this broker has handed over", logging.DEBUG)
-        for number, conn in enumerate(connections, 1):
-            if not number % CONNECTIONS_A_STEP:
-                await trio.lowlevel.checkpoint()
+        async for conn in paced(connections):
             await conn.interrupt()
             await broker.holds.end_all(conn)
             await conn.interrupt()  # the end of a hold may begin a job

@@ -31,12 +31,12 @@ from trmq.log.base.cold_reads import loaded
 from trmq.log.base.deleted_topics import PATH, DeletedTopicsFile
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import RETRY_TOPIC
+from trmq.pacing import Pace
 from trmq.record import decode_record
+from trmq.signals import paced
 from trmq.wire.bodies import body_pieces
 
 __all__ = ["PATH", "WITH_DELETED", "DeletedTopics", "remove_deleted_queues"]
-QUEUES_A_STEP = 16
-"""The number of queues that are opened or removed between two checkpoints."""
 GROUP = "@"
 """The prefix that marks a deleted group in the table. No topic name contains it."""
 QUEUES = "#"
@@ -153,19 +153,16 @@ def without_deleted(pull: Pull, deleted: DeletedTopics) -> Pull:
 async def remove_deleted_queues(store: Store, deleted: Mapping[str, int]) -> None:
     """Remove the units of deleted topics, and the queues that have no others. A slave may index new messages of the topic between two
     steps, so each queue is checked in the step that removes it."""
+    pace = Pace()
     for topic, ids in store.indexes.of_topics(deleted).items():
         is_former = partial(_is_former, store, topic, end=deleted[topic])
         only_former = True
-        for number, queue_id in enumerate(ids):  # opens them
-            if not number % QUEUES_A_STEP:
-                await trio.lowlevel.checkpoint()
+        async for queue_id in paced(ids, pace):  # opens them
             only_former &= await loaded(store.disk, partial(is_former, queue_id))
         if only_former and all(is_former(queue_id) for _, queue_id in store.indexes.of_topic(topic)):
             store.delete_topic(topic)
             continue
-        for number, queue_id in enumerate(ids):
-            if not number % QUEUES_A_STEP:
-                await trio.lowlevel.checkpoint()
+        async for queue_id in paced(ids, pace):
             if await loaded(store.disk, partial(is_former, queue_id)):
                 store.delete_queue(topic, queue_id)
 

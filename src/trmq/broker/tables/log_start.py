@@ -22,6 +22,8 @@ from trmq.errors import DiskFull
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
+from trmq.pacing import Pace
+from trmq.signals import paced
 from trmq.wire.names import is_system_topic
 
 from .attributes import is_compacted
@@ -32,7 +34,6 @@ from .topics import TopicTable
 logger = logging.getLogger("trmq.broker")
 
 ELECTION_BYTES, MASTERLESS_S = 16 << 10, 60.0
-QUEUES_A_STEP = 32
 NAMED_MAX = 3
 """A report names the groups that have missed the most."""
 
@@ -119,13 +120,11 @@ class LogStart:
 
     async def _unread(self, start: int, end: int) -> Counter[tuple[str, str]]:
         """(group, topic) -> how many of the removed messages lie at or after the group's offsets."""
-        unread, table, looks = Counter[tuple[str, str]](), self._offsets.table, 0
+        unread, table, pace = Counter[tuple[str, str]](), self._offsets.table, Pace()
         for key in list(table):
             topic, _, group = key.rpartition("@")
             counts = not is_system_topic(topic) and not is_compacted(self._topics.get(topic))
-            for queue_id, offset in list(table.get(key, {}).items()):
-                if not (looks := looks + 1) % QUEUES_A_STEP:
-                    await trio.lowlevel.checkpoint()
+            async for queue_id, offset in paced(list(table.get(key, {}).items()), pace):
                 with suppress(DiskFull, *UNUSABLE):
                     if counts and (count := await loaded(self._store.disk, partial(self._missed, topic, queue_id, offset, start, end))):
                         unread[group, topic] += count

@@ -23,6 +23,7 @@ from typing import Any, Self, TypeVar
 import msgspec
 
 from trmq.broker.base.version import next_version
+from trmq.pacing import Pace
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.group import OffsetsAndResets
 from trmq.wire.bodies.route import DataVersion
@@ -31,7 +32,7 @@ from trmq.wire.fastjson import Steps
 
 from .offset_guard import OffsetGuard
 from .offset_keys import LOOKS_A_STEP, Choice, prepared
-from .offset_text import KEYS_MAX, LARGE_QUEUES, decode_offsets, entries_of, joined
+from .offset_text import KEYS_MAX, decode_offsets, entries_of, joined
 from .slave_commits import SlaveCommits
 from .table import WHOLE, Entry, Key, Table
 
@@ -47,12 +48,8 @@ QUEUES_MAX = 1_000_000
 """The most offsets (one per group and queue) that clients may add after the start. At the limit, existing offsets still change."""
 COUNTED_EVERY = 1_000
 """Requests that are refused before the offsets are counted again."""
-KEYS_PER_STEP = 20
-"""The number of keys that one step checks if it may have to open their queues."""
 BEGAN_MAX = 200_000
 """The most start times (one per topic and group) that are kept. Beyond that, consumers choose their own start."""
-BEGINNINGS_A_STEP = 2_000
-"""The number of start times that a slave compares with its master's in one step."""
 TOLD_MAX = 10
 """The most times that a reset is announced. A consumer that still ignores it manages its own offsets."""
 PULLED_MAX = 100_000
@@ -183,12 +180,12 @@ class OffsetTable(Table):
 
     def follow_rewinds(self, master: dict[str, int]) -> Steps[bool]:
         """Returns whether a group was moved since the last call."""
-        news = False
-        for count, (key, ms) in enumerate(master.items(), 1):
+        news, pace = False, Pace()
+        for key, ms in master.items():
             if ms > self.rewound.get(key, 0):
                 self.rewound[key], self.dirty, news = ms, True, True
                 self.owed.pop(key, None)
-            if not count % BEGINNINGS_A_STEP:
+            if pace.due():
                 yield
         return news
 
@@ -245,9 +242,9 @@ class OffsetTable(Table):
         """Keep only one offset of a topic for each idle group whose consumed messages have all expired. Returns the number removed.
 
         This must be true of all the topic's queues. Otherwise the returning group would skip the messages left in the others."""
-        forgotten = looks = 0
+        forgotten, pace = 0, Pace()
         for key in list(self.table):
-            looks += 1 + len(queues := self.table.get(key, {}))
+            queues = self.table.get(key, {})
             topic, _, group = key.rpartition("@")
             idle = group not in living and key not in self.resets
             if idle and all(offset <= begin_of((topic, queue_id)) for queue_id, offset in queues.items()):
@@ -257,8 +254,7 @@ class OffsetTable(Table):
                 for queue_id in spare:
                     del queues[queue_id]
                 forgotten += len(spare)
-            if looks >= LARGE_QUEUES:
-                looks = 0
+            if pace.due():
                 yield
         if forgotten:
             self.dirty = True
@@ -292,9 +288,9 @@ class OffsetTable(Table):
     def end_with(self, end_of: Callable[[str, int], int | None]) -> Generator[None, None, int]:
         """Lower each offset to at most `end_of(topic, queue_id)`, which returns None for an unknown end. Works in steps, and returns how
         many offsets were lowered."""
-        lowered = 0
+        lowered, pace = 0, Pace()
         for table in (self.table, self.resets, self.owed):
-            for count, (key, queues) in enumerate(list(table.items())):
+            for key, queues in list(table.items()):
                 topic = key.rpartition("@")[0]
                 for queue_id, offset in queues.items():
                     end = end_of(topic, queue_id)
@@ -303,7 +299,7 @@ class OffsetTable(Table):
                         lowered += 1
                         if self.lowered is not None:
                             self.lowered.setdefault(key, set()).add(queue_id)
-                if count % KEYS_PER_STEP == 0:
+                if pace.due():
                     yield
         self.dirty = self.dirty or lowered > 0
         return lowered
@@ -360,7 +356,8 @@ class OffsetTable(Table):
 
     def follow_beginnings(self, master: OffsetsAndResets) -> Steps[None]:
         """Copy the master's start times to this slave, also for groups whose offsets are not copied yet."""
-        for count, key in enumerate([*self.began, *master.began, *master.offset_table], 1):
+        pace = Pace()
+        for key in [*self.began, *master.began, *master.offset_table]:
             ms = master.began.get(key, 0 if key in master.offset_table and key not in self.table else None)
             if ms != self.began.get(key):
                 if ms is None:
@@ -368,7 +365,7 @@ class OffsetTable(Table):
                 else:
                     self.began[key] = ms
                 self.dirty = True
-            if not count % BEGINNINGS_A_STEP:
+            if pace.due():
                 yield
         for some in self._parts(master.provisional):
             self.dirty |= any(queues != self.provisional.get(key) for key, queues in some.items())

@@ -10,13 +10,13 @@ import logging
 
 from trmq.log import Store
 from trmq.log.commitlog.scan import Scan
+from trmq.pacing import Pace
 from trmq.wire.fastjson import Steps
 from trmq.wire.names import is_system_topic
 
 from .topics import TopicTable
 
 logger = logging.getLogger("trmq.broker")
-RECORDS_A_STEP = 1_000
 
 
 def unnoted_deletions(store: Store, topics: TopicTable) -> Steps[list[str]]:
@@ -25,9 +25,10 @@ def unnoted_deletions(store: Store, topics: TopicTable) -> Steps[list[str]]:
         return []
     logger.info("this store has format 1: its log of %d MB is read once, to find deleted topics", (store.max_phy - store.min_phy) >> 20)
     last_ms: dict[str, int] = {}
-    for number, record in enumerate(Scan(store.log, store.min_phy, check_body=False), 1):
+    pace = Pace()
+    for record in Scan(store.log, store.min_phy, check_body=False):
         if record.topic not in topics:
             last_ms[record.topic] = max(record.store_ms, last_ms.get(record.topic, 0))
-        if not number % RECORDS_A_STEP:
+        if pace.due():
             yield
     return sorted(topic for topic, ms in last_ms.items() if ms < topics.version.timestamp and not is_system_topic(topic))

@@ -42,6 +42,7 @@ from trmq.message import (
     TIMER_TOPIC,
     WRITE,
 )
+from trmq.pacing import Pace
 from trmq.wire.bodies import Body, body_pieces, decode_body
 from trmq.wire.bodies.mapping import QueueMapping
 from trmq.wire.bodies.route import DataVersion, TopicConfig, TopicConfigSerializeWrapper
@@ -56,8 +57,6 @@ PATH = "config/topics.json"
 CHANGES_PATH = "trmq/topic-changes.json"
 SMALL_TABLE = 200
 """A table of so many topics costs no more than its fsync."""
-LOOKS_A_STEP = 2_000
-"""Topics that a slave compares with its master's in one step."""
 
 
 class Copied(Body):
@@ -298,11 +297,12 @@ class TopicTable(Table):
         table: dict[str, TopicConfig] = {}
         changed: dict[str, None] = {}
         mappings = found.topic_queue_mapping_detail_map
-        for number, name in enumerate([*own, *found.topic_config_table], 1):
+        pace = Pace()
+        for name in [*own, *found.topic_config_table]:
             table[name] = config = found.topic_config_table.get(name) or own[name]
             if self.table.get(name) != config or self.mappings.get(name) != mappings.get(name):
                 changed[name] = None
-            if not number % LOOKS_A_STEP:
+            if pace.due():
                 yield
         self.touched.update(changed, self.table.keys() - table.keys())
         self.table, self.mappings = table, {name: mapping for name, mapping in mappings.items() if name in table}

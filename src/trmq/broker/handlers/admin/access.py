@@ -23,6 +23,7 @@ from trmq.broker.access.users import PATH, TOO_LARGE, USER_BYTES_MAX, User
 from trmq.broker.cluster.replication import TELL_S
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError
+from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, Job, Steps
 from trmq.wire import fastjson
 from trmq.wire.bodies import decode_in_steps, encode_body
@@ -40,7 +41,6 @@ ON_BEHALF_OF = "onBehalfOf"
 PASSED_ON = ("username", "subject", "policyType", "resource")
 NOT_COPIED = "a slave does not have this change yet: if you promote it before it has caught up, make the change again"
 MASTER_S = 20.0
-ENTRIES_A_STEP, USERS_A_STEP = 10, 500
 
 
 def create_user(broker: BrokerState, conn: Connection, command: Command) -> Steps:
@@ -82,11 +82,12 @@ def update_acl(broker: BrokerState, conn: Connection, command: Command) -> Steps
     if info.subject and _name_of(info.subject) != _name_of(subject):
         raise invalid("the header and the body name different subjects: give the same")
     given: dict[tuple[bool, str], Entry] = {}
-    for number, (kind, one) in enumerate(((policy.policy_type, one) for policy in info.policies for one in policy.entries), 1):
+    pace = Pace()
+    for kind, one in ((policy.policy_type, one) for policy in info.policies for one in policy.entries):
         entry = checked_entry(one, kind)
         if given.setdefault(entry.key, entry) != entry:
             raise invalid(f"there are two entries for {entry.resource}: give one")
-        if not number % ENTRIES_A_STEP:
+        if pace.due():
             yield
     if not given:
         raise invalid("policies has no entry: give at least one")
@@ -247,13 +248,12 @@ def list_acls(broker: BrokerState, conn: Connection, command: Command) -> Steps:
 
 def _listed(broker: BrokerState, shown: Callable[[User], UserInfo | AclInfo | None]) -> fastjson.Steps[bytes]:
     """A JSON array. Like Apache's, it is empty text if there is nothing to show."""
-    texts, done = [], 0
+    texts, pace = [], Pace()
     for name in sorted({*broker.users.table, *broker.users.configured}):
         if (user := broker.users.get(name)) is not None:
             if (info := shown(user)) is not None:
                 texts.append(encode_body(info))
-            if (done := done + 1 + len(user.entries)) > USERS_A_STEP:
-                done = 0
+            if pace.due():
                 yield
     return b"[%b]" % b",".join(texts) if texts else b""
 

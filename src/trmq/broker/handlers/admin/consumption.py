@@ -21,6 +21,7 @@ from trmq.config.fields import LONG_MAX
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.message import MessageQueue
+from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, Steps
 from trmq.wire.bodies import encode_body, encode_in_steps
 from trmq.wire.bodies.client import WireQueue
@@ -51,8 +52,6 @@ from trmq.wire.names import check_group
 
 REPORTED_MAX = 200_000
 """The most queues in one progress report. A frame is full long before that."""
-QUEUES_A_STEP = 200
-"""The number of queues that one step reads."""
 
 
 def _ends(broker: BrokerState, topic: str, queue_id: int) -> tuple[int, int]:
@@ -89,17 +88,16 @@ def _progress(broker: BrokerState, group: str, topic: str, queue_id: int) -> Off
 
 
 def _add_stats(
-    broker: BrokerState, stats: ConsumeStats, group: str, topic: str, queue_count: int, looks: Iterator[int]
+    broker: BrokerState, stats: ConsumeStats, group: str, topic: str, queue_count: int, looks: Iterator[int], pace: Pace
 ) -> Generator[Any, None, None]:
     """`looks` counts the queues of all topics of the request."""
     for queue_id in range(queue_count):
         found = yield from read_in_steps(broker.host.disk, partial(_progress, broker, group, topic, queue_id))
         stats.offset_table[MessageQueue(topic, broker.config.broker_name, queue_id)] = found
-        number = next(looks)
-        if number > REPORTED_MAX:
+        if next(looks) > REPORTED_MAX:
             complaint = f"an answer may have {REPORTED_MAX} queues: ask for one group, or for fewer topics"
             raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
-        if not number % QUEUES_A_STEP:
+        if pace.due():
             yield
     stats.consume_tps += broker.stats.minute_rate(GROUP_GET_NUMS, f"{topic}@{group}")
 
@@ -113,11 +111,11 @@ def consume_stats(broker: BrokerState, conn: Connection, command: Command) -> St
         topics = [topic for topic in dict.fromkeys(header.topic_list.split(";")) if topic in broker.topics]
     else:
         topics = _consumed(broker, group, [header.topic] if header.topic else (yield from broker.offsets.topics_of(group)))
-    stats, looks = ConsumeStats(), count(1)
+    stats, looks, pace = ConsumeStats(), count(1), Pace()
     for topic in list(topics):
         config = broker.topics.get(topic)  # it may be deleted between two steps
         if config is not None:
-            yield from _add_stats(broker, stats, group, topic, config.read_queue_nums, looks)
+            yield from _add_stats(broker, stats, group, topic, config.read_queue_nums, looks, pace)
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(stats)))
 
 
@@ -126,7 +124,7 @@ def broker_consume_stats(broker: BrokerState, conn: Connection, command: Command
     only_ordered = command.header(GetBrokerConsumeStats).is_order
     answer = ConsumeStatsList(broker_addr=broker.public_address)
     topics = yield from broker.offsets.topics_by_group()
-    looks = count(1)
+    looks, pace = count(1), Pace()
     for group in list(broker.groups.table):
         yield
         listed = []
@@ -135,7 +133,7 @@ def broker_consume_stats(broker: BrokerState, conn: Connection, command: Command
             if config is None or (only_ordered and not config.order):
                 continue
             stats = ConsumeStats()
-            yield from _add_stats(broker, stats, group, topic, config.write_queue_nums, looks)
+            yield from _add_stats(broker, stats, group, topic, config.write_queue_nums, looks, pace)
             answer.total_diff += sum(one.broker_offset - one.consumer_offset for one in stats.offset_table.values())
             answer.total_inflight_diff += sum(one.pull_offset - one.consumer_offset for one in stats.offset_table.values())
             listed.append(stats)
@@ -184,9 +182,10 @@ def _reset_targets(broker: BrokerState, header: ResetConsumerClientOffset, queue
             raise RemoteProtocolError(f"Target offset {header.offset} not in consume queue range [{low}-{high}]", ResponseCode.SYSTEM_ERROR)
         moved[queue_id] = header.offset
     else:
+        pace = Pace()
         for one in [queue_id] if queue_id >= 0 else range(queues):
             moved[one] = yield from read_in_steps(broker.host.disk, partial(_place, broker, topic, one, header.timestamp))
-            if one % QUEUES_A_STEP == QUEUES_A_STEP - 1:
+            if pace.due():
                 yield
     return moved
 
@@ -195,10 +194,10 @@ def _reset(broker: BrokerState, command: Command, group: str, topic: str, moved:
     broker.offsets.reset_all(group, topic, moved)
     for one, offset in moved.items():
         broker.holds.arrived(topic, one, offset)  # held pulls get the reset at once
-    body = ResetOffsetBody()
+    body, pace = ResetOffsetBody(), Pace()
     for one, offset in moved.items():
         body.offset_table[MessageQueue(topic, broker.config.broker_name, one)] = offset
-        if not len(body.offset_table) % QUEUES_A_STEP:
+        if pace.due():
             yield
     yield partial(keep_offsets, broker)
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(body)))
@@ -269,11 +268,11 @@ def _time_span(broker: BrokerState, group: str, topic: str, queue_id: int) -> Qu
 def consume_time_span(broker: BrokerState, conn: Connection, command: Command) -> Steps:
     """Per queue: the store times of the first, last and last consumed message, and the group's delay. All in ms."""
     header = command.header(QueryConsumeTimeSpan)
-    spans = []
+    spans, pace = [], Pace()
     for queue_id in range(_known_topic(broker, header.topic).write_queue_nums):
         span = yield from read_in_steps(broker.host.disk, partial(_time_span, broker, header.group, header.topic, queue_id))
         spans.append(span)
-        if queue_id % QUEUES_A_STEP == QUEUES_A_STEP - 1:
+        if pace.due():
             yield
     listed = yield from encode_in_steps(spans)  # within `QueryConsumeTimeSpanBody` the list would be one piece
     return encode_response(command, ResponseCode.SUCCESS, body=b'{"consumeTimeSpanSet":%b}' % listed)

@@ -13,6 +13,7 @@ from trmq.broker.tables import attributes, offsets
 from trmq.broker.tables.deletion import GROUP
 from trmq.broker.tables.offset_keys import of_group
 from trmq.errors import RemoteProtocolError
+from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, Job, Steps
 from trmq.wire.bodies import decode_in_steps, encode_body, encode_in_steps, in_order
 from trmq.wire.bodies.group import GroupForbidden, SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupWrapper
@@ -34,12 +35,8 @@ from trmq.wire.retry_policy import check_policy
 
 from .topic import QUEUES_MAX, page
 
-GROUPS_A_STEP = 200
-"""The number of groups that one step changes."""
 REPEATED_BYTES_MAX = 16 * 1024
 """The size limit for the fields of a group that the broker only stores and returns. One step writes a few hundred groups."""
-VALUES_A_STEP = 2_000
-"""The number of values in such fields that one step checks."""
 FRACTIONS_MAX = 20_000
 """The most floating-point numbers in one request. Each takes up to a microsecond to decode."""
 CONTAINERS_MAX = 100_000
@@ -56,16 +53,14 @@ def update_groups(broker: BrokerState, conn: Connection, command: Command) -> St
     """Create or change several groups. All are checked before the first is changed."""
     _check_containers(command.body)
     asked = yield from decode_in_steps(command.body, SubscriptionGroupList)
-    wanted, values = [], 0
+    wanted, pace = [], Pace()
     for config in asked.group_config_list:
         wanted.append(_checked(broker, conn, command, config))
-        values += _repeated_values(config)
-        if values > VALUES_A_STEP or not len(wanted) % GROUPS_A_STEP:
-            values = 0
+        if pace.due():
             yield
-    for number, config in enumerate(wanted, 1):
+    for config in wanted:
         broker.groups.update(config)
-        if not number % GROUPS_A_STEP:
+        if pace.due():
             yield
     return encode_response(command, ResponseCode.SUCCESS)
 

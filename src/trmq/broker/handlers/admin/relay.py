@@ -19,7 +19,9 @@ from trmq.broker.state import BrokerState
 from trmq.errors import ConnectionLost, MessageIllegal, RemoteProtocolError, RequestTimeout
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.message import MessageQueue, decode_message_id
+from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, Job, Steps
+from trmq.signals import paced
 from trmq.wire.bodies import decode_in_steps, encode_body, encode_in_steps
 from trmq.wire.bodies.report import Connection as ConnectionBody
 from trmq.wire.bodies.report import ConsumerConnection, GetConsumerStatusBody, ProducerConnection, ProducerInfo, ProducerTableInfo
@@ -31,9 +33,6 @@ from trmq.wire.headers.pull import ConsumeMessageDirectly, GetConsumerRunningInf
 CLIENT_TIMEOUT_S = 10.0
 STATUS_TIMEOUT_S = 5.0
 FIELDS_CHARS_MAX = 16_384
-LISTED_A_STEP = 1_000
-ASKED_AT_ONCE = 50
-"""Members of a group that are asked in one round of the event loop."""
 
 
 def address_text(conn: Connection) -> str:
@@ -70,15 +69,13 @@ def producer_connections(broker: BrokerState, conn: Connection, command: Command
 
 def all_producers(broker: BrokerState, conn: Connection, command: Command) -> Steps:
     now_ms, now = broker.now_ms(), trio.current_time()
-    table, listed = {}, 0
+    table, pace = {}, Pace()
     for group, members in list(broker.clients.producers.items()):
         table[group] = [
             ProducerInfo(one.client_id, f"/{address_text(one.conn)}", one.language, one.version, now_ms - int((now - one.heard) * 1000))
             for one in members.values()
         ]
-        listed += len(members)
-        if listed >= LISTED_A_STEP:
-            listed = 0
+        if pace.due():
             yield
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(ProducerTableInfo(table))))
 
@@ -172,10 +169,8 @@ def consumer_status(broker: BrokerState, conn: Connection, command: Command) -> 
 
         with broker.clients.asking(_size(command.ext), len(asked)):
             async with trio.open_nursery() as nursery:
-                for number, member in enumerate(asked, 1):
+                async for member in paced(asked):
                     nursery.start_soon(one, member)
-                    if not number % ASKED_AT_ONCE:
-                        await trio.lowlevel.checkpoint()
         body = GetConsumerStatusBody(consumer_table={name: found[name] for name in sorted(found)})
         async with broker.long_work:
             return encode_response(command, ResponseCode.SUCCESS, body=await finished(encode_in_steps(body)))

@@ -20,6 +20,7 @@ from trmq.broker.tables.topics import width
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.message import RETRY_PREFIX, MessageQueue
+from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, Job, Steps
 from trmq.wire.bodies import decode_body, decode_in_steps, encode_body, encode_in_steps
 from trmq.wire.bodies.report import TopicOffset, TopicStatsTable
@@ -48,9 +49,6 @@ QUEUES_MAX = 65_535
 PERM_MAX = 15
 FILTER_TYPES = ("SINGLE_TAG", "MULTI_TAG")
 VERSION_CHARS_MAX = 1_000
-TOPICS_A_STEP = 200
-QUEUES_A_STEP = 200
-"""The number of queues that one step reads."""
 
 
 def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Answer:
@@ -76,10 +74,10 @@ def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Ans
 
 def update_topics(broker: BrokerState, conn: Connection, command: Command) -> Steps:
     """Create or change several topics. All are checked before the first is changed."""
-    wanted = []
     asked = yield from decode_in_steps(command.body, CreateTopicListBody)
-    for number, config in enumerate(asked.topic_config_list, 1):
-        if not number % TOPICS_A_STEP:
+    wanted, pace = [], Pace()
+    for config in asked.topic_config_list:
+        if pace.due():
             yield
         known = broker.topics.get(config.topic_name)
         kept = attributes.changed(known.attributes if known else {}, config.attributes, attributes.TOPIC_VALUES)
@@ -88,9 +86,9 @@ def update_topics(broker: BrokerState, conn: Connection, command: Command) -> St
         broker.guard.check_change(conn, command, on_topic, config.topic_name, known, config)
         if config != known or broker.changes is not None:
             wanted.append(config)
-    for number, config in enumerate(wanted, 1):
+    for config in wanted:
         _update(broker, config)
-        if not number % TOPICS_A_STEP:
+        if pace.due():
             yield
     return answer_when_published(broker, command)
 
@@ -219,10 +217,11 @@ def topic_stats(broker: BrokerState, conn: Connection, command: Command) -> Step
     if config is None:
         raise RemoteProtocolError(f"topic[{topic}] not exist", ResponseCode.TOPIC_NOT_EXIST)
     table = TopicStatsTable(topic_put_tps=broker.stats.minute_rate(TOPIC_PUT_NUMS, topic))
+    pace = Pace()
     for queue_id in range(width(config)):
         found = yield from read_in_steps(broker.host.disk, partial(_ends, broker, topic, queue_id))
         table.offset_table[MessageQueue(topic, broker.config.broker_name, queue_id)] = found
-        if queue_id % QUEUES_A_STEP == QUEUES_A_STEP - 1:
+        if pace.due():
             yield
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(table)))
 

@@ -10,13 +10,14 @@ from functools import partial
 
 import trio
 
-from trmq.broker.clients.registry import ClientMembership, weight
+from trmq.broker.clients.registry import ClientMembership
 from trmq.broker.clients.sql_filter import sql_filter, switched_off
 from trmq.broker.clients.subscription import add_codes
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError
 from trmq.message import UNIT_SUBSCRIPTION, MessageQueue
 from trmq.message_filter import TAG
+from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, Job, Steps
 from trmq.wire.bodies import decode_in_steps, encode_body
 from trmq.wire.bodies.client import (
@@ -35,10 +36,7 @@ from trmq.wire.names import retry_topic
 
 NAME_CHARS_MAX = 1_000
 """The longest client id, group name, topic or broker name in a request."""
-PRODUCERS_A_STEP = 500
 QUEUES_A_STEP = 1_000
-WEIGHT_A_STEP, GROUP_WEIGHT = 1_000, 20
-"""The `clients.weight` that one step registers, and the weight of a group without its subscriptions."""
 
 
 def heart_beat(broker: BrokerState, conn: Connection, command: Command) -> Steps:
@@ -47,23 +45,19 @@ def heart_beat(broker: BrokerState, conn: Connection, command: Command) -> Steps
     data = yield from decode_in_steps(command.body, HeartbeatData)
     if len(data.client_id) > NAME_CHARS_MAX or any(len(one.group_name) > NAME_CHARS_MAX for one in data.producer_data_set):
         raise RemoteProtocolError(f"a client's id and its groups may have {NAME_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
-    changed, done, refusal = False, 0, None
+    changed, pace, refusal = False, Pace(), None
     for consumer in data.consumer_data_set:
-        known = broker.clients.consumers.get(consumer.group_name)
-        before = 0 if known is None else known.weight  # the old subscriptions are weighed and compared too
         try:
             yield from add_codes(consumer.subscription_data_set)
             changed |= _register_consumer(broker, conn, command, data, consumer)
         except RemoteProtocolError as error:
             refusal = f"group {consumer.group_name}: {error}", error.response_code
-        done += GROUP_WEIGHT + max(before, weight(consumer) if len(consumer.subscription_data_set) < WEIGHT_A_STEP else WEIGHT_A_STEP)
-        if done >= WEIGHT_A_STEP:
-            done = 0
+        if pace.due():
             yield
-    for number, producer in enumerate(data.producer_data_set, 1):
+    for producer in data.producer_data_set:
         taken = broker.guard.is_of_another_user(broker.clients.find_producer(data.client_id), command)
         broker.clients.register_producer(producer.group_name, _member(conn, command, data.client_id), gets_replies=not taken)
-        if not number % PRODUCERS_A_STEP:
+        if pace.due():
             yield
     if refusal is not None:
         raise RemoteProtocolError(*refusal)
