@@ -17,7 +17,7 @@ from trmq.broker.table_log.changes import ChangeDecoder
 from trmq.config import BrokerConfig
 from trmq.message import MEMBER_TOPIC_PREFIX
 from trmq.record import decode_records
-from trmq.sim import World
+from trmq.sim.world import World
 
 pytestmark = pytest.mark.slow
 ARCHIVES = sorted((Path(__file__).parent / "release").glob("format-*.tar.xz"))

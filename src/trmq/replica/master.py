@@ -20,6 +20,7 @@ from trmq.errors import DiskFailed
 from trmq.host import Address, Host, NotInMemory
 from trmq.log import StoreService
 from trmq.nursery import first_cause
+from trmq.replica.transfer import MasterEnd
 from trmq.signals import Broadcast, Signal
 
 from .master_session import MasterSession, MasterSessions
@@ -170,11 +171,15 @@ class Master:
         on_ack: Callable[[], None],
         on_lag: Callable[[], None],
         on_members: Callable[[], None],
+        on_begin: Callable[[int], None],
         answered: Callable[[int], Awaitable[None]],
+        new_end: Callable[[int], MasterEnd],
     ) -> None:
         self._on_ack, self._acked = on_ack, Broadcast()
         log, clock, bits = service.store.log, trio.lowlevel.current_clock().current_time, host.secret_bits
-        self.sessions = MasterSessions(config, log, replicas, clock, bits, self._disconnect, self._ack, on_lag, on_members)
+        self.sessions = MasterSessions(
+            config, log, replicas, clock, bits, self._disconnect, self._ack, on_lag, on_members, on_begin, new_end=new_end
+        )
         self.refused, self.last_refusal = 0, ""
         self._host, self._service, self._answered = host, service, answered
         self._repeats = RepeatFilter()

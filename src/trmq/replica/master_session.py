@@ -145,7 +145,7 @@ class MasterSessions:
     """Called after `on_ack`, and also when a slave left or may have fallen out of sync."""
     on_members: Callable[[], None] = lambda: None
     """Called when a slave came or left."""
-    on_begin: Callable[[int], None] = attrs.field(init=False, default=lambda offset: None)
+    on_begin: Callable[[int], None] = lambda offset: None
     """Called with the offset at which a slave's log begins."""
     batch_bytes: int = BATCH_BYTES
     """The largest frame for an identified slave."""

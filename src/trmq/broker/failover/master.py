@@ -51,7 +51,7 @@ class ElectedMaster(MasterRole):
     """One round as the master of `failover.serving`. `round.Role` describes the methods."""
 
     def __init__(self, broker: BrokerState, failover: Failover, rule: CommitRule, reader: ChangeReader, disk: DiskWatch) -> None:
-        super().__init__(broker)
+        super().__init__(broker, partial(EpochMasterEnd, failover.epochs, lambda: rule.committed))
         self._failover, self._rule, self._reader, self._disk = failover, rule, reader, disk
         self._resumed = trio.Event()
         broker.locks = QueueLocks()
@@ -65,10 +65,8 @@ class ElectedMaster(MasterRole):
         elif broker.identity.was_master or not broker.store.min_phy:
             broker.group_file.note_whole()
         broker.system_queues[reader.topic] = self._changes_committed
-        sessions = self.master.sessions
-        sessions.new_end = partial(EpochMasterEnd, failover.epochs, lambda: rule.committed)
         if isinstance(rule, SyncStateSet):
-            rule.learners = sessions.learners
+            rule.learners = self.master.sessions.learners
 
     def _members_changed(self) -> None:
         super()._members_changed()

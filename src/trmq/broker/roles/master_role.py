@@ -6,7 +6,7 @@ Source: `BrokerController#changeSpecialServiceStatus`. Upholds P-RT-7, P-RT-8.
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 import trio
 
@@ -20,6 +20,7 @@ from trmq.broker.tables import offsets
 from trmq.config import BrokerConfig
 from trmq.remoting.lookup import ips_of
 from trmq.replica.master import Master
+from trmq.replica.transfer import MasterEnd
 from trmq.signals import Signal
 
 from .loading import prepare_master_tables
@@ -38,19 +39,18 @@ STALE_S = 180.0
 class MasterRole:
     """One round of a broker as the master of its group. `round.Role` describes the methods."""
 
-    def __init__(self, broker: BrokerState) -> None:
+    def __init__(self, broker: BrokerState, new_end: Callable[[int], MasterEnd] = MasterEnd) -> None:
         self._broker = broker
         self._replication = broker.replication
         self._look, self._unsaved = Signal(), Signal()
         self._slave_ips: dict[str, list[str]] = {}
         self._began = trio.current_time()
-        self.master = broker.replication.master = self._new_master(broker.config)
-        self.master.sessions.on_begin = broker.compaction.renew_below
+        self.master = broker.replication.master = self._new_master(broker.config, new_end)
         broker.handlers = handlers()
         broker.metadata.on_mark = broker.replication.table_changed
         broker.registration.on_replaced = self.give_way
 
-    def _new_master(self, config: BrokerConfig) -> Master:
+    def _new_master(self, config: BrokerConfig, new_end: Callable[[int], MasterEnd]) -> Master:
         broker = self._broker
         return Master(
             broker.host,
@@ -60,7 +60,9 @@ class MasterRole:
             on_ack=broker.acks.pending.replicated,
             on_lag=broker.replication.confirm,
             on_members=self._members_changed,
+            on_begin=broker.compaction.renew_below,
             answered=broker.acks.answered,
+            new_end=new_end,
         )
 
     def _members_changed(self) -> None:
