@@ -1,4 +1,4 @@
-"""Profiles, worker processes, and a seed for every test. See README.md in this folder."""
+"""Tiers, profiles, worker processes, and a seed for every test. See README.md in this folder."""
 
 from __future__ import annotations
 
@@ -7,14 +7,16 @@ import logging
 import os
 import random
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Generator
+from itertools import chain
 
 import pytest
 import trio._core._run as trio_run  # private: the scheduler's generator, seeded so that a failure can be replayed
 from hypothesis import HealthCheck, settings
 from xdist.remote import Producer
 
+import tiers
 import workers
 
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # the tests start hundreds of processes, and each would compile all its imports
@@ -26,6 +28,7 @@ settings.register_profile("long", max_examples=3000, deadline=None, suppress_hea
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--profile", default="ci" if os.environ.get("CI") else "dev", choices=["dev", "ci", "long"], help="how long to search")
+    parser.addoption("--tier", choices=["first", "heavy", "all"], help="default: first, or all of the paths that you name")
     parser.addoption("--seed", type=int, default=None, help="replay: the seed that a failed test printed")
 
 
@@ -68,6 +71,9 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if (tier := tiers.wanted(config)) != "all":
+        config.hook.pytest_deselected(items=[item for item in items if tiers.tier_of(item) != tier])
+        items[:] = [item for item in items if tiers.tier_of(item) == tier]
     if config.getoption("--profile") != "long":
         for item in items:
             if item.get_closest_marker("long"):
@@ -94,6 +100,22 @@ def seed(request: pytest.FixtureRequest) -> int:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    if (count := terminalreporter.config.getoption("--durations")) is not None:
+        list_slowest_files(terminalreporter, count)
+    list_skipped(terminalreporter)
+
+
+def list_slowest_files(terminalreporter: pytest.TerminalReporter, count: int) -> None:
+    seconds: dict[str, float] = defaultdict(float)
+    for report in chain.from_iterable(terminalreporter.stats.values()):
+        if isinstance(report, pytest.TestReport):
+            seconds[report.nodeid.partition("::")[0]] += report.duration
+    terminalreporter.section(f"slowest files, of {sum(seconds.values()):.0f} s in all")
+    for path in sorted(seconds, key=seconds.__getitem__, reverse=True)[: count or None]:
+        terminalreporter.line(f"{seconds[path]:7.1f}s {path}")
+
+
+def list_skipped(terminalreporter: pytest.TerminalReporter) -> None:
     """List the reasons of skipped tests in red, so that a green run does not hide them."""
     reasons: Counter[str] = Counter()
     for report in terminalreporter.stats.get("skipped", []):

@@ -59,7 +59,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         long = [pytest.mark.long] if metafunc.definition.path.name in SEARCHES else []
         as_guest = [pytest.mark.trio(run=run_as_guest)] if inspect.iscoroutinefunction(metafunc.function) else []
         others = {"aio": [*as_guest, *long, pytest.mark.slow], "sync": [*long, pytest.mark.slow]}
-        faces = [pytest.param(face, marks=marks) for face, marks in others.items() if name not in NOT_THROUGH[face]]
+        faces = [pytest.param(face, marks=[*marks, pytest.mark.repeat]) for face, marks in others.items() if name not in NOT_THROUGH[face]]
         metafunc.parametrize("face", [pytest.param("trio", id=pytest.HIDDEN_PARAM), *faces], indirect=True)
 
 

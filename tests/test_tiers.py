@@ -1,0 +1,40 @@
+"""Each test is in exactly one tier, and what the command line names runs whatever its tier."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+import tiers
+import workers
+from source_tree import ROOT
+
+SOME = ("tests/client/send/test_sending.py", "tests/client/consume/test_consumer_runs.py", "tests/test_static.py")
+"""They have quick, slow and long tests, repeats through the faces, and a part of `FIRST`."""
+
+
+def collected(*words: str) -> list[str]:
+    """Each call has another hash seed."""
+    command = [sys.executable, "-m", "pytest", "-n0", "--collect-only", *words]
+    done = subprocess.run(command, cwd=ROOT, env=os.environ | {"PYTHONHASHSEED": "random"}, capture_output=True, text=True, check=True)
+    return sorted(line for line in done.stdout.splitlines() if "::" in line)
+
+
+@pytest.mark.slow
+def test_the_tiers_partition_the_tests() -> None:
+    unnamed = ("-o", f"testpaths={' '.join(SOME)}")
+    first, heavy, every = collected(*unnamed), collected(*unnamed, "--tier", "heavy"), collected(*unnamed, "--tier", "all")
+    assert sorted(first + heavy) == every == collected(*SOME)
+    assert "tests/test_static.py::test_clean[mypy]" in first
+    assert "tests/test_static.py::test_the_examples_pass_pyright" in heavy
+    assert 0 < sum("[aio" in name for name in first) < sum("[aio" in name for name in heavy)
+
+
+def test_the_tables_name_only_what_exists() -> None:
+    for name in (*tiers.FIRST, *workers.WAITING, *workers.LONG):
+        path, _, test = name.partition("::")
+        assert (ROOT / "tests" / path).exists(), name
+        assert not test or f"def {test}(" in (ROOT / "tests" / path).read_text(), name
