@@ -136,15 +136,7 @@ MACHINE_ALLOWED = {
     "testing": {"os", "socket", "threading"},  # it reserves ports, and gives the nodes a thread
     "cli": {"os", "subprocess", "shutil", "tempfile"},
 }
-LAB_TIMERS = {
-    "search.py",
-    "elections/search.py",
-    "election_sim/search.py",
-    "outages/search.py",
-    "reports/cells.py",
-    "reports/elected_cells.py",
-    "reports/speed.py",
-}
+LAB_TIMERS = {"campaign.py", "reports/speed.py"}
 """Modules of the laboratory that may import `time` to measure themselves. All of its modules may import `random`, for seeded generators."""
 FUNCTION_LINES_MAX = 75
 Rule = Callable[[list[Source]], Iterator[str]]

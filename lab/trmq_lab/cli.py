@@ -10,12 +10,19 @@ from typing import Any
 import attrs
 
 from trmq.cli.base.common import text_of
-from trmq.cli.base.exit_codes import EXIT_VIOLATED
+from trmq.cli.base.exit_codes import EXIT_FAILED, EXIT_VIOLATED
 from trmq.cli.base.options import Switch, TextOrJson
 from trmq.errors import ConfigError
 from trmq_lab.atlas import draw
+from trmq_lab.campaign import Campaign, conduct, counts
+from trmq_lab.campaign import show as show_seed
+from trmq_lab.election_sim.search import ElectionEvents
+from trmq_lab.elections.search import Elections
+from trmq_lab.features.search import FeatureStory, features
 from trmq_lab.judging import CRASH, Judged, Level, Play, breaks, judge, player
+from trmq_lab.outages.search import Outages
 from trmq_lab.scenario import Flush, Mode, Scenario, parse
+from trmq_lab.search import Scenarios
 from trmq_lab.shrink import shrink as shortest
 from trmq_lab.timeline import tell
 from trmq_specs.clause import REGISTRY
@@ -37,6 +44,10 @@ def sim(
     shrink: bool = False,
     story: Switch = True,
     output: TextOrJson = "text",
+    campaign: str = "scenarios",
+    seeds: int | None = None,
+    jobs: int = 2,
+    out: Path | None = None,
 ) -> int:
     """Simulate a cluster from a seed, print the events, and check every clause. Exit code 6 if a clause is violated.
 
@@ -45,6 +56,7 @@ def sim(
     Example: trmq sim --seed 7 --mode sync-pair --faults power,cut
     Example: trmq sim --seed 7 --level cores -o json
     Example: trmq sim --seed 7 --shrink
+    Example: trmq sim --campaign elections --level cores --seeds 5000
 
     Parameters
     ----------
@@ -66,7 +78,19 @@ def sim(
         Print every event (text output only).
     output
         text or json.
+    campaign
+        The kind of run: scenarios, elections, outages, or a feature such as transactions.
+    seeds
+        Search so many seeds, from --seed or 0 on, and print the totals. Exit code 1 if a long search misses a coverage goal.
+    jobs
+        The number of processes of a search.
+    out
+        Write the totals of a search to this file, as JSON.
     """
+    if seeds is not None or campaign != "scenarios" or out is not None:
+        if scenario is not None or shrink or output == "json":
+            raise ConfigError("--scenario, --shrink and -o json are for one scenario, not for --campaign, --seeds or --out")
+        return search(campaign_of(campaign, Scenarios(level, mode, flush, kinds(faults))), seed, seeds, jobs, out, story=story)
     chosen = (
         load(scenario, seed, mode, flush, faults) if scenario is not None else draw(1 if seed is None else seed, mode, flush, kinds(faults))
     )
@@ -87,6 +111,35 @@ def sim(
         elif shrink:
             print("\nThere is nothing to shrink.")
     return EXIT_VIOLATED if broken else 0
+
+
+def campaign_of(name: str, scenarios: Scenarios) -> Campaign[Any, Any]:
+    """`scenarios` has the options of the command. Raises `ConfigError` if the campaign lacks one of them."""
+    if name == "scenarios":
+        return scenarios
+    known: dict[str, Campaign[Any, Any]] = {"elections": Elections(), "outages": Outages()}
+    known |= {feature: FeatureStory(feature) for feature in features()}
+    if name not in known:
+        raise ConfigError(f"there is no campaign {name}: use one of scenarios, {', '.join(known)}")
+    if scenarios != Scenarios(scenarios.level):
+        raise ConfigError(f"--mode, --flush and --faults are for scenarios: the campaign {name} draws them from the seed")
+    if scenarios.level == "cores" and name != "elections":
+        raise ConfigError(f"the campaign {name} runs only at --level shell")
+    return ElectionEvents() if scenarios.level == "cores" else known[name]
+
+
+def search(campaign: Campaign[Any, Any], seed: int | None, seeds: int | None, jobs: int, out: Path | None, *, story: bool) -> int:
+    """Without `seeds`, play one seed and print its events."""
+    if jobs < 1 or (seeds is not None and seeds < 1):
+        raise ConfigError("--seeds and --jobs must be at least 1")
+    first = seed if seed is not None else 1 if seeds is None else 0
+    if seeds is None and story:
+        show_seed(campaign, first)
+    try:
+        tally = conduct(campaign, range(first, first + (seeds or 1)), jobs if seeds else 1, out)
+    finally:
+        logging.disable(logging.NOTSET)
+    return EXIT_VIOLATED if tally.violations else EXIT_FAILED if seeds and campaign.exit_code(tally) else 0
 
 
 def kinds(faults: str | None) -> tuple[str, ...] | None:
@@ -176,10 +229,6 @@ def show(judged: Judged, level: Level, *, story: bool) -> None:
     print(f"situations reached: {counts(run.sometimes) or 'nothing unusual'}")
     print(f"messages: {report.owed} answered SEND_OK, {report.promised} had to survive; {report.lost} allowed losses")
     print(f"{run.events} events in {run.simulated_s:.1f} simulated seconds at level {level}; fingerprint {run.fingerprint[:16]}")
-
-
-def counts(of: dict[str, int]) -> str:
-    return ", ".join(f"{name} {count}" for name, count in sorted(of.items()) if count)
 
 
 def verdict(judged: Judged) -> None:

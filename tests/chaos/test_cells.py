@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from trmq_lab.atlas import FAULTS
-from trmq_lab.reports.cells import CELLS, play_cell, scenario_of
+from trmq_lab.reports.cells import CELLS, Cells, scenario_of
 from trmq_lab.scenario import FLUSHES, MODES, Flush, Mode, check, parse
 from trmq_specs import CLUSTER
 from trmq_specs.clause import checks
@@ -29,9 +29,9 @@ def test_every_cell_has_a_scenario() -> None:
 def test_every_clause_holds_in_every_cell(mode: Mode, flush: Flush, profile: str) -> None:
     runs = 20 if profile == "long" else 1
     for fault in FAULTS:
-        given = play_cell("shell", runs, (mode, flush, fault))
-        violations = given["violations"]
-        assert not violations, "\n".join(f"{found['clause']} {found['witness']}\n{found['scenario']}" for found in violations[:3])
-        cell = given["cell"]
+        tally = Cells("shell").search(range(CELLS.index((mode, flush, fault)), runs * len(CELLS), len(CELLS)))
+        violations = tally.violations
+        assert not violations, "\n".join(f"{found['clause']} {found['witness']}\n{found['plan']}" for found in violations[:3])
+        cell = tally.cells[f"{mode}|{flush}|{fault}"]
         print(f"{mode}, {flush}, {fault}: {cell['runs']} runs, {cell['hits']} hits, {cell['lost']} lost as may be")
         assert cell["hits"] or runs == 1, f"{fault} never struck anything in {runs} runs"

@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 
 from trmq_lab import coverage_goals
 from trmq_lab.atlas import FAULTS, draw
+from trmq_lab.campaign import counts
 from trmq_lab.cluster_sim import play
 from trmq_lab.scenario import Scenario, parse
-from trmq_lab.search import counts
 from trmq_specs import CLUSTER
 from trmq_specs.clause import Verdict, checks
 

@@ -13,22 +13,23 @@ import pytest
 
 from chaos.bugs.event_sim_mutants import MUTANTS, EventSimMutant
 from trmq_lab import atlas, coverage_goals, judging
+from trmq_lab.campaign import NEVER, Tally, counts
 from trmq_lab.event_sim.play import play
 from trmq_lab.judging import CORES
-from trmq_lab.search import NEVER, SearchOptions, Tally, counts, main, search
+from trmq_lab.search import Scenarios, main
 from trmq_specs.clause import checks
 
 FIRST, CI_SEEDS, FRESH, LONG_SEEDS = 1_000, 1_200, 200, 50_000
 CORNERS = (
-    (SearchOptions("cores", "masters", faults=("link", "cut")), 120),
-    (SearchOptions("cores", "async-pair", faults=("machine", "kill", "cut")), 200),
-    (SearchOptions("cores", flush="async", faults=("power",)), 200),
+    (Scenarios("cores", "masters", faults=("link", "cut")), 120),
+    (Scenarios("cores", "async-pair", faults=("machine", "kill", "cut")), 200),
+    (Scenarios("cores", flush="async", faults=("power",)), 200),
 )
 """These reach the rare situations: duplicates, promotions, torn records."""
 
 
-def looked(order: SearchOptions, first: int, count: int) -> Tally:
-    tally = search(order, first, count)
+def looked(order: Scenarios, first: int, count: int) -> Tally:
+    tally = order.search(range(first, first + count))
     assert not tally.violations, f"seeds {first} to {first + count}: {tally.violations[:3]}"
     return tally
 
@@ -37,10 +38,10 @@ def looked(order: SearchOptions, first: int, count: int) -> Tally:
 @checks(*CORES)
 def test_every_clause_holds_and_every_rare_thing_happens(profile: str) -> None:
     """The seeds are fixed, so the test can require every coverage goal."""
-    tally = looked(SearchOptions("cores"), FIRST, LONG_SEEDS if profile == "long" else CI_SEEDS)
+    tally = looked(Scenarios("cores"), FIRST, LONG_SEEDS if profile == "long" else CI_SEEDS)
     for order, count in CORNERS:
         tally.merge(looked(order, FIRST, count))
-    rate = tally.events / tally.played_s
+    rate = tally.events / tally.busy_s
     print(f"{tally.seeds} seeds, {tally.events} events, {rate:.0f} events/s a core, {tally.seeds / tally.busy_s:.0f} seeds/s with judging")
     print(f"struck: {counts(tally.hits)}\nreached: {counts(tally.sometimes)}\nwitnesses: {counts(tally.witnesses)}")
     assert coverage_goals.never("cores", tally.sometimes) == [], "coverage goals missed"
@@ -51,23 +52,23 @@ def test_every_clause_holds_and_every_rare_thing_happens(profile: str) -> None:
 @pytest.mark.slow
 @checks(*CORES)
 def test_fresh_seeds(seed: int) -> None:
-    tally = looked(SearchOptions("cores"), seed, FRESH)
+    tally = looked(Scenarios("cores"), seed, FRESH)
     print(f"{tally.seeds} seeds from {seed}: {counts(tally.witnesses)}")
 
 
 def test_a_run_that_was_judged_wrongly() -> None:
     """The client gave up its first attempt. The answer came after the broker, without a slave, had read the second attempt."""
-    looked(SearchOptions("cores"), 91038421, 1)
+    looked(Scenarios("cores"), 91038421, 1)
 
 
 def test_a_retry_at_a_restarted_master_has_its_own_time() -> None:
     """P-ACK-9 measured the answer to a second attempt from the first one, which the killed process had read."""
-    looked(SearchOptions("cores"), 7425, 1)
+    looked(Scenarios("cores"), 7425, 1)
 
 
 def test_the_operator_stops_a_damaged_slave_that_is_ahead() -> None:
     """While that slave ran, P-HIS-2 counted its copies of the records that the master had lost."""
-    looked(SearchOptions("cores", "sync-pair", faults=("rot", "power", "link", "pause", "io-error", "disk"), length=30), 931, 1)
+    looked(Scenarios("cores", "sync-pair", faults=("rot", "power", "link", "pause", "io-error", "disk"), length=30), 931, 1)
 
 
 PRINT = (
@@ -94,7 +95,7 @@ def test_seeded_bugs_are_found(name: str, monkeypatch: pytest.MonkeyPatch) -> No
     mutant = MUTANTS[name]
     seed = first_broken(mutant, monkeypatch)
     print(f"{name}: seed {seed}, the {seed - FIRST + 1}th")
-    order = SearchOptions("cores", mutant.mode, mutant.flush, mutant.faults)
+    order = Scenarios("cores", mutant.mode, mutant.flush, mutant.faults)
     looked(order, max(FIRST, seed - 100), min(100, seed - FIRST) + 1)
 
 

@@ -17,15 +17,15 @@ from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.durability import draining, durability
 from trmq.log.durability.flush_schedule import FlushSchedule, WriteBackSchedule
 from trmq.replica.write_policy import WritePolicy
-from trmq_lab import atlas, judging
+from trmq_lab import judging
 from trmq_lab.event_sim.invariants import Invariant
 from trmq_lab.event_sim.play import play
 from trmq_lab.scenario import Scenario, parse
-from trmq_lab.search import SearchOptions
+from trmq_lab.search import Scenarios
 
 Seed = Callable[[pytest.MonkeyPatch], None]
 SEEDS_MAX = 200
-ANY = SearchOptions("cores")
+ANY = Scenarios("cores")
 FAILOVER = "mode async-pair; flush async; 1 send 2; 2 cut a0 a1; 2.1 send 3; 3 close a0; 3.1 promote a1; 3.2 heal; 4 start a0"
 """The master returns as a slave, with a tail that the new master lacks."""
 SLAVE_AHEAD = f"{FAILOVER}; 8 send 3; 8.1 power a1; 8.2 start a1; 12 close a0; 12.1 start a0"
@@ -45,10 +45,10 @@ async def keep_follower(store: Any, follower: Any) -> None:
     store.follows = False
 
 
-BUGS: dict[str, tuple[Seed, SearchOptions | str, str]] = {
+BUGS: dict[str, tuple[Seed, Scenarios | str, str]] = {
     "the flush comes a minute late": (
         replaced(FlushSchedule, "delay_s", 60.0),
-        SearchOptions("cores", "single", "async", ("power", "pause")),
+        Scenarios("cores", "single", "async", ("power", "pause")),
         "P-LOSS-1",
     ),
     "the write-back has no deadline": (
@@ -61,7 +61,7 @@ BUGS: dict[str, tuple[Seed, SearchOptions | str, str]] = {
     "the identity keeps the old role": (keeps_the_old_role, SLAVE_AHEAD, Invariant.OWN_TAIL.value),
     "lost brokers are not avoided": (
         replaced(LostBrokers, "groups", lambda self, names, master_of: set()),
-        SearchOptions("cores", "masters", faults=("kill", "link")),
+        Scenarios("cores", "masters", faults=("kill", "link")),
         "P-Q-2",
     ),
     "one connect takes all the time": (replaced(SendTries, "connect_s", lambda self, left: left), ANY, Invariant.CONNECT_TIME.value),
@@ -69,7 +69,7 @@ BUGS: dict[str, tuple[Seed, SearchOptions | str, str]] = {
     "a promoted slave keeps its follower": (replaced(draining, "_detach", keep_follower), FAILOVER, Invariant.MASTER_WRITES.value),
     "queue files are not synced": (
         lambda patch: wrap(patch, QueueIndex, "write_back", lambda original, *args: original(*args)[:0]),
-        SearchOptions("cores", faults=("power",)),
+        Scenarios("cores", faults=("power",)),
         Invariant.QUEUES.value,
     ),
     "a truncation leaves the queues": (replaced(durability, "truncate_queues", lambda *args: no_wait()), FAILOVER, Invariant.QUEUES.value),
@@ -77,13 +77,13 @@ BUGS: dict[str, tuple[Seed, SearchOptions | str, str]] = {
 """Name -> the bug, a random search or a scenario, and the clause or invariant that it breaks."""
 
 
-def scenario(where: SearchOptions | str, seed: int) -> Scenario:
+def scenario(where: Scenarios | str, seed: int) -> Scenario:
     if isinstance(where, str):
         return parse(f"trmq-scenario 1; seed {seed}; {where}".replace("; ", "\n"))
-    return atlas.draw(seed, where.mode, where.flush, where.faults)
+    return where.draw(seed)
 
 
-def broken(where: SearchOptions | str, seed: int) -> list[str]:
+def broken(where: Scenarios | str, seed: int) -> list[str]:
     try:
         return [clause for clause, _ in judging.summarize(play(scenario(where, seed))).violations]
     except AssertionError as error:

@@ -62,10 +62,10 @@ def test_a_group_that_elects_has_lost_messages_only_where_its_row_allows_it() ->
 
 @pytest.mark.slow
 def test_the_run_of_such_a_cell_notices_a_seeded_bug(monkeypatch: pytest.MonkeyPatch) -> None:
-    cell = "vote", "async", "machine"
-    assert elected_cells.play_cell(1, cell)["violations"] == []
+    campaign, seed = elected_cells.ElectedCells(), elected_cells.CELLS.index(("vote", "async", "machine")) * elected_cells.SEEDS_A_CELL
+    assert campaign.search([seed]).violations == []
     MUTANTS["half_is_a_majority"].seed(monkeypatch)
-    assert "P-EL-6" in {found["clause"] for found in elected_cells.play_cell(1, cell)["violations"]}
+    assert "P-EL-6" in {found["clause"] for found in campaign.search([seed]).violations}
 
 
 def test_an_empty_cell_is_noticed() -> None:

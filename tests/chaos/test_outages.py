@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
 
 from chaos.bugs.outage_mutants import KNOWN, PinnedBug
 from trmq_lab import coverage_goals
+from trmq_lab.campaign import NEVER, VIOLATED, Tally, search_all
 from trmq_lab.outages import search as outages
 from trmq_specs import CLUSTER
 from trmq_specs.clause import checks
 
 CI_CUTS, LONG_CUTS = 24, 2000
+OUTAGES = outages.Outages()
 
 
-def nothing_is_missing(first: int, cuts: int, jobs: int) -> outages.OutageTally:
-    said: list[str] = []
-    tally = outages.search_all(first, cuts, jobs, said.append)
-    assert not tally.violations, "\n".join(said)
+def nothing_is_missing(first: int, cuts: int, jobs: int) -> Tally:
+    tally = search_all(OUTAGES, outages.seeds_with(cuts, first), jobs)
+    assert tally.violations == []
     assert tally.witnesses["P-ALO-3"] > 20 * cuts
     return tally
 
@@ -43,16 +46,16 @@ PAST = {
 @checks("P-ALO-1", "P-ALO-3")
 @pytest.mark.parametrize("name", PAST)
 def test_a_run_that_once_went_wrong(name: str) -> None:
-    assert outages.search(PAST[name]).violations == []
+    assert OUTAGES.search([PAST[name]]).violations == []
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("known", KNOWN, ids=lambda known: known.bug.__name__)
 def test_a_seeded_bug_is_found(known: PinnedBug, monkeypatch: pytest.MonkeyPatch) -> None:
     """The same run passes without the bug."""
-    assert outages.search(known.seed).violations == []
+    assert OUTAGES.search([known.seed]).violations == []
     known.bug(monkeypatch)
-    assert known.clause in {violation["clause"] for violation in outages.search(known.seed).violations}
+    assert known.clause in {violation["clause"] for violation in OUTAGES.search([known.seed]).violations}
 
 
 @pytest.mark.slow
@@ -62,13 +65,13 @@ def test_a_seed_is_one_run() -> None:
 
 
 def test_a_search_says_what_broke_and_what_never_came_about(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    broken = {"seed": 7, "clause": "P-ALO-3", "witness": "m", "plan": "outages seed 7"}
+    broken = {"seed": 1007, "clause": "P-ALO-3", "witness": "m", "plan": "outages seed 1007"}
 
-    def found(first: int, cuts: int, jobs: int, say: object) -> outages.OutageTally:
-        return outages.OutageTally(1, cuts, violations=[broken] if first else [])
+    def found(self: object, seeds: range) -> Tally:
+        return Tally(1, hits=Counter(power=outages.draw(seeds[0]).cuts), violations=[broken] if 1007 in seeds else [])
 
-    monkeypatch.setattr(outages, "search_all", found)
-    assert outages.main(["--first", "7", "--cuts", "1"]) == outages.VIOLATED
-    assert outages.main(["--cuts", "1"]) == 0
-    assert outages.main(["--cuts", str(coverage_goals.ENOUGH_CUTS)]) == outages.NEVER
+    monkeypatch.setattr(outages.Outages, "search", found)
+    assert outages.main(["--jobs", "1", "--first", "1007", "--cuts", "1"]) == VIOLATED
+    assert outages.main(["--jobs", "1", "--cuts", "1"]) == 0
+    assert outages.main(["--jobs", "1", "--cuts", str(coverage_goals.ENOUGH_CUTS)]) == NEVER
     assert f"coverage goals missed: {coverage_goals.OUTAGES[0]}" in capsys.readouterr().out

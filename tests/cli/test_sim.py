@@ -87,6 +87,23 @@ def test_a_broken_promise_is_shown_shrunk_and_kept(capsys: Captured, tmp_path: P
     assert out.splitlines()[-1] == "There is nothing to shrink."
 
 
+def test_a_search_prints_and_writes_its_totals(capsys: Captured, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    words = ("--seeds", "4", "--jobs", "1", "--mode", "sync-pair", "--flush", "async", "--faults", "cut", "--level", "cores")
+    code, out, _ = told(capsys, *words, "--out", str(tmp_path / "totals.json"))
+    assert (code, json.loads((tmp_path / "totals.json").read_text())["seeds"]) == (0, 4)
+    assert "no violation" in out
+    MUTANTS["ack_before_report"].seed(monkeypatch)
+    code, out, _ = told(capsys, *words)
+    assert code == EXIT_VIOLATED
+    assert "VIOLATION of P-ACK-1 by seed 2" in out
+
+
+def test_one_seed_of_another_campaign_is_told(capsys: Captured) -> None:
+    code, out, _ = told(capsys, "--campaign", "elections", "--level", "cores", "--seed", "5")
+    assert code == 0
+    assert "MasterBegan(" in out
+
+
 def test_a_scenario_is_known_by_name_in_the_source_tree(capsys: Captured, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     folder = tmp_path / "tests" / "chaos" / "scenarios"
     folder.mkdir(parents=True)
@@ -106,6 +123,11 @@ def test_a_scenario_is_known_by_name_in_the_source_tree(capsys: Captured, tmp_pa
         (("--scenario", "f.txt", "--mode", "single"), "f.txt is a scenario of mode sync-pair, which --mode single contradicts"),
         (("--scenario", "f.txt", "--flush", "async"), "f.txt is a scenario of flush sync, which --flush async contradicts"),
         (("--scenario", "f.txt", "--faults", "kill"), "--faults cannot be used with --scenario: the file lists its own faults"),
+        (("--campaign", "meteors"), "there is no campaign meteors: use one of scenarios, elections, outages, access"),
+        (("--campaign", "elections", "--mode", "single"), "the campaign elections draws them from the seed"),
+        (("--campaign", "outages", "--level", "cores"), "the campaign outages runs only at --level shell"),
+        (("--seeds", "2", "--shrink"), "are for one scenario"),
+        (("--seeds", "0"), "--seeds and --jobs must be at least 1"),
         (("--scenario", "later.txt"), "later.txt: version 2 of scenarios cannot be played here, only version 1"),
         (("--scenario", "verb.txt"), "verb.txt, line 6: the verb 'explode' is unknown: use one of send, start"),
     ],

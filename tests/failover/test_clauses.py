@@ -8,6 +8,7 @@ from chaos import kept
 from failover.mutants import MUTANTS
 from failover.stories import SCENARIOS, an_answer_is_lost
 from failover.window_bugs import STORE_TWICE
+from trmq_lab.campaign import NEVER, VIOLATED, Tally, search_all
 from trmq_lab.coverage_goals import never
 from trmq_lab.elections import search
 from trmq_lab.elections.plan import Plan
@@ -48,12 +49,10 @@ def test_a_seeded_bug_is_caught_by_every_clause_that_lists_it(name: str, monkeyp
 @checks(*ELECTIONS)
 def test_random_faults_break_no_clause(profile: str, seed: int) -> None:
     """The long profile uses fresh seeds and requires every coverage goal."""
-    tally = search.ElectionTally()
-    for found in search.search_all(range(seed, seed + 400), 2) if profile == "long" else search.search_all((0, 10), 1):
-        tally.add(found)
+    tally = search_all(search.Elections(), range(seed, seed + 400), 2) if profile == "long" else search.Elections().search((0, 10))
     assert tally.violations == []
     assert tally.witnesses["P-EL-4"]
-    assert profile != "long" or not never(search.LEVEL, tally.sometimes)
+    assert profile != "long" or not never(search.Elections.level, tally.sometimes)
 
 
 @checks("P-ONCE-1")
@@ -72,11 +71,9 @@ def test_a_seed_is_one_run() -> None:
 
 
 def test_a_search_says_what_broke_and_what_never_came_about(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    broken = {"clause": "P-EL-4", "witness": "m", "plan": "elections seed 7"}
-    monkeypatch.setattr(search, "search", lambda seed: search.ElectionTally(1, violations=[broken] if seed == 1007 else []))
-    monkeypatch.setattr("gc.freeze", lambda: None)
-    monkeypatch.setattr("logging.disable", lambda level: None)
-    assert search.main(["--jobs", "1", "--first", "1007", "--seeds", "1"]) == search.VIOLATED
-    assert "elections seed 7: P-EL-4 broken by m" in capsys.readouterr().out
+    broken = {"seed": 1007, "clause": "P-EL-4", "witness": "m", "plan": "elections seed 1007"}
+    monkeypatch.setattr(search.Elections, "search", lambda self, seeds: Tally(1, violations=[broken] if 1007 in seeds else []))
+    assert search.main(["--jobs", "1", "--first", "1007", "--seeds", "1"]) == VIOLATED
+    assert "VIOLATION of P-EL-4 by seed 1007: m\nelections seed 1007" in capsys.readouterr().out
     assert search.main(["--jobs", "1", "--seeds", "1"]) == 0
-    assert search.main(["--jobs", "1"]) == search.NEVER
+    assert search.main(["--jobs", "1"]) == NEVER

@@ -9,6 +9,7 @@ import pytest
 
 from failover.mutants import MUTANTS
 from failover.window_bugs import ANSWERS_AT_ONCE, STORE_TWICE
+from trmq_lab.campaign import VIOLATED
 from trmq_lab.coverage_goals import ENOUGH, never
 from trmq_lab.election_sim import master, search
 from trmq_lab.election_sim.play import draw, play
@@ -17,6 +18,7 @@ from trmq_lab.reports.merge_runs import join
 from trmq_specs import ELECTIONS
 from trmq_specs.clause import checks
 
+EVENTS = search.ElectionEvents()
 IN_A_TASK = {
     "a_former_master_waits_for_the_operator",
     "a_voter_ignores_its_lost_tail",
@@ -48,9 +50,9 @@ def test_a_seeded_bug_breaks_a_clause_that_lists_it(name: str, monkeypatch: pyte
         mutant.seed(patch)
         if name in ALSO_HERE:
             patch.setattr(*ALSO_HERE[name])
-        found = next((one for seed in seeds for one in search.search([seed]).violations if one["clause"] in mutant.kills), None)
+        found = next((one for seed in seeds for one in EVENTS.search([seed]).violations if one["clause"] in mutant.kills), None)
     assert found is not None
-    assert search.search([found["seed"]]).violations == []
+    assert EVENTS.search([found["seed"]]).violations == []
 
 
 @pytest.mark.parametrize("name", WINDOW_BUGS)
@@ -59,28 +61,28 @@ def test_a_seeded_bug_of_the_window_is_found(name: str, monkeypatch: pytest.Monk
     with monkeypatch.context() as patch:
         plant(patch)
         seeds = filter(limits, range(first, first + TRIES))
-        found = next((one for seed in seeds for one in search.search([seed]).violations if one["clause"] in clauses), None)
+        found = next((one for seed in seeds for one in EVENTS.search([seed]).violations if one["clause"] in clauses), None)
     assert found is not None
-    assert search.search([found["seed"]]).violations == []
+    assert EVENTS.search([found["seed"]]).violations == []
 
 
 @checks(*ELECTIONS, "P-ONCE-1", "P-ONCE-2")
 def test_random_faults_break_no_clause(profile: str, seed: int) -> None:
     """The long profile uses fresh seeds and requires every coverage goal."""
-    tally = search.search(range(seed, seed + ENOUGH[search.LEVEL]) if profile == "long" else range(150))
+    tally = EVENTS.search(range(seed, seed + ENOUGH[EVENTS.level]) if profile == "long" else range(150))
     assert tally.violations == []
     assert {id for id in ELECTIONS + CLAUSES if "-R" not in id} - TABLES <= set(tally.witnesses)
     assert tally.sometimes["a run with a failover"] > 0.8 * tally.seeds
     assert tally.sometimes["a new master recognised a retry"]
-    assert profile != "long" or never(search.LEVEL, tally.sometimes) == []
+    assert profile != "long" or never(EVENTS.level, tally.sometimes) == []
 
 
 def test_a_master_that_returns_from_a_power_cut_does_not_win_against_slaves_whose_connections_were_reset() -> None:
-    assert search.search([533101]).violations == []
+    assert EVENTS.search([533101]).violations == []
 
 
 def test_a_rebooted_master_does_not_win_against_the_old_heartbeat_of_a_slave_that_has_caught_up_since() -> None:
-    assert search.search([581, 100115, 102390, 102679]).violations == []
+    assert EVENTS.search([581, 100115, 102390, 102679]).violations == []
 
 
 def test_a_seed_is_one_run() -> None:
@@ -91,13 +93,12 @@ def test_a_seed_is_one_run() -> None:
 def test_the_parts_of_a_search_merge_and_a_violation_names_its_seed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(search, "search_all", lambda seeds, jobs: [search.search(seeds)])
     for first in ("0", "3"):
-        assert search.main(["--first", first, "--seeds", "3", "--out", str(tmp_path / first)]) == 0
+        assert search.main(["--jobs", "1", "--first", first, "--seeds", "3", "--out", str(tmp_path / first)]) == 0
     whole = join([json.loads((tmp_path / first).read_text()) for first in ("0", "3")])
-    assert (whole["seeds"], whole["witnesses"]) == (6, search.search(range(6)).witnesses)
+    assert (whole["seeds"], whole["witnesses"]) == (6, EVENTS.search(range(6)).witnesses)
     MUTANTS["epochs_are_not_saved"].seed(monkeypatch)
-    assert search.main(["--first", "5", "--seeds", "1", "--show"]) == search.VIOLATED
+    assert search.main(["--jobs", "1", "--first", "5", "--seeds", "1", "--show"]) == VIOLATED
     printed = capsys.readouterr().out
     assert "VIOLATION of P-EL-2 by seed 5" in printed
     assert "MasterBegan(" in printed

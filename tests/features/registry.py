@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 
 from property.mutants import Mutant, Seed
-from trmq_lab.features.search import play_seed
+from trmq_lab.features.search import FeatureStory
 from trmq_specs.history import History
 
 MUTANTS: dict[str, Mutant] = {}
@@ -19,7 +19,8 @@ def mutant(*kills: str, seeds: Sequence[int] = range(12)) -> Callable[[Seed], Se
     def register(bug: Seed) -> Seed:
         feature = bug.__module__.rpartition(".")[2].removesuffix("_bugs")
         scenario = f"{feature}/{seeds}"  # bugs with the same seeds share the run without a bug
-        SCENARIOS[scenario] = lambda _seed, _patient: (play_seed(feature, seed).history for seed in seeds)
+        story = FeatureStory(feature)
+        SCENARIOS[scenario] = lambda _seed, _patient: (story.play(story.draw(seed)).history for seed in seeds)
         MUTANTS[bug.__name__] = Mutant(bug.__name__, kills, (scenario,), bug)
         return bug
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from features.every import MUTANTS, SCENARIOS
-from trmq_lab.elections.search import ElectionTally, judge
+from trmq_lab.elections.search import judge
 from trmq_lab.features.plan import draw
 from trmq_lab.features.play import Feature, Run, play
-from trmq_lab.features.search import features, search
+from trmq_lab.features.search import FeatureStory, features
 from trmq_specs import FEATURE_PAGES, FEATURES, elections
 from trmq_specs.clause import FEATURE_MODES, Verdict, checks
 
@@ -22,9 +22,7 @@ def test_every_page_of_a_feature_has_a_story() -> None:
 @checks(*FEATURES)
 @pytest.mark.parametrize("name", features())
 def test_random_faults_break_no_clause(name: str, profile: str, seed: int) -> None:
-    tally = ElectionTally()
-    for one in range(seed, seed + 150) if profile == "long" else range(len(FEATURE_MODES)):
-        tally.add(search(name, one))
+    tally = FeatureStory(name).search(range(seed, seed + 150) if profile == "long" else range(len(FEATURE_MODES)))
     assert tally.violations == []
     assert set(+tally.witnesses) == set(features()[name].clauses)
 

@@ -1,31 +1,24 @@
 """The fault matrix: plays each kind of fault in each deployment and flush mode, while sends are in flight.
 
-    python -m trmq_lab.reports.cells --level shell --runs 20 --jobs 2 --out reports/runs/l3-cells.json
+    python -m trmq_lab.reports.cells --level shell --runs 20 --jobs 2 --out lab/recorded/l3-cells.json
 
 `guarantees` reads the output file.
 """
 
 from __future__ import annotations
 
-import argparse
-import json
-import logging
 import random
 import sys
-import time
-from collections import Counter
 from collections.abc import Sequence
-from concurrent.futures import ProcessPoolExecutor
-from datetime import UTC, datetime
-from functools import partial
-from pathlib import Path
 from typing import Any
 
 from trmq.errors import ConfigError
-from trmq_lab import judging
 from trmq_lab.atlas import FAULTS
 from trmq_lab.bad_input import draw as draw_input
+from trmq_lab.campaign import Tally, command, parser_of
+from trmq_lab.judging import LEVELS
 from trmq_lab.scenario import CLIENT, FLUSHES, MODES, NAMES, NODES, PAIRS, Flush, Mode, Scenario, Step, port_of
+from trmq_lab.search import Scenarios
 from trmq_specs import CLUSTER
 
 Cell = tuple[Mode, Flush, str]
@@ -89,78 +82,34 @@ def _strike(fault: str, node: str, mode: Mode, rng: random.Random) -> list[tuple
             return [(fault, (node,))]
 
 
-def play_cell(level: judging.Level, runs: int, cell: Cell) -> dict[str, Any]:
-    """The totals of `runs` runs of a cell."""
-    mode, flush, fault = cell
-    logging.disable(logging.CRITICAL)
-    play = judging.player(level)
-    found: dict[str, Any] = {"runs": 0, "hits": 0, "witnesses": Counter(), "lost": 0}
-    sometimes: Counter[str] = Counter()
-    violations: list[dict[str, Any]] = []
-    events, simulated_s = 0, 0.0
-    for turn in range(runs):
-        scenario = scenario_of(mode, flush, fault, turn)
-        run = play(scenario)
-        judgement = judging.summarize(run, CLUSTER)
-        found["runs"] += 1
-        found["hits"] += run.hits[fault]
-        found["witnesses"].update(judgement.witnesses)
-        found["lost"] += judgement.lost
-        sometimes += run.sometimes
-        events, simulated_s = events + run.events, simulated_s + run.simulated_s
-        told = scenario.render()
-        violations += [{"seed": scenario.seed, "clause": id, "witness": said[:400], "scenario": told} for id, said in judgement.violations]
-    return {"cell": found, "sometimes": sometimes, "violations": violations, "events": events, "simulated_s": simulated_s}
+class Cells(Scenarios):
+    """Seed n is the turn n // len(CELLS) of the cell n % len(CELLS). The goals are the cells: each fault should hit."""
+
+    def draw(self, seed: int) -> Scenario:
+        turn, cell = divmod(seed, len(CELLS))
+        return scenario_of(*CELLS[cell], turn)
+
+    def clauses(self) -> tuple[str, ...]:
+        return CLUSTER
+
+    def options(self) -> dict[str, Any]:
+        return {}
+
+    def missed_goals(self, tally: Tally) -> list[str]:
+        return [name for name, cell in tally.cells.items() if not cell["hits"]]
+
+    def is_enough(self, tally: Tally) -> bool:
+        return False
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(
-        prog="python -m trmq_lab.reports.cells", description="Play and judge every cell of the matrix of faults."
-    )
-    parser.add_argument("--level", choices=("cores", "shell"), default="shell")
+    parser = parser_of("reports.cells", "Play and judge every cell of the matrix of faults.")
+    parser.add_argument("--level", choices=LEVELS, default="shell")
     parser.add_argument("--runs", type=int, default=20, help="runs of each cell")
-    parser.add_argument("--jobs", type=int, default=2)
-    parser.add_argument("--out", type=Path, help="write the figures to this file, as JSON")
-    parser.add_argument("--profile", default="long")
-    parser.add_argument("--commit", default="")
     given = parser.parse_args(arguments)
     if given.runs < 1:
         raise ConfigError("--runs must be at least 1")
-    began = time.monotonic()
-    with ProcessPoolExecutor(given.jobs) as pool:
-        done = list(pool.map(partial(play_cell, given.level, given.runs), CELLS))
-    cells = {"|".join(cell): one["cell"] for cell, one in zip(CELLS, done, strict=True)}
-    sometimes, witnesses = Counter[str](), Counter[str]()
-    for one in done:
-        sometimes += one["sometimes"]
-        witnesses += one["cell"]["witnesses"]
-    result = {
-        "level": given.level,
-        "profile": given.profile,
-        "commit": given.commit,
-        "date": datetime.now(UTC).strftime("%Y-%m-%d"),
-        "seeds": len(CELLS) * given.runs,
-        "first_seed": 0,
-        "events": sum(one["events"] for one in done),
-        "simulated_s": round(sum(one["simulated_s"] for one in done), 1),
-        "wall_s": round(time.monotonic() - began, 1),
-        "cells": cells,
-        "sometimes": sometimes,
-        "witnesses": witnesses,
-        "violations": [found for one in done for found in one["violations"]],
-    }
-    if given.out is not None:
-        given.out.parent.mkdir(parents=True, exist_ok=True)
-        given.out.write_text(json.dumps(result, indent=1, sort_keys=True) + "\n")
-    never = [name for name, cell in cells.items() if not cell["hits"]]
-    lines = [
-        f"{len(cells)} cells, {result['seeds']} runs, {result['simulated_s']} simulated s in {result['wall_s']} s",
-        f"cells whose fault never hit: {', '.join(never) or 'none'}",
-        *(f"VIOLATION of {found['clause']} by\n{found['scenario']}{found['witness']}" for found in result["violations"][:20]),
-        f"{len(result['violations'])} violations",
-    ]
-    sys.stdout.write("\n".join(lines) + "\n")
-    return 1 if result["violations"] else 0
+    return command(Cells(given.level), given, range(given.runs * len(CELLS)))
 
 
 if __name__ == "__main__":

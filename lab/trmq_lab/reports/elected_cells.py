@@ -1,42 +1,36 @@
-"""Plays each fault of a machine in each mode that elects, at L3, for `docs/guarantees.md`.
+"""Plays each fault of a machine in each mode that elects, at L3, for `docs/fault-counts.md`.
 
-    python -m trmq_lab.reports.elected_cells --runs 4 --out reports/runs/l3-elected-cells.json
+    python -m trmq_lab.reports.elected_cells --runs 4 --out lab/recorded/l3-elected-cells.json
 
 A run has one fault under load. It hits the master, in every fourth run a slave. One slave has a slow link, so the logs differ.
 """
 
 from __future__ import annotations
 
-import argparse
-import json
-import logging
 import math
-import time
 from collections import Counter
 from collections.abc import Sequence
-from concurrent.futures import ProcessPoolExecutor
-from datetime import UTC, datetime
 from functools import partial
 from itertools import product
-from pathlib import Path
 from typing import Any
 
+import attrs
 import trio
 
+from trmq_lab.campaign import Tally, command, parser_of
 from trmq_lab.elections.faults import REBOOT_S
 from trmq_lab.elections.plan import Plan
-from trmq_lab.elections.play import Run, play
+from trmq_lab.elections.play import Played, Run, play
 from trmq_lab.elections.promises import DEPLOYMENTS, STOPS, WITHOUT_ALL_ACK
-from trmq_lab.elections.search import FAILED
+from trmq_lab.elections.search import Elections, judge
 from trmq_lab.elections.servers import until
 from trmq_lab.scenario import FLUSHES
-from trmq_lab.search import VIOLATED, say
 from trmq_specs import ELECTIONS
-from trmq_specs.clause import Verdict
 from trmq_specs.elections import HEALS_S, is_listed
-from trmq_specs.history import FaultsHealed, History, NodeStopped, QueueListed, SendAcknowledged
+from trmq_specs.history import History, NodeStopped, QueueListed, SendAcknowledged
 
 CELLS: list[tuple[str, str, str]] = list(product(DEPLOYMENTS, FLUSHES, STOPS))
+SEEDS_A_CELL = 1000
 SLOW_S = 0.04
 
 
@@ -66,53 +60,42 @@ def lost(history: History) -> int:
     return sum(not all(is_listed(ack, queue) for queue in queues) for ack in history.all(SendAcknowledged))
 
 
-def play_cell(runs: int, cell: tuple[str, str, str]) -> dict[str, Any]:
-    """A fault has hit if a send had succeeded before it."""
-    (mode, flush, fault), figures, verdict = cell, Counter[str](), Verdict()
-    deployment, first = DEPLOYMENTS[mode], CELLS.index(cell) * 1000
-    for seed in range(first, first + runs):
-        plan = Plan(seed, controllers=deployment.controllers, sync_flush=flush == "sync", kinds=(fault,))
-        played = play(plan, partial(one_fault, fault), **({} if deployment.all_ack else {"all_ack_in_sync_state_set": False}))
-        history = played.history
-        verdict.judge(history, ELECTIONS if deployment.all_ack else WITHOUT_ALL_ACK)
-        verdict.violations += [(FAILED, failure, history.origin) for failure in played.failures]
+class ElectedCells(Elections):
+    """Each cell has `SEEDS_A_CELL` seeds in a row."""
+
+    level = "shell"
+
+    def draw(self, seed: int) -> Plan:
+        mode, flush, fault = CELLS[seed // SEEDS_A_CELL]
+        return Plan(seed, controllers=DEPLOYMENTS[mode].controllers, sync_flush=flush == "sync", kinds=(fault,))
+
+    def play(self, plan: Plan) -> Played:
+        mode, _, fault = CELLS[plan.seed // SEEDS_A_CELL]
+        return play(plan, partial(one_fault, fault), **({} if DEPLOYMENTS[mode].all_ack else {"all_ack_in_sync_state_set": False}))
+
+    def judge(self, plan: Plan, run: Played) -> Tally:
+        """A fault has hit if a send had succeeded before it."""
+        cell, history = CELLS[plan.seed // SEEDS_A_CELL], run.history
+        tally = judge(attrs.evolve(run, sometimes=Counter()), ELECTIONS if DEPLOYMENTS[cell[0]].all_ack else WITHOUT_ALL_ACK)
         hit = any(ack.at <= history.last_time(NodeStopped) for ack in history.all(SendAcknowledged))
-        figures.update(runs=1, hits=int(hit), lost=lost(history), events=len(history.events))
-        figures["simulated_s"] += round(history.last_time(FaultsHealed, QueueListed))
-    violations = [{"clause": id, "witness": str(witness)[:400], "scenario": plan} for id, witness, plan in verdict.violations]
-    return {"figures": figures, "witnesses": verdict.witnesses, "violations": violations}
+        tally.cells["|".join(cell)] = Counter(runs=1, hits=int(hit), lost=lost(history))
+        return tally
+
+    def options(self) -> dict[str, Any]:
+        return {}
+
+    def missed_goals(self, tally: Tally) -> list[str]:
+        return []
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="python -m trmq_lab.reports.elected_cells", description="Play each fault under elections.")
+    parser = parser_of("reports.elected_cells", "Play each fault under elections.")
     parser.add_argument("--runs", type=int, default=4, help="runs of each cell")
-    parser.add_argument("--jobs", type=int, default=2)
-    parser.add_argument("--out", type=Path, help="write the figures to this file, as JSON")
-    parser.add_argument("--commit", default="")
-    given, began = parser.parse_args(arguments), time.monotonic()
-    with ProcessPoolExecutor(given.jobs, initializer=logging.disable, initargs=(logging.CRITICAL,)) as pool:
-        done = list(pool.map(partial(play_cell, given.runs), CELLS))
-    total, violations = sum((one["figures"] for one in done), Counter[str]()), [found for one in done for found in one["violations"]]
-    result = {
-        "level": "shell",
-        "profile": "elections",
-        "commit": given.commit,
-        "date": datetime.now(UTC).strftime("%Y-%m-%d"),
-        "seeds": total["runs"],
-        "first_seed": 0,
-        "events": total["events"],
-        "simulated_s": total["simulated_s"],
-        "wall_s": round(time.monotonic() - began, 1),
-        "cells": {"|".join(cell): one["figures"] for cell, one in zip(CELLS, done, strict=True)},
-        "witnesses": sum((one["witnesses"] for one in done), Counter[str]()),
-        "violations": violations,
-    }
-    if given.out is not None:
-        given.out.write_text(json.dumps(result, indent=1, sort_keys=True) + "\n")
-    for found in violations[:20]:
-        say(f"{found['scenario']}: {found['clause']} broken by {found['witness']}")
-    say(f"{len(CELLS)} cells, {total['runs']} runs, {total['lost']} acknowledged messages lost, {len(violations)} violations")
-    return VIOLATED if violations else 0
+    parser.set_defaults(profile="elections")
+    given = parser.parse_args(arguments)
+    if not 1 <= given.runs <= SEEDS_A_CELL:
+        parser.error(f"--runs must be from 1 to {SEEDS_A_CELL}")
+    return command(ElectedCells(), given, [cell * SEEDS_A_CELL + turn for cell in range(len(CELLS)) for turn in range(given.runs)])
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
 """Merges the parts of a long search into one result.
 
-    python -m trmq_lab.reports.merge_runs --out reports/runs/l2-seeds.json PART.json ...
+    python -m trmq_lab.reports.merge_runs --out lab/recorded/l2-seeds.json PART.json ...
 
-The parts are files from `trmq_lab.search --out`, of one level and with consecutive seeds. Counts and times are added. A coverage goal is
-missed if all parts missed it. The result lists the commits of all parts.
+The parts are files from the `--out` of a search, of one level and with consecutive seeds. Counts and times are added. A coverage goal
+is missed if all parts missed it. The result lists the commits of all parts.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from trmq.errors import ConfigError
-from trmq_lab import coverage_goals
+from trmq_lab.campaign import write_figures
 
 SAME = ("level", "every", "length", "profile")
 
@@ -33,11 +33,11 @@ def join(parts: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
         if part["first_seed"] != end:
             raise ConfigError(f"a part begins at seed {part['first_seed']}, but the one before ends at {end}")
     first, last = parts[0], parts[-1]
-    once = {*SAME, "first_seed", "date", "commit"}
+    once = {*SAME, "first_seed", "date", "commit", "never"}
     whole: dict[str, Any] = reduce(added, ({key: part[key] for key in part if key not in once} for part in parts))
     whole |= {name: first[name] for name in SAME} | {"first_seed": first["first_seed"], "date": last["date"]}
     whole["commit"] = " and ".join(dict.fromkeys(part["commit"] for part in parts))
-    return whole | {"never": coverage_goals.never(first["level"], whole["sometimes"])}
+    return whole | {"never": [goal for goal in first["never"] if all(goal in part["never"] for part in parts)]}
 
 
 def added(one: Any, other: Any) -> Any:
@@ -58,7 +58,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except (OSError, ValueError, KeyError, ConfigError) as error:
         sys.stderr.write(f"parts: {error}\n")
         return 2
-    given.out.write_text(json.dumps(whole, indent=1, sort_keys=True) + "\n")
+    write_figures(given.out, whole)
     return 0
 
 
