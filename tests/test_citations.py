@@ -18,7 +18,7 @@ from trmq_specs.citations import ANCHOR, ARTICLES, CITATION, TITLES, with_titles
 
 ROOT = Path(__file__).parent.parent
 REFERENCE = ROOT / "docs" / "reference"
-FOLDERS = ("src", "specs", "lab", "tests", "benchmarks", "examples", "docs", "reports")
+FOLDERS = ("src", "specs", "lab", "tests", "benchmarks", "examples", "docs")
 OLD_FORM = re.compile(
     r'[Rr]eference\s+(?:"[a-z _]+"(?=\s+(?:section|[A-Z]))|P-[A-Z]|H\d)|TRAP-[A-Z]|\(traps? \d|\(S\d\d?\)|design\s+D\d|\d{3}_[0-9a-f]{16}'
     r"|[Ss]eed documents?\b|ha_semantics|client_behaviour|\.md`? §|\breviews/|\b(?:style|house|ecosystem|namesrv)\.md"

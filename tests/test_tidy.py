@@ -144,7 +144,7 @@ Rule = Callable[[list[Source]], Iterator[str]]
 
 @pytest.fixture(scope="module")
 def sources() -> list[Source]:
-    return read("src", "specs", "lab", "tests", "benchmarks", "reports", "docs", "integrations", "examples")
+    return read("src", "specs", "lab", "tests", "benchmarks", "docs", "integrations", "examples")
 
 
 def under(sources: list[Source], *folders: str) -> list[Source]:

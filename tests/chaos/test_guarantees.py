@@ -1,4 +1,4 @@
-"""The page of guarantees is up to date with the saved results. Each cell has a promise with figures, or a reason."""
+"""The page of fault counts is up to date with the saved results. Each cell has a promise with figures, or a reason."""
 
 from __future__ import annotations
 
@@ -12,18 +12,16 @@ from trmq_lab.atlas import FAULTS
 from trmq_lab.coverage_goals import ENOUGH, never
 from trmq_lab.elections import promises
 from trmq_lab.reports import elected_cells
-from trmq_lab.reports.guarantees import LEVELS, cells_of, clauses, empty_without_reason, load, page, promise
+from trmq_lab.reports.guarantees import SEARCHES, cells_of, clauses, empty_without_reason, load, page, promise
 from trmq_lab.scenario import FLUSHES, MODES
 from trmq_specs.clause import REGISTRY
 
 DOCS = Path(__file__).parent.parent.parent / "docs"
-RUNS = load(DOCS.parent / "reports" / "runs")
+RUNS = load(DOCS.parent / "lab" / "recorded")
 
 
 def test_the_page_is_current() -> None:
-    assert (DOCS / "guarantees.md").read_text() == page(RUNS), (
-        "run `python -m trmq_lab.reports.guarantees reports/runs > docs/guarantees.md`"
-    )
+    assert (DOCS / "fault-counts.md").read_text() == page(RUNS), "run `python -m trmq_lab.reports.guarantees > docs/fault-counts.md`"
 
 
 def test_no_cell_is_empty_without_a_reason() -> None:
@@ -84,4 +82,4 @@ def test_what_other_checks_keep_beside_the_searches_is_passed_over(tmp_path: Pat
     for number, text in enumerate(('{"level": "L0"}', '{"level": "L1"}', '[{"level": "cores"}]', '{"rows": []}')):
         (tmp_path / f"{number}.json").write_text(text)
     assert load(tmp_path) == []
-    assert {run["level"] for run in RUNS} == set(LEVELS)
+    assert {run["level"] for run in RUNS} == set(SEARCHES)

@@ -15,7 +15,7 @@ def write(level: str, **figures: object) -> Path:
     commit = subprocess.run(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=False).stdout.strip()
     day = datetime.datetime.now(datetime.UTC).date().isoformat()
     path = ROOT / "reports" / "runs" / f"{level}.json"
-    path.parent.mkdir(exist_ok=True)
+    path.parent.mkdir(parents=True, exist_ok=True)
     content = {"level": level.upper(), "profile": "long", "commit": commit, "date": day, **figures}
     path.write_text(json.dumps(content, indent=1, sort_keys=True) + "\n")
     return path

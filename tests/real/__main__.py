@@ -6,7 +6,8 @@ import argparse
 import sys
 from pathlib import Path
 
-from real.run import report, run, sentences, write
+from real.run import report, run, sentences
+from trmq_lab.campaign import write_figures
 
 
 def main() -> int:
@@ -19,7 +20,7 @@ def main() -> int:
     runs, seconds = run(given.rounds, given.first, given.jobs, lambda line: print(line, flush=True))
     found = report(runs, seconds, given.first)
     if given.out:
-        write(found, given.out)
+        write_figures(given.out, found)
     print(sentences(found))
     return 6 if found["violations"] else 0
 

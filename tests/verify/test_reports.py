@@ -1,18 +1,20 @@
-"""The script behind `reports/verify/` imports helpers of these tests, and runs too long to be a test itself."""
+"""`compare.py` imports helpers of these tests, and runs too long to be a test itself."""
 
 from __future__ import annotations
 
-import runpy
-import sys
+import json
+from pathlib import Path
 
 import pytest
 
-from source_tree import ROOT
-
-FOLDER = ROOT / "reports" / "verify"
+from verify import compare
 
 
-def test_the_script_loads_and_its_table_is_up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sys, "path", list(sys.path))  # the script extends it
-    table = runpy.run_path(str(FOLDER / "run.py"))["table"]
-    assert (FOLDER / "README.md").read_text() == table(), "run `python reports/verify/run.py table`"
+def test_the_table_has_a_row_and_a_witness_for_a_report(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    clause = {"clause": "P-LOSS-1", "says": "Kept.", "state": "violated", "violations": 1, "witnesses": 2, "examples": [{"witness": "m"}]}
+    messages = {"sent": 3, "outcomes": {"SEND_OK": 2}, "longest_time_without_an_answer_s": 4.0}
+    report = {"verdict": "violated", "messages": messages, "clauses": [clause], "faults": [{"struck": True}]}
+    (tmp_path / "apache-disk.json").write_text(json.dumps(report))
+    monkeypatch.setattr(compare, "OUT", tmp_path)
+    assert "| violated | 3, 2 | 1 | 4.0 s | P-LOSS-1: 1 of 2 |" in compare.table()
+    assert "**P-LOSS-1**: Kept. Witness: m." in compare.table()

@@ -1,1 +1,1 @@
-"""Tools that measure the simulators and write `reports/runs` and `docs/guarantees.md`."""
+"""Tools that measure the simulators and write `lab/recorded` and `docs/fault-counts.md`."""
