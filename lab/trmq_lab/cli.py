@@ -153,10 +153,11 @@ def load(name: str, seed: int | None, mode: Mode | None, flush: Flush | None, fa
     if faults is not None:
         raise ConfigError("--faults cannot be used with --scenario: the file lists its own faults")
     path = Path(name)
+    saved = {file.stem: file for file in KEPT.rglob("*.txt")}
     if not path.is_file():
-        path = KEPT / f"{name.removesuffix('.txt')}.txt"
+        path = saved.get(name.removesuffix(".txt"), KEPT / name)
     if not path.is_file():
-        known = ", ".join(sorted(file.stem for file in KEPT.glob("*.txt")))
+        known = ", ".join(sorted(saved))
         hint = f"; known by name: {known}" if known else ""
         raise ConfigError(f"there is no scenario file {name}{hint}")
     text, where = text_of(path, "")

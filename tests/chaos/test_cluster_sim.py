@@ -46,7 +46,7 @@ def test_seeds(seed: int, profile: str) -> None:
     """Fresh seeds in the long profile, otherwise fixed ones. With the kept scenarios, the fixed seeds reach all coverage goals."""
     verdict, hits, came, events = Verdict(), Counter[str](), Counter[str](), 0
     drawn = [draw(number) for number in (range(seed, seed + 2000) if profile == "long" else (*range(CI_SEEDS), *RARE))]
-    kept = [parse(path.read_text(encoding="utf-8"), path.name) for path in sorted(KEPT.glob("*.txt"))]
+    kept = [parse(path.read_text(encoding="utf-8"), path.name) for path in sorted(KEPT.rglob("*.txt"), key=lambda path: path.name)]
     for scenario in [*drawn, *kept]:
         run = play(scenario)
         hits += run.hits

@@ -19,7 +19,7 @@ from trmq_specs.clause import checks
 from trmq_specs.history import SendFinished
 
 FOLDER = Path(__file__).parent / "scenarios"
-FILES = sorted(FOLDER.glob("*.txt"))
+FILES = sorted(FOLDER.rglob("*.txt"))
 
 
 @pytest.fixture(autouse=True)

@@ -114,7 +114,7 @@ def test_histories_of_the_cores_are_what_the_model_allows(profile: str) -> None:
 
 def scenes(count: int) -> list[Scenario]:
     """The scenarios that are kept, and `count` from seeds."""
-    kept = [parse(path.read_text(encoding="utf-8"), path.name) for path in sorted(KEPT.glob("*.txt"))]
+    kept = [parse(path.read_text(encoding="utf-8"), path.name) for path in sorted(KEPT.rglob("*.txt"), key=lambda path: path.name)]
     known = [one for one in kept if one.mode in PAIRS and {KIND.get(step.verb, "") for step in one.steps}.isdisjoint(UNKNOWN)]
     return known + [scene(seed) for seed in range(count)]
 
