@@ -10,7 +10,7 @@ import trio
 import trmq
 from trmq.errors import SendFailed
 from trmq.sim.world import World
-from trmq_lab.choices import Choices
+from trmq_lab.taps.choices import Choices
 from trmq_specs.history import Event, MessageDelivered, MessageHandled, ProducerStays, SendFinished
 
 TOPIC = "T"

@@ -27,11 +27,11 @@ from trmq.errors import TrmqError
 from trmq.route import NameServer
 from trmq.sim.world import SimHost, World
 from trmq_lab.clients import TOPIC, Clients
-from trmq_lab.disks import DiskLog
 from trmq_lab.faults import Faults
-from trmq_lab.network_tap import HA_PORT, PORT, NetworkTap
 from trmq_lab.old_log import make_old_log
 from trmq_lab.probe import Probe
+from trmq_lab.taps.disks import DiskLog
+from trmq_lab.taps.network_tap import HA_PORT, PORT, NetworkTap
 from trmq_specs.history import (
     BrokerRemembers,
     BrokerStarted,

@@ -24,10 +24,10 @@ from trmq.sim.world import World
 from trmq_lab.atlas import KIND
 from trmq_lab.cluster import Cluster, Interrupted, running
 from trmq_lab.coverage_goals import goals_reached, in_flight
-from trmq_lab.injector import Injector
 from trmq_lab.run import ScenarioRun, Strikes
 from trmq_lab.scenario import HINDERS, LINKS, Mode, Scenario, Step
-from trmq_lab.switching import can_switch, switch
+from trmq_lab.verbs.injector import Injector
+from trmq_lab.verbs.switching import can_switch, switch
 from trmq_specs.history import Event, FaultBegan, FaultsHealed, StepApplied
 
 GROUPS: Mapping[Mode, Mapping[str, int]] = MappingProxyType(

@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Any
 
 from trmq_lab.atlas import FAULTS
-from trmq_lab.network_tap import ROGUE_HOST
+from trmq_lab.taps.network_tap import ROGUE_HOST
 from trmq_specs.history import (
     LATE,
     AckReceived,

@@ -9,8 +9,8 @@ import trio
 from trmq.broker.service import Broker
 from trmq.sim.platter import Kept
 from trmq.sim.world import World
-from trmq_lab.disks import DiskLog
-from trmq_lab.network_tap import HA_PORT, ROGUE_HOST
+from trmq_lab.taps.disks import DiskLog
+from trmq_lab.taps.network_tap import HA_PORT, ROGUE_HOST
 from trmq_specs.history import Event, LogCorrupted, NodePaused, NodeResumed, NodeStopped
 
 

@@ -15,9 +15,9 @@ from trmq.wire.command import Command, fields_of
 from trmq.wire.headers.pull import PullMessage
 from trmq.wire.headers.send import SendMessageV2
 from trmq_lab.clients import TOPIC, Clients
-from trmq_lab.disks import records_of
 from trmq_lab.faults import Faults
-from trmq_lab.network_tap import PORT
+from trmq_lab.taps.disks import records_of
+from trmq_lab.taps.network_tap import PORT
 from trmq_specs.history import TableChanged, TableSeen
 
 TABLES = {

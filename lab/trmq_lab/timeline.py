@@ -13,7 +13,7 @@ from typing import Any
 
 import attrs
 
-from trmq_lab.network_tap import ROGUE_HOST
+from trmq_lab.taps.network_tap import ROGUE_HOST
 from trmq_specs.history import (
     AnswerReceived,
     BadInputReceived,

@@ -10,8 +10,8 @@ from trmq.wire.bodies.route import RegisterBrokerBody, TopicConfig, TopicConfigS
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import encode_request
 from trmq_lab.cluster import SEGMENT, Cluster
-from trmq_lab.disks import DiskLog
-from trmq_lab.network_tap import NAMES_PORT
+from trmq_lab.taps.disks import DiskLog
+from trmq_lab.taps.network_tap import NAMES_PORT
 
 REPORT_S = 5.0
 

@@ -23,7 +23,7 @@ from trmq.wire.headers.send import SendMessageV2
 from trmq_lab.clients import TOPIC
 from trmq_lab.cluster import NAMES, SEGMENT
 from trmq_lab.elections.servers import GROUP, Servers, until
-from trmq_lab.network_tap import PORT
+from trmq_lab.taps.network_tap import PORT
 from trmq_specs.history import (
     LogRecord,
     LogSnapshot,

@@ -22,8 +22,8 @@ from trmq.sim.disk import Call
 from trmq.sim.platter import Kept
 from trmq.sim.world import SimHost, World
 from trmq_lab.cluster import NAMES, SEGMENT, SMALL, root
-from trmq_lab.disks import DiskLog
 from trmq_lab.elections.plan import NEARLY_FULL, Plan
+from trmq_lab.taps.disks import DiskLog
 from trmq_specs.healing import LogSpans
 from trmq_specs.history import (
     BrokerRemembers,

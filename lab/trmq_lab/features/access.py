@@ -24,7 +24,7 @@ from trmq.wire.headers.send import SendMessageV2
 from trmq.wire.signature import NONCE, Signer
 from trmq_lab.elections.plan import UNREADABLE
 from trmq_lab.features.play import Feature, Run
-from trmq_lab.network_tap import PORT
+from trmq_lab.taps.network_tap import PORT
 from trmq_specs.features import access
 from trmq_specs.features.access import Consumed, Inspected, RightChanging, RightConfirmed, SendBegan, SendEnded
 

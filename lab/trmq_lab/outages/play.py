@@ -11,11 +11,11 @@ from trmq.sim.determinism import run_seeded
 from trmq_lab import coverage_goals
 from trmq_lab.clients import TOPIC
 from trmq_lab.cluster import running
-from trmq_lab.disks import FOLDER
 from trmq_lab.outages.disturbances import HOUR_MS, disturb
 from trmq_lab.outages.plan import Plan
 from trmq_lab.outages.power import cut_off_slave, cut_power, recover, wait_for_moment
 from trmq_lab.outages.run import GROUP, OutageRun
+from trmq_lab.taps.disks import FOLDER
 from trmq_specs import CLUSTER
 from trmq_specs.clause import Verdict
 from trmq_specs.history import History, TopicDeleted, TopicDrained

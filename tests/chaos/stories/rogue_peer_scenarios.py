@@ -9,7 +9,7 @@ import trio
 from chaos.scenarios import SCENARIOS, cluster, scenario
 from trmq_lab.bad_input import BAD_INPUTS, Port
 from trmq_lab.cluster import Cluster
-from trmq_lab.rogue_peers import send_garbage
+from trmq_lab.verbs.rogue_peers import send_garbage
 from trmq_specs.history import History
 
 __all__ = ["SCENARIOS"]

@@ -8,8 +8,8 @@ import pytest
 
 from trmq.sim.disk import SimDisk
 from trmq_lab.cluster_sim import play
-from trmq_lab.disks import DiskLog, records_of
 from trmq_lab.scenario import Scenario, Step
+from trmq_lab.taps.disks import DiskLog, records_of
 
 
 async def a_log(size: int) -> SimDisk:

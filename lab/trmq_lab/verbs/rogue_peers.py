@@ -17,7 +17,7 @@ from trmq.sim.sockets import SimStream
 from trmq.wire.frame import FrameDecoder
 from trmq_lab.bad_input import BAD_INPUTS, Port, request
 from trmq_lab.cluster import Cluster
-from trmq_lab.network_tap import HA_PORT, NAMES_PORT, PORT, ROGUE_HOST
+from trmq_lab.taps.network_tap import HA_PORT, NAMES_PORT, PORT, ROGUE_HOST
 from trmq_specs.history import BadInputReceived, Disconnected, ErrorAnswered, NeighbourServed
 
 NEIGHBOUR = "neighbour"

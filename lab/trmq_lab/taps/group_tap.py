@@ -21,7 +21,7 @@ from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.headers.pull import BEGAN_MS, PULL_COMMIT_OFFSET
-from trmq_lab.disks import DiskLog
+from trmq_lab.taps.disks import DiskLog
 from trmq_specs.history import (
     DelayRequested,
     Event,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 
 from trmq.broker.base.transitions import RoleChange
-from trmq_lab.injector import Injector
+from trmq_lab.verbs.injector import Injector
 from trmq_specs.history import RoleChangeRequested
 
 DISK_CALL_S = 0.001

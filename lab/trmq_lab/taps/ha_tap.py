@@ -10,7 +10,7 @@ from typing import Protocol
 import attrs
 import trio
 
-from trmq_lab import group_tap
+from trmq_lab.taps import group_tap
 from trmq_specs.history import AckReceived, AckSent, LogEndSeen, LogSent, SlaveConnected, SlaveDisconnected
 
 BARE_LIMIT, OWN_LIMIT = 32 * 1024, 1 << 20

@@ -20,10 +20,10 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.frame import FrameDecoder
 from trmq.wire.registration import decode_registration
-from trmq_lab import ha_tap
-from trmq_lab.disks import records_of
-from trmq_lab.group_tap import SENDS, GroupTap, properties_of, topic_of
-from trmq_lab.ha_tap import HaSession, HaTap
+from trmq_lab.taps import ha_tap
+from trmq_lab.taps.disks import records_of
+from trmq_lab.taps.group_tap import SENDS, GroupTap, properties_of, topic_of
+from trmq_lab.taps.ha_tap import HaSession, HaTap
 from trmq_specs.history import (
     NOT_ENOUGH,
     AnswerReceived,

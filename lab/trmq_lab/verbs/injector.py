@@ -9,8 +9,8 @@ from contextlib import suppress
 import trio
 
 from trmq_lab.cluster import Cluster
-from trmq_lab.rogue_peers import send_garbage
 from trmq_lab.scenario import CLIENT, port_of
+from trmq_lab.verbs.rogue_peers import send_garbage
 
 PRODUCER = "producer"
 HELD_SHARE = 0.2

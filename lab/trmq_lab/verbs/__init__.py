@@ -1,0 +1,1 @@
+"""The verbs of a scenario, applied to a cluster of whole servers."""
