@@ -53,43 +53,21 @@ plugins:
 nav:
   - Home: index.md
   - Tutorial: tutorial.md
-  - How to:
-      - how-to/sync-and-asyncio.md
-      - how-to/run-a-service.md
-      - how-to/frameworks.md
-      - how-to/typed-messages.md
-      - how-to/batching.md
-      - how-to/batch-topics.md
-      - how-to/transactions.md
-      - how-to/timers.md
-      - how-to/filters.md
-      - how-to/pop.md
-      - how-to/lite-topics.md
-      - how-to/compaction.md
-      - how-to/static-topics.md
-      - how-to/pause-and-seek.md
-      - how-to/namespaces.md
-      - how-to/tracing.md
-      - how-to/message-trace.md
-      - how-to/access.md
-      - how-to/tls.md
-      - how-to/dead-letters.md
-      - how-to/administration.md
-      - how-to/errors.md
-      - how-to/testing.md
-      - testing-with-the-simulator.md
-      - operations.md
+  - Use: [client.md, services.md, testing.md, features.md]
+  - Run: [deploy.md, operate.md, from-apache.md, guarantees.md, security.md]
+  - Look up: [configuration.md, benchmarks.md, known-defects.md, compatibility.md, changelog.md, glossary.md]
   - Python API: [api/client.md, api/send.md, api/consume.md, api/typed.md, api/admin.md, api/testing.md, api/errors.md]
-  - Reference: [configuration.md, mqadmin.md, spec.md, guarantees.md, benchmarks.md, known-defects.md, compatibility.md, changelog.md]
-  - Explanations:
-      - client.md
-      - failover.md
-      - controller.md
-      - duplicates.md
-      - store.md
-      - verification.md
-      - architecture.md
-      - adding-a-feature.md
+  - For contributors: [architecture.md, adding-a-feature.md, store.md, spec.md, verification.md, fault-counts.md, mqadmin.md]
+  - Internals:
+      - internals/client.md
+      - internals/features.md
+      - internals/replication.md
+      - internals/elections.md
+      - internals/controller.md
+      - internals/security.md
+      - internals/limits.md
+      - internals/benchmarks.md
+      - internals/defects.md
   - Apache RocketMQ:
       - reference/README.md
       - reference/protocol.md

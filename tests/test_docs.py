@@ -149,10 +149,10 @@ def test_the_programs_of_the_tutorial_print_what_it_shows_with_256_open_files(tm
             wait_until(lambda: "orders" in mq.admin.topics(), "the topic of the first send has a route")
 
 
-def programs_of_how_to_pages() -> list[Any]:
-    """Each block of Python with a title, and the block of text that follows it at once."""
+def programs_of_the_manual() -> list[Any]:
+    """Each block of Python with a title, and the block of text that follows it at once. The tutorial has its own test."""
     found = []
-    for page in sorted((DOCS / "how-to").glob("*.md")):
+    for page in sorted(set(DOCS.rglob("*.md")) - set(DOCS.rglob("tutorial.md"))):
         blocks = [*BLOCK.findall(page.read_text()), ("", "")]
         for (kind, code), (next_kind, shown) in pairwise(blocks):
             if title := re.fullmatch(r'python title="(\w+\.py)"', kind):
@@ -161,8 +161,8 @@ def programs_of_how_to_pages() -> list[Any]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("code", "shown"), programs_of_how_to_pages())
-def test_a_program_of_a_how_to_page_prints_what_the_page_shows(code: str, shown: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("code", "shown"), programs_of_the_manual())
+def test_a_program_of_the_manual_prints_what_the_page_shows(code: str, shown: str, tmp_path: Path) -> None:
     settings = dict(pair.split("=", 1) for line in re.findall(r"(?m)^# The broker needs: (.*)", code) for pair in line.split())
     with trmq.testing.broker(**settings) as broker:
         program = [sys.executable, "-c", code.replace("127.0.0.1:9876", broker.namesrv)]
@@ -194,7 +194,7 @@ def test_the_site_builds_without_a_warning_and_without_the_network(tmp_path: Pat
 
 
 def test_examples_name_only_loopback_addresses_and_install_from_the_clone() -> None:
-    pages = [*ROOT.glob("README*.md"), *DOCS.glob("*.md"), *DOCS.glob("how-to/*.md"), *DOCS.glob("zh/*.md")]
+    pages = [*ROOT.glob("README*.md"), *DOCS.glob("*.md"), *DOCS.glob("internals/*.md"), *DOCS.glob("zh/*.md")]
     pages += [*ROOT.glob("examples/*.md"), *ROOT.glob("integrations/*/README.md"), *SOURCE.glob("trmq/cli/**/*.py")]
     elsewhere = re.compile(r"(?<![\d.])(?!127\.|0\.0\.0\.0)\d{1,3}(?:\.\d{1,3}){3}(?!\.?\d)")
     from_an_index = re.compile(r"pip install[^`\n]*? ['\"]?(?:\w+-)?trmq(?:\[|['\"]?(?:\s|`|$))", re.MULTILINE)

@@ -1,12 +1,13 @@
 """No promise in the manuals without a clause: a sentence that promises something names, in the same sentence, the clause that judges it.
 
-A sentence of `README.md` or `docs/*.md` with one of `WORDS` in it counts as a promise. It has a link
+A sentence of `README.md`, `docs/*.md` or `docs/internals/*.md` with one of `WORDS` in it counts as a promise. It has a link
 like [P-ACK-8](docs/spec.md#p-ack-8), or it is listed in `NO_PROMISE` with the reason why it is no promise. Code blocks and generated text
 do not count. Every id that is named anywhere must exist, and its link must lead to it.
 """
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,12 +19,12 @@ from trmq_specs.clause import REGISTRY
 ROOT = Path(__file__).parent.parent
 LEFT_OUT = {
     "spec.md": "generated from the clauses",
-    "guarantees.md": "generated",
-    "kill-matrix.md": "generated",
+    "fault-counts.md": "generated",
     "verification.md": "about the checks, not about brokers",
     "benchmarks.md": "says what was measured, not what is promised",
 }
-MANUALS = [ROOT / "README.md", *(path for path in sorted((ROOT / "docs").glob("*.md")) if path.name not in LEFT_OUT)]
+PAGES = [*sorted(ROOT.glob("docs/*.md")), *sorted(ROOT.glob("docs/internals/*.md"))]
+MANUALS = [ROOT / "README.md", *(path for path in PAGES if path.name not in LEFT_OUT)]
 WORDS = re.compile(
     r"\b(never|always|whatever happens|guarantee[sd]?|promises?|at least once|no acknowledged|(?:is|are) not lost|is lost|loses|lose no"
     r"|survives?|within (?:about )?\d+ ?(?:s|ms|seconds)|at most \d+ ?(?:s|ms|seconds)|no queue can|nothing (?:is|else is) (?:lost|thrown)"
@@ -35,8 +36,8 @@ LINK = re.compile(r"\[(P-[A-Z]+-R?\d+)\]\(([^)]*)\)")
 NO_PROMISE: dict[str, str] = {
     "`TRMQ_BUILD_KERNEL=": "the values of a variable",
     "was never sent": "what an exception means: nothing was written to a connection",
-    "loses power": "the heading of a column",
-    "loses its disk": "the heading of a column",
+    "# Guarantees": "the title of a page",
+    "[Guarantees](docs/guarantees.md)": "the title of a page",
     "The old master may hold messages": "what may be there, not what is",
     "A slave that was never a master": "what is not done",
     "If the master is destroyed before a slave has the copy": "a risk, not a promise",
@@ -70,7 +71,7 @@ def promises(path: Path) -> Iterator[tuple[int, str]]:
     return ((line, sentence) for line, sentence in sentences(path) if WORDS.search(re.sub(r"\]\([^)]*\)", "]", sentence)))
 
 
-@pytest.mark.parametrize("path", MANUALS, ids=lambda path: path.name)
+@pytest.mark.parametrize("path", MANUALS, ids=lambda path: str(path.relative_to(ROOT)))
 def test_every_promise_names_its_clause(path: Path) -> None:
     bare = []
     for line, sentence in promises(path):
@@ -79,9 +80,9 @@ def test_every_promise_names_its_clause(path: Path) -> None:
     assert not bare, "promises without a clause:\n" + "\n".join(bare)
 
 
-@pytest.mark.parametrize("path", MANUALS, ids=lambda path: path.name)
+@pytest.mark.parametrize("path", MANUALS, ids=lambda path: str(path.relative_to(ROOT)))
 def test_every_clause_that_is_named_exists_and_its_link_leads_to_it(path: Path) -> None:
-    page = "docs/spec.md" if path.parent == ROOT else "spec.md"
+    page = os.path.relpath(ROOT / "docs" / "spec.md", path.parent)
     for id, target in LINK.findall(path.read_text()):
         assert id in REGISTRY, f"{path.name} names {id}, which does not exist"
         assert target == f"{page}#{id.lower()}", f"{path.name}: {id} leads to {target}"

@@ -10,6 +10,7 @@ import sys
 import pytest
 
 import trmq.sync
+from manual_pages import section
 from source_tree import ROOT, read
 
 pytestmark = pytest.mark.slow
@@ -277,9 +278,9 @@ def test_only_one_module_imports_trio_asyncio() -> None:
 
 
 def test_the_examples_of_the_page_run(names: str) -> None:
-    page = (ROOT / "docs" / "how-to" / "sync-and-asyncio.md").read_text()
+    page = section("services.md", "With or without async")
     examples = re.findall(r"```python\n(.*?)```\n\nIt prints `(.*?)`", page, re.DOTALL)
-    assert len(examples) == page.count("```python")
+    assert len(examples) == page.count("```python") > 0
     for code, printed in examples:
         if "trio_asyncio" in code and sys.version_info >= (3, 14):
             continue

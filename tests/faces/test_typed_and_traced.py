@@ -16,6 +16,7 @@ import trmq
 import trmq.testing
 from client.test_tracing import Spans
 from client.test_typed import BAD, Order
+from manual_pages import python_of
 from source_tree import ROOT
 
 pytestmark = pytest.mark.slow
@@ -95,9 +96,9 @@ def test_blocking(namesrv: str) -> None:
     check(spans)
 
 
-@pytest.mark.parametrize("page", ["typed-messages.md", "tracing.md"])
-def test_the_examples_print_what_their_comments_say(page: str, namesrv: str) -> None:
-    code = "\n".join(re.findall(r"```python\n(.*?)```", (ROOT / "docs" / "how-to" / page).read_text(), re.DOTALL))
+@pytest.mark.parametrize(("page", "heading"), [("client.md", "Typed messages"), ("services.md", "OpenTelemetry")])
+def test_the_examples_print_what_their_comments_say(page: str, heading: str, namesrv: str) -> None:
+    code = python_of(page, heading)
     done = subprocess.run([sys.executable, "-c", code.replace("127.0.0.1:9876", namesrv)], capture_output=True, text=True, timeout=60)
     assert done.stdout.splitlines() == re.findall(r"print\(.*# ([^;\n]+)", code), done.stderr
 

@@ -1,20 +1,16 @@
 """The simulator in a user's own tests: the documented example, and the message for a Trio that does not fit."""
 
-import re
 import runpy
-from pathlib import Path
 
 import pytest
 
+from manual_pages import python_of
 from trmq.sim import trio_internals
-
-PAGE = Path(__file__).parents[2] / "docs" / "testing-with-the-simulator.md"
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_the_documented_example_passes(seed: int) -> None:
-    (code,) = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
-    exec(code, names := {})
+    exec(python_of("testing.md", "The simulator"), names := {})
     names["test_an_order_survives_a_power_cut"](seed)
 
 

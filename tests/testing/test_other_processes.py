@@ -1,4 +1,4 @@
-"""The plugin, unittest and `trmq testserver` as users meet them: in other processes, with the examples of the how-to page."""
+"""The plugin, unittest and `trmq testserver` as users meet them: in other processes, with the examples of docs/testing.md."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from trmq.errors import ConfigError
 
 pytestmark = pytest.mark.slow
 
-PAGE = (ROOT / "docs" / "how-to" / "testing.md").read_text()
+PAGE = (ROOT / "docs" / "testing.md").read_text().partition("\n## The simulator\n")[0]
 WAIT_S = 120
 FIRST = """
 import logging, signal, sys, threading
