@@ -1,4 +1,4 @@
-"""The moves of docs/failover.md between a vote and a controller. `test_both_modes.py` has those from and to the manual mode."""
+"""The moves of docs/operate.md between a vote and a controller. `test_both_modes.py` has those from and to the manual mode."""
 
 from __future__ import annotations
 
